@@ -49,6 +49,7 @@ from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.extensions.updates.objects import ObjectUpdater
+from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import Updater
@@ -252,9 +253,14 @@ class NodeAssembly(LowerLayers, ABC):
             ctx, view, batcher, writer, contexts, self._hidden_writes.count_hidden_writes
         )
         groups = UpdateGrouper(ctx, view, batcher, observers)
-        self._winners = winners = LastConditionalWrites(ctx, self._session_search)
+        winners = LastConditionalWrites(ctx, self._session_search)
         handover = CoordinatorHandover(ctx, view, senders.send, winners)
-        objects = ObjectUpdater(self._versions, winners, handover, ctx.config.siblings_bytes_max)
+        self._rivals = rivals = RivalCoordinators(
+            ctx, view, self.links.heartbeats, senders.send, winners, handover
+        )
+        objects = ObjectUpdater(
+            self._versions, winners, handover, rivals, ctx.config.siblings_bytes_max
+        )
         updates = UpdateSteps(
             view,
             time,
@@ -271,6 +277,7 @@ class NodeAssembly(LowerLayers, ABC):
             UpdateWriter(ctx, writer, workspaces, chunks, self._space),
             winners,
             handover,
+            rivals,
             self._hidden_writes.count_hidden_writes,
         )
         self.coordinator = DataTypeCoordinator(
@@ -358,7 +365,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.coordinator.batcher,
             self.request_log,
             self._hidden_writes,
-            self._winners,
+            self._rivals,
             self.waiters,
             WaitQueues(ctx, time, stores.objects, self._senders.send),
             self.key_lister,

@@ -349,7 +349,10 @@ class LastWinnerReply(Reply):
 
 @request(242, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=6)
 class ReadLastWinner(Request[LastWinnerReply]):
-    """Asks the former coordinator of an encoded key for its last conditional write."""
+    """Asks another coordinator of an encoded key for its last conditional write.
+
+    With `ANY_EPOCH`, it also claims the key (`node/extensions/updates/rivals.py`).
+    """
 
     key: bytes
     epoch: int

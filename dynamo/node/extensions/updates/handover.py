@@ -8,7 +8,7 @@ Consistent buckets need neither rule, since their terms order the coordinators.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from dynamo.core.cluster.placement import Replicas
@@ -66,14 +66,22 @@ class CoordinatorHandover:
 
     def former_coordinators(self, key: bytes) -> list[NodeId]:
         """The other nodes that have decided the writes of an encoded key before a recent move."""
+        nodes = {ranked[0] for ranked in self._former_rankings(key) if ranked}
+        return sorted(nodes - {self._view.me})
+
+    def other_former_primaries(self, key: bytes, n: int) -> set[NodeId]:
+        """The nodes that may have coordinated instead, if different nodes were lagging then."""
+        return {node for ranked in self._former_rankings(key, n) for node in ranked[1:]}
+
+    def _former_rankings(self, key: bytes, n: int | None = None) -> Iterator[list[NodeId]]:
+        """The reachable nodes among a key's first `n` replicas before each recent move."""
         self._drop_ended_handovers()
-        view, nodes = self._view, set[NodeId]()
+        view = self._view
         partition = view.ring.partition_of(key)
         for _, replicas in self._former_replicas:
             if replicas[partition] != self._replicas[partition]:
-                reachable = (node for node in replicas[partition] if node in view.reachable)
-                nodes.update(view.sort_lagging_last(reachable)[:1])
-        return sorted(nodes - {view.me})
+                reachable = (node for node in replicas[partition][:n] if node in view.reachable)
+                yield view.sort_lagging_last(reachable)
 
     async def ask_for_former_winners(
         self, request: AnyUpdateRequest, until_s: float

@@ -16,9 +16,8 @@ from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import BallotTooLow, DeadlineExceeded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
-from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.requests.reads.session_search import SessionSearch
-from dynamo.rpc.messages.replicas import LastWinnerReply, ReadLastWinner
+from dynamo.rpc.messages.replicas import LastWinnerReply
 
 KEYS_MAX: Final = 2**14
 """The most keys whose last successful conditional write is remembered, in about 400 bytes each."""
@@ -31,7 +30,7 @@ class _Winner(NamedTuple):
     running: UpdateAttempt | None
 
 
-class LastConditionalWrites(Part):
+class LastConditionalWrites:
     """The last conditional write that this node has made, for recent keys of ordinary buckets."""
 
     def __init__(self, ctx: NodeContext, search: SessionSearch) -> None:
@@ -39,11 +38,9 @@ class LastConditionalWrites(Part):
         self._search = search
         self._by_key_hash: OrderedDict[int, _Winner] = OrderedDict()
 
-    def handlers(self) -> Handlers:
-        return {ReadLastWinner: immediate_handler(self._read)}
-
-    def _read(self, request: ReadLastWinner) -> LastWinnerReply:
-        dot, running = self._by_key_hash.get(hash(request.key), _Winner({}, None))
+    def last_winner_of(self, key: bytes) -> LastWinnerReply:
+        """The last winner of an encoded key, as a reply to another coordinator."""
+        dot, running = self._by_key_hash.get(hash(key), _Winner({}, None))
         return LastWinnerReply(encode_context(dot), running is not None)
 
     def record(self, request: AnyUpdateRequest, state: Siblings) -> None:

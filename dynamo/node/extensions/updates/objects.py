@@ -23,6 +23,7 @@ from dynamo.errors import BadRequest
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.requests.writes.version_generator import PutChange, VersionGenerator
 
 
@@ -34,11 +35,13 @@ class ObjectUpdater:
         versions: VersionGenerator,
         winners: LastConditionalWrites,
         handover: CoordinatorHandover,
+        rivals: RivalCoordinators,
         siblings_bytes_max: int,
     ) -> None:
         self._versions = versions
         self._winners = winners
         self._handover = handover
+        self._rivals = rivals
         self._bytes_max = siblings_bytes_max
 
     def apply(
@@ -53,7 +56,8 @@ class ObjectUpdater:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
-            BallotTooLow: `before` lacks the key's last conditional write, or the key has moved.
+            BallotTooLow: `before` lacks the key's last conditional write, the key has moved, or
+                another coordinator has claimed it.
             StaleEpoch: the key of a forwarded write has moved.
             QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
         """
@@ -83,6 +87,7 @@ class ObjectUpdater:
     ) -> UpdateOutcome:
         request.attempt.hidden = ()
         self._handover.require_current_route(request)
+        self._rivals.require_no_new_claim(request)
         self._winners.require_last_write_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
         joined = None

@@ -1,5 +1,6 @@
 """The state of one update request: the fields that updates need beyond those of other writes."""
 
+import math
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -32,6 +33,7 @@ class UpdateAttempt(WriteAttempt):
 
     Attributes:
         read_epoch: the placement's epoch when the read began.
+        last_claim_serial: the key's last granted claim when the attempt began (`rivals.py`).
         settled_ms: data that expired by this time can no longer have its TTL extended
             (`UpdateContext`).
         term: the Paxos term of this attempt. The inherited `read_condition` holds its ballot, and
@@ -52,6 +54,7 @@ class UpdateAttempt(WriteAttempt):
 
     # Set while the update is prepared for its read, before its phase becomes ROUTED.
     read_epoch: int = 0
+    last_claim_serial: int = 0
     settled_ms: int = 0
     term: Term | None = None
     hold: RenameLock | None = None
@@ -80,6 +83,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         has_waited: it has waited for the read of another update, and does not wait again.
         is_alone: the group that combined it with other updates was refused, so it runs by itself.
         has_missed_winner: its read has lacked the key's last conditional write (`last_winners.py`).
+        defers_until_s: until this time, it retries if a rival coordinator is active (`rivals.py`).
         results: the result of each operation.
         clock: the encoded clock of the key afterwards.
     """
@@ -93,6 +97,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     has_waited: bool = False
     is_alone: bool = False
     has_missed_winner: bool = False
+    defers_until_s: float = math.inf
     attempt: UpdateAttempt = field(default_factory=UpdateAttempt)
     results: list[Result] = field(default_factory=list)
     clock: bytes = b""

@@ -67,6 +67,7 @@ from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.extensions.updates.updater import Updater, quorums_for_update
 from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -112,6 +113,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         update_writer: UpdateWriter,
         winners: LastConditionalWrites,
         handover: CoordinatorHandover,
+        rivals: RivalCoordinators,
         count_hidden: Callable[[bytes, Sequence[Value]], None],
     ) -> None:
         self._view = view
@@ -128,6 +130,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._update_writer = update_writer
         self._winners = winners
         self._handover = handover
+        self._rivals = rivals
         self._count_hidden = count_hidden
 
     async def run(self, request: AnyUpdateRequest) -> None:
@@ -219,17 +222,22 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             self._updater.record_read_start(request)
             request.phase = ROUTED
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
-        former_winners = []
         if request.is_ordinary_conditional_write:
             former_winners = await self._handover.ask_for_former_winners(request, until_s)
-        await self._reader.read(request, until_s)
-        await self._updater.read_all_if_incomplete(request, until_s)
-        for winner in former_winners:
-            await self._handover.merge_former_winner(request, winner, until_s)
+            async with self._rivals.claim_during_read(request, until_s):
+                await self._read_replicas(request, until_s)
+            for winner in former_winners:
+                await self._handover.merge_former_winner(request, winner, until_s)
+        else:
+            await self._read_replicas(request, until_s)
         if request.has_missed_winner:
             await self._winners.fetch_and_merge_last_write(request, until_s)
         if self._updater.should_confirm_expiry(request):
             await self._updater.confirm_expiry(request, until_s)
+
+    async def _read_replicas(self, request: AnyUpdateRequest, until_s: float) -> None:
+        await self._reader.read(request, until_s)
+        await self._updater.read_all_if_incomplete(request, until_s)
 
     def admit(self, request: AnyUpdateRequest, route: Route) -> FallbackReason | None:
         quorum = request.write
@@ -238,8 +246,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 new_write_tally(route, quorum)
             except QuorumError:  # skip the read of an update whose write would be refused
                 return FallbackReason.PLACEMENT
-        if request.is_ordinary_conditional_write and self._handover.former_coordinators(
-            request.encoded
+        if request.is_ordinary_conditional_write and (
+            self._handover.former_coordinators(request.encoded)
+            or not self._rivals.is_uncontested(request)
         ):
             return FallbackReason.PLACEMENT
         if not paxos_steps.take_ballot(self._terms, request):

@@ -1,0 +1,93 @@
+"""Conditional writes have one winner while nodes disagree on which primaries lag."""
+
+import asyncio
+from itertools import product
+
+import pytest
+
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import Key, encode_key
+from dynamo.node.extensions.updates.rivals import RivalCoordinators
+from dynamo.node.membership.lag_monitor import LagMonitor
+from tests.simulation.conditions.clients import with_bucket_types
+from tests.simulation.conditions.http_ports import HttpPorts, path_of
+from tests.simulation.conditions.races import ALWAYS_WRITABLE, RACE_TYPES
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+LINKS = LatencyProfile(base_s=(0.01, 0.02), spike_share=0)
+OPTIONS = with_bucket_types(WorldOptions(nodes=3, partitions=8, weather=LINKS), RACE_TYPES)
+BUCKET_TYPES = [ALWAYS_WRITABLE, "race-strict"]
+
+VIEWS = {
+    "only the first knows that it has recovered": [(), (0,), (0,)],
+    "only the first knows that it lags": [(0,), (), ()],
+    "only a forwarding node sees the lag": [(), (), (0,)],
+    "each primary chooses itself": [(), (0,), (0, 1)],
+}
+"""For each primary, the positions in the preference list of the nodes that it considers lagging."""
+
+
+@pytest.fixture(autouse=True)
+def _freeze_lag_status(monkeypatch):
+    monkeypatch.setattr(LagMonitor, "jobs", lambda _: {})
+
+
+def set_views(world, key, views):
+    primaries = world.node("n1").view.primaries(encode_key(key))
+    for name, positions in zip(primaries, views, strict=True):
+        lagging = world.node(name).view.lagging
+        lagging.clear()
+        lagging.update(primaries[position] for position in positions)
+    return primaries
+
+
+async def create(world, key, node, delay_s=0.0):
+    await asyncio.sleep(delay_s)
+    headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
+    return (await HttpPorts(world).ask(node, "PUT", path_of(key), headers, b"x")).status
+
+
+def race_outcomes(bucket_type, views):
+    async def scenario(world):
+        await world.start_all()
+        outcomes = set()
+        for number, delays_s in enumerate(product([0.0, 0.015, 0.04], repeat=3)):
+            key = Key(bucket_type.encode(), b"b", b"k%d" % number)
+            racers = zip(set_views(world, key, views), delays_s, strict=True)
+            statuses = await asyncio.gather(*(create(world, key, *racer) for racer in racers))
+            outcomes.add(tuple(sorted(statuses)))
+        return outcomes
+
+    return in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("bucket_type", BUCKET_TYPES)
+@pytest.mark.parametrize("views", VIEWS)
+def test_race_has_one_winner_when_lag_views_differ(bucket_type, views):
+    assert race_outcomes(bucket_type, VIEWS[views]) == {(204, 412, 412)}
+
+
+@pytest.mark.parametrize("rule", ["_bypassed_primaries", "_grant_claim", "require_no_new_claim"])
+def test_race_has_two_winners_when_a_claim_rule_is_removed(monkeypatch, rule):
+    monkeypatch.setattr(RivalCoordinators, rule, lambda *_: set())
+    assert (204, 204, 412) in race_outcomes("race-strict", VIEWS["each primary chooses itself"])
+
+
+@pytest.mark.parametrize("bucket_type", BUCKET_TYPES)
+def test_write_does_not_wait_for_a_lagging_primary_with_slow_links(bucket_type):
+    async def scenario(world):
+        await world.start_all()
+        key = Key(bucket_type.encode(), b"b", b"k")
+        first, second, _ = set_views(world, key, [(0,)] * 3)
+        for link in world.network.links_among(world.machines):
+            if first in (link.source, link.target):
+                link.base_s = 0.4
+        await asyncio.sleep(3)
+        assert world.peer_status(second, first) == "up"
+        async with asyncio.timeout(0.3):
+            assert await create(world, key, second) == 204
+
+    in_world(1, OPTIONS, scenario)
