@@ -1,6 +1,7 @@
 """Ways to build conditional writes and consistent buckets that look right."""
 
 import copy
+from contextlib import contextmanager
 from dataclasses import replace
 
 from dynamo.api.bulk import BulkRequests
@@ -16,6 +17,7 @@ from dynamo.node.extensions.coverage import dump_restorer
 from dynamo.node.extensions.updates import objects as object_updates
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
+from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.requests.writes.forwarder import WriteForwarder
 from tests.planted.replacing import replaced
 
@@ -185,9 +187,14 @@ def _with_updates(**fields):
     return replaced(DataTypeCoordinator, "update", wrong)
 
 
+@contextmanager
 def any_primary_decides():
-    """A conditional write is coordinated as a plain one is."""
-    return _with_updates(needs_first_primary=False, probes_coordinator=False)
+    """A conditional write is coordinated like a plain one: by any primary, without claims."""
+    with (
+        _with_updates(needs_first_primary=False, probes_coordinator=False),
+        replaced(RivalCoordinators, "rivals_of", lambda _: lambda *_: set()),
+    ):
+        yield
 
 
 def coordinator_is_not_probed():

@@ -11,6 +11,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.extensions.updates import handover
+from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.requests.reads.session_search import SessionSearch
 from tests.planted import condition_bugs as bugs
 from tests.simulation.support.reshaping import changed
@@ -156,7 +157,9 @@ def test_a_strict_write_meets_a_former_winner_although_searches_time_out(monkeyp
     ("bug", "first_seed"),
     [(bugs.former_coordinator_is_not_asked, 4), (bugs.former_coordinator_still_decides, 2)],
 )
-def test_half_a_handover_is_convicted(bug, first_seed):
+def test_half_a_handover_is_convicted(monkeypatch, bug, first_seed):
+    # Claims would mask these bugs, but release 0.6.0 sends none, so the handover must work alone.
+    monkeypatch.setattr(RivalCoordinators, "rivals_of", lambda *_: set())
     with bug():
         runs = map(race_through_moves, range(first_seed, first_seed + 20))
         assert any(one.rule == "winners" for clients in runs for one in clients.violations)

@@ -10,12 +10,12 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.membership.lag_monitor import LagMonitor
-from tests.simulation.conditions.clients import with_bucket_types
-from tests.simulation.conditions.http_ports import HttpPorts, path_of
-from tests.simulation.conditions.races import ALWAYS_WRITABLE, RACE_TYPES
 from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.conditions.clients import with_bucket_types
+from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
+from tests.simulation.swarm.conditions.races import ALWAYS_WRITABLE, RACE_TYPES
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 LINKS = LatencyProfile(base_s=(0.01, 0.02), spike_share=0)
 OPTIONS = with_bucket_types(WorldOptions(nodes=3, partitions=8, weather=LINKS), RACE_TYPES)
