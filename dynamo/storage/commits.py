@@ -41,10 +41,15 @@ def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
 def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
     """How many bytes a batch adds to the data that `get` reads. Metadata is not counted."""
     return sum(
-        len(one.value or b"") - len(get(one.table, one.key) or b"")
+        _row_bytes(one.key, one.value) - _row_bytes(one.key, get(one.table, one.key))
         for one in batch
         if one.table is not Table.META or one.key.startswith(TREES_PREFIX)
     )
+
+
+def _row_bytes(key: bytes, value: bytes | None) -> int:
+    # A row of a secondary index has an empty value, and keeps its data in its key.
+    return 0 if value is None else len(value or key)
 
 
 def may_use_reserve(
@@ -53,6 +58,7 @@ def may_use_reserve(
     """Whether a batch may use the space that is reserved for a full disk.
 
     It may if it adds no bytes, or is a `RemovalBatch` that adds at most `spare_bytes`.
+    `docs/design/storage.md` lists how this rule applies to each writer.
     """
     return added_bytes(batch, get) <= (spare_bytes if isinstance(batch, RemovalBatch) else 0)
 

@@ -40,7 +40,7 @@ Batch = Sequence[Operation]
 
 
 class RemovalBatch(list[Operation]):
-    """A batch in which no key's content grows, so it may use a part of a full disk's reserve.
+    """A batch that removes content from its keys, so it may use part of a full disk's reserve.
 
     It can still add bytes, up to `Engine.spare_bytes`: clocks grow, and replaced chunks may have to
     stay for a while.
@@ -93,6 +93,8 @@ class Engine(PageCache, Protocol):
 
     Promises:
         * A batch is all or nothing, and batches become durable in the order of `commit` calls.
+          The exception is a large removal on a full disk: a failure or crash may leave rows in
+          `CHUNKS` that nothing refers to. `chunks/sweep.py` deletes them.
         * Reads see committed batches only: what a read returned survives a crash.
         * `on_commit` never runs inside `commit`. After it ran without error the batch is durable
           (to the degree the adapter was told: "fsync" or "os").

@@ -33,7 +33,6 @@ from dynamo.core.encoding.codec import (
     supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
-from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.versioning.actors import DotGenerator
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -363,27 +362,6 @@ class ObjectStore(ObjectReader):
             derived_table.proves_object_exists(key) for derived_table in self._derived_tables
         )
 
-    def remove_if_unchanged(self, key: bytes, expected: bytes, on_done: OnCommit) -> bool:
-        """Remove an object if its newest state is still `expected`; returns whether it is.
-
-        All other replicas must hold that state. `on_done` is called once the object is durably
-        gone, or soon if it has changed and stays.
-
-        Raises:
-            Overloaded: too much waits for the disk; nothing was removed.
-            StorageError: the disk cannot be read.
-        """
-        if highest_counter([clock := clock_of(expected)], self.dot_generator.actor):
-            self._before_removal(
-                [clock], has_values=has_non_tombstone_value(decode_siblings(expected))
-            )
-        change = self._change_of(key, {})
-        is_expected = change.before == expected
-        if is_expected:
-            change.after = b""
-        self._commit((change,), on_done, {})
-        return is_expected
-
     def drop_unread_objects(self, digests: Mapping[bytes, int], on_done: OnCommit) -> int:
         """Remove objects that other nodes hold, in one commit and without reading them.
 
@@ -458,19 +436,16 @@ class ObjectStore(ObjectReader):
         return kept
 
     def _queue_collected(self, batch: Sequence[ObjectChange], awaited: _Awaited) -> None:
-        self._before_removal([clock_of(change.before) for change in batch], has_values=False)
+        self._before_removal([clock_of(change.before) for change in batch])
         digests = [change.before_digest for change in batch if change.before]
         self._collected.add(digests, asyncio.get_running_loop().time())
         self._queue(batch, awaited)
 
-    def _before_removal(self, clocks: Iterable[bytes], *, has_values: bool) -> None:
+    def _before_removal(self, clocks: Iterable[bytes]) -> None:
         actor = self.dot_generator.actor
-        if has_values or not self.dot_generator.could_have_issued(
-            {actor: highest_counter(clocks, actor)}
-        ):
-            # The key's next write starts from an empty state. With the same actor, its clock would
-            # supersede a value that still exists elsewhere, and replicas that know higher dots of
-            # the actor would discard the write as already seen.
+        if not self.dot_generator.could_have_issued({actor: highest_counter(clocks, actor)}):
+            # The key's next write starts from an empty state. Replicas that know higher dots of
+            # this actor would discard that write as already seen.
             self.dot_generator.renew_actor()
 
     def mark_lost(self, key: bytes, on_done: OnCommit) -> None:
@@ -565,13 +540,14 @@ class ObjectStore(ObjectReader):
     def _counts_as_removal(self, change: ObjectChange) -> bool:
         """Whether a change counts as a removal, which may use the disk reserve.
 
-        It does if the key's content does not grow here, or if its coordinator has announced a
-        removal.
+        It does if the key's content shrinks or is empty afterwards, or if its coordinator has
+        announced a removal. Rewriting content of the same size frees nothing.
         """
         if not change.after or self.space.is_reserve_allowed(change.storage_key):
             return True
         before, after = map(decode_siblings, (change.before, change.after))
-        return content_bytes(after) <= content_bytes(before)
+        left_bytes = content_bytes(after)
+        return left_bytes == 0 or left_bytes < content_bytes(before)
 
     def _ended(
         self, changes: list[ObjectChange], followers: list[OnCommit], error: StorageError | None

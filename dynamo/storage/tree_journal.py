@@ -20,7 +20,7 @@ refuses A and takes B, a start finds rows 6 and 8, and uses only snapshots from 
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -215,6 +215,19 @@ class TreeJournal:
             for key, record in zip(storage_keys, map(self.record_at, storage_keys), strict=True)
             if record != b""
         ]
+
+    def reduce_row(self, row: _Row, kept: Container[bytes]) -> Operation:
+        """The operation that leaves only the current entries of the `kept` storage keys in a row.
+
+        It deletes a row that has none. A damaged row is kept as it is, because it tells the next
+        start that entries may be missing.
+        """
+        if (changes := decode_journal_row(*row)) is None:
+            return PutRow(Table.META, *row)
+        left = [one for one in changes if one[0] in kept and self.record_at(one[0]) == one[1]]
+        if not left:
+            return DeleteRow(Table.META, row[0])
+        return PutRow(Table.META, row[0], seal(row[0], b"", _encode(left)))
 
 
 def journal_row_key(number: int) -> bytes:

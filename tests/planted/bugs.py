@@ -201,7 +201,9 @@ def collects_tombstones_early() -> Iterator[None]:
                     state = it._objects.newest_state(key)
                     if state is not None and is_dead(state, 0):
                         with suppress(Overloaded):  # the next round tries again
-                            it._objects.remove_if_unchanged(key, state, lambda error: None)
+                            it._objects.collect_dead_objects(
+                                [key], lambda *_: True, lambda error: None
+                            )
             await asyncio.sleep(1.0)
 
         return step

@@ -15,6 +15,7 @@ from dynamo.storage.disk.log import log_files, logged_store
 from dynamo.storage.disk.log.checkpoint import Checkpoint
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
 from dynamo.storage.hints.hints import HintStore
+from dynamo.storage.tree_index import state_digest
 from tests.planted.replacing import replaced
 
 
@@ -36,7 +37,9 @@ def drops_old_copies_when_the_move_begins():
                     n = len(view.primaries(key)) if key else 0
                     sets = view.ring.preference_list(partition, n).sets if n else ()
                     if sets and view.me not in sets[1] and (state := objects.get(key)):
-                        objects.remove_if_unchanged(key, state, lambda _error: None)
+                        objects.drop_unread_objects(
+                            {key: state_digest(key, state)}, lambda _error: None
+                        )
             await right(orphans)
 
         return step

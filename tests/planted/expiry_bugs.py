@@ -22,9 +22,7 @@ def drops_by_time() -> Iterator[None]:
     async def look(it):
         async for _, expired in it._paced(list(it._store.partitions_with_entries())):
             for key in it._store.keys_in(expired).values():
-                it._objects.remove_if_unchanged(
-                    key, it._objects.newest_state(key), lambda error: None
-                )
+                it._objects.collect_dead_objects([key], lambda *_: True, lambda error: None)
 
     with replaced(ExpiredKeyCollector, "scan", lambda _: look):
         yield

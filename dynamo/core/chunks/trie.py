@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TypeAlias
 
-from dynamo.core.chunks.chunk import ChunkId, ChunkRef, LeafChunk, trie_path_of
-from dynamo.core.chunks.workspace import ChunkSource, ChunkWorkspace
+from dynamo.core.chunks.chunk import ChunkRef, LeafChunk, trie_path_of
+from dynamo.core.chunks.workspace import ChunkWorkspace
 
 Trie: TypeAlias = ChunkRef | None
 _Pair: TypeAlias = tuple[bytes, bytes]
@@ -95,19 +95,6 @@ def differing_keys(workspace: ChunkWorkspace, one: Trie, other: Trie) -> Iterato
                 del ours[-1]
             if right and right[0] == key:
                 del theirs[-1]
-
-
-def contains_chunk(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) -> bool:
-    """Whether the trie under `root` contains the chunk at `path`.
-
-    Loads only the chunk's ancestors.
-    """
-    while root != chunk_id:
-        above = source.load(root)
-        if isinstance(above, LeafChunk) or (child := above.child_for_path(path)) is None:
-            return False
-        root = child.id
-    return True
 
 
 def _leaf_for(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> dict[bytes, bytes]:

@@ -47,6 +47,8 @@ class Feature(enum.Enum):
     CONSISTENT_BUCKETS = 6, "a consistent bucket"
     STORED_TREES = 6, "a stored hash tree"
 
+    SETTLED_READS = 7, "a linearizable read that needs no disk space"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

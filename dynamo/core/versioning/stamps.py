@@ -60,12 +60,14 @@ class OrderPosition(Struct, gc=False):
             cluster issued.
         is_agreed: a majority holds exactly the state that the update read.
         is_blind: the update is a plain SET over stamped values, which it need not decode.
+        is_settled: no node holds an earlier write that the update has not read.
     """
 
     stamp: bytes
     base: bytes
     is_agreed: bool
     is_blind: bool = False
+    is_settled: bool = False
 
     def can_skip_restamping(self, *, deletes: bool) -> bool:
         """Whether an update that changes nothing may answer without writing a new stamp.
@@ -75,6 +77,8 @@ class OrderPosition(Struct, gc=False):
         answer would be wrong. A delete must also outrank failed writes derived from `base`, and
         failed SETs up to the floor (the replicas' lower bound for new stamps).
         """
+        if self.is_settled and self.base and not deletes:
+            return True
         has_same_root = self.base[:_ROOT_BYTES] == self.stamp[:_ROOT_BYTES]
         if term := term_of(self.base):
             return term == term_of(self.stamp) and (has_same_root or not deletes)

@@ -40,6 +40,7 @@ from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.regions import RegionReplication
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
+from dynamo.node.extensions.space.settled_keys import SettledKeyChecker
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.empty_collections import CollectionSiblingMerger
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
@@ -274,7 +275,14 @@ class NodeAssembly(LowerLayers, ABC):
                 ctx, view, time, replica, modes, terms, workspaces, self.script_runner, objects
             ),
             writer,
-            UpdateWriter(ctx, writer, workspaces, chunks, self._space),
+            UpdateWriter(
+                ctx,
+                writer,
+                workspaces,
+                chunks,
+                self._space,
+                SettledKeyChecker(ctx, view, senders.send),
+            ),
             winners,
             handover,
             rivals,

@@ -11,8 +11,11 @@ A checkpoint of some partitions has these steps, and a crash may come between an
 3. Store the snapshots, without the trees if a gap in the journal has invalidated them meanwhile.
 4. Remove the journal rows that all snapshots include.
 
-If disk space is short, the journal is emptied from its beginning instead, in small batches that may
-use the disk's reserve. That frees the journal's space, and invalidates the snapshots.
+If disk space is short, the journal is *drained* from its beginning instead, which frees its space
+and invalidates the snapshots. Draining never uses the disk reserve: a new index entry can split a
+page, so it is data like any other. An entry that does not fit is *deferred* and stays in its row,
+while the rows of later removals are still drained. A pass over the journal defers all later changes
+of that key too, or a restart would replay the old entry over a newer one.
 """
 
 import asyncio
@@ -23,12 +26,12 @@ from functools import partial
 from itertools import filterfalse
 from typing import Final
 
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NoDiskSpace
 from dynamo.node.calls import await_commit
 from dynamo.node.part import Job, Part
 from dynamo.node.tasks import wait_for_event
 from dynamo.storage import tree_journal
-from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation, RemovalBatch
+from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import next_storage_key
 from dynamo.storage.tables import Table
@@ -70,6 +73,12 @@ _PAGE_BYTES: Final = 2**20
 _SHORT_ROWS_AT_ONCE: Final = 16
 _SHORT_PAGE_BYTES: Final = 2**16
 
+_INSERT_BYTES: Final = 2**17
+"""The free space that draining needs to add index entries: enough for each to split a page."""
+
+_STALE_ENTRIES_MAX: Final = 64
+"""Draining starts a new pass once this many deferred entries have changed again."""
+
 PAUSE_S: Final = 0.05
 """The pause between checkpoints that only replace missing or invalid snapshots of hash trees."""
 
@@ -100,6 +109,9 @@ class TreeCheckpointer(Part):
         self._turns = min(self._partitions, _TURNS_MAX)
         self._header_row: Operation | None = None
         self._trimmed = tree_journal.PREFIX  # no journal row is left before this storage key
+        self._drained = tree_journal.PREFIX  # the position of the current drain pass
+        self._deferred: set[bytes] = set()
+        self._stale_entries = 0
         self._is_due = asyncio.Event()
         self.wake = trees.on_checkpoint_due = self._is_due.set
         self._turn_bytes = JOURNAL_BYTES // self._turns
@@ -162,6 +174,7 @@ class TreeCheckpointer(Part):
             Overloaded: too many writes wait for the disk.
         """
         trees, journal, rows_max = self._trees, self._journal, turns * ROWS_AT_ONCE
+        self._restart_drain()
         number = journal.next_number
         snapshots = {one: take_snapshot(number, trees.trees_of(one)) for one in partitions}
         await await_commit(trees.call_when_durable)
@@ -183,8 +196,9 @@ class TreeCheckpointer(Part):
         self._header_row = header_row
         trees.stored.note_snapshots_stored(snapshots)
         stop = journal_row_key(min(trees.stored.numbers))
-        while old := await self._first_rows(stop, 4 * rows_max, _PAGE_BYTES):
-            await self._remove_rows(old)
+        while old := await self._read_rows(self._trimmed, stop, 4 * rows_max, _PAGE_BYTES):
+            await self._commit([DeleteRow(Table.META, key) for key, _ in old])
+            self._trimmed = next_storage_key(old[-1][0])
 
     async def _drain(self) -> bool:
         """Move the journal's oldest rows to the index, to free disk space.
@@ -193,23 +207,60 @@ class TreeCheckpointer(Part):
         """
         journal = self._journal
         journal.new_bytes = 0
-        rows = await self._first_rows(
-            journal_row_key(journal.next_number), ROWS_AT_ONCE, _SHORT_PAGE_BYTES
-        )
-        if not rows:
-            return False
-        entries = journal.index_write_operations(journal.storage_keys_changed_by(rows))
-        stores = [
-            self._store_entries(RemovalBatch(entries[at : at + _SHORT_ROWS_AT_ONCE]))
-            for at in range(0, len(entries), _SHORT_ROWS_AT_ONCE)
-        ]
-        for outcome in await asyncio.gather(*stores, return_exceptions=True):
-            if isinstance(outcome, BaseException):
+        stop = journal_row_key(journal.next_number)
+        rows = await self._read_rows(self._drained, stop, ROWS_AT_ONCE, _SHORT_PAGE_BYTES)
+        if rows:
+            await self._store_or_defer(journal.storage_keys_changed_by(rows))
+            await self._reduce_rows(rows)
+            self._drained = next_storage_key(rows[-1][0])
+        if len(rows) == ROWS_AT_ONCE or sum(len(row[1]) for row in rows) > _SHORT_PAGE_BYTES:
+            return True
+        if self._deferred and (self._can_insert or self._stale_entries >= _STALE_ENTRIES_MAX):
+            self._restart_drain()
+        return False
+
+    def _restart_drain(self) -> None:
+        self._drained, self._stale_entries = self._trimmed, 0
+        self._deferred.clear()
+
+    @property
+    def _can_insert(self) -> bool:
+        return self._engine.size.room_bytes >= _INSERT_BYTES
+
+    async def _store_or_defer(self, storage_keys: Sequence[bytes]) -> None:
+        """Store the journal's entries for these keys in the index, as far as they fit."""
+        engine = self._engine
+        keys = [key for key in storage_keys if key not in self._deferred]
+        self._stale_entries += len(storage_keys) - len(keys)
+        entries = self._journal.index_write_operations(keys)
+        if not self._can_insert:
+            puts = [entry.key for entry in entries if entry.value is not None]
+            held = await engine.steps.run(engine.get_all, Table.TREES, puts)
+            self._deferred.update(key for key, old in zip(puts, held, strict=True) if old is None)
+            entries = [entry for entry in entries if entry.key not in self._deferred]
+        step = _SHORT_ROWS_AT_ONCE
+        batches = [entries[at : at + step] for at in range(0, len(entries), step)]
+        outcomes = await asyncio.gather(*map(self._store_entries, batches), return_exceptions=True)
+        for batch, outcome in zip(batches, outcomes, strict=True):
+            if isinstance(outcome, NoDiskSpace):
+                self._deferred.update(entry.key for entry in batch)
+            elif isinstance(outcome, BaseException):
                 raise outcome
-        journal.invalidate_snapshots()
-        self._header_row = None
-        await self._remove_rows(rows, [DeleteRow(Table.META, HEADER_KEY), *self._incompleteness()])
-        return len(rows) == ROWS_AT_ONCE or sum(len(row[1]) for row in rows) > _SHORT_PAGE_BYTES
+
+    async def _reduce_rows(self, rows: Sequence[_Row]) -> None:
+        """Remove everything but the deferred entries from these journal rows."""
+        batch: list[Operation] = []
+        for key, record in rows:
+            if not self._deferred:
+                batch.append(DeleteRow(Table.META, key))
+            elif (left := self._journal.reduce_row((key, record), self._deferred)).value != record:
+                batch.append(left)
+        if batch:
+            self._journal.invalidate_snapshots()
+            self._header_row = None
+            await self._commit([*batch, DeleteRow(Table.META, HEADER_KEY), *self._incompleteness()])
+        else:
+            await asyncio.sleep(0)  # a pass that commits nothing must not block the event loop
 
     def _oldest_first(self) -> list[int]:
         """All partitions, by the age of their snapshots."""
@@ -228,8 +279,8 @@ class TreeCheckpointer(Part):
         """
         return [] if self._trees.complete else [DeleteRow(Table.META, COMPLETE_MARK)]
 
-    async def _first_rows(self, stop: bytes, limit: int, bytes_max: int) -> list[_Row]:
-        engine, start = self._engine, self._trimmed
+    async def _read_rows(self, start: bytes, stop: bytes, limit: int, bytes_max: int) -> list[_Row]:
+        engine = self._engine
         if start >= stop:
             return []
         rows = await engine.steps.run(engine.scan, Table.META, start, stop, limit, bytes_max)
@@ -240,10 +291,6 @@ class TreeCheckpointer(Part):
     async def _store_entries(self, entries: Batch) -> None:
         await self._commit(entries)
         self._journal.forget_stored_entries(entries)
-
-    async def _remove_rows(self, rows: Sequence[_Row], further: Batch = ()) -> None:
-        await self._commit([*(DeleteRow(Table.META, key) for key, _ in rows), *further])
-        self._trimmed = next_storage_key(rows[-1][0])
 
     async def _commit(self, batch: Batch) -> None:
         await await_commit(partial(self._engine.commit, batch))

@@ -15,7 +15,7 @@ import shutil
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import lmdb
 
@@ -38,6 +38,14 @@ _MAP_RESERVE_BYTES_MAX: Final = 2**24
 That part is 1/16 of the map within these bounds, and never more than a quarter. The reserve file
 cannot replace it: deleting that file frees disk space, but no space in the map. The reserve for
 storing ring placements is additional.
+"""
+
+_REWRITE_RESERVE_BYTES_MAX: Final = 2**25
+"""The most space that is kept free for rewriting the chunks of a large collection.
+
+Removing scattered members can replace every chunk of a collection, and the old chunks are freed
+only after the new ones are stored. So the reserve grows by the size of the stored chunks, up to
+this limit or a quarter of the store.
 """
 
 _NODE_BYTES: Final = 16  # the most bytes that LMDB adds to a key and its value
@@ -73,6 +81,13 @@ def table_pages_bytes(transaction: lmdb.Transaction, tables: Iterable["lmdb._Dat
     )
 
 
+class UsedSpace(NamedTuple):
+    """The size of the pages of all tables, and of the chunk table alone."""
+
+    total_bytes: int
+    chunk_bytes: int
+
+
 class LmdbSpace:
     """Tracks the used, free and reserved space of one store.
 
@@ -82,9 +97,9 @@ class LmdbSpace:
         used_bytes: the size of the pages that the tables use.
     """
 
-    def __init__(self, env: lmdb.Environment, data: Path, used_bytes: int, partitions: int) -> None:
+    def __init__(self, env: lmdb.Environment, data: Path, used: UsedSpace, partitions: int) -> None:
         self.partitions = partitions
-        self.file_bytes = self.used_bytes = 0
+        self.file_bytes = self.used_bytes = self._chunk_bytes = 0
         self._env = env
         self._page_bytes = env.stat()["psize"]
         size_bytes = env.info()["map_size"]
@@ -96,11 +111,11 @@ class LmdbSpace:
         self._reserved_end = 0
         self._allocated_end = 0
         self._file = os.open(data, os.O_RDWR)
-        self.measure(used_bytes)
+        self.measure(used)
 
-    def measure(self, used_bytes: int) -> None:
-        """Update the sizes after a commit. `used_bytes` is what the tables now take."""
-        self.used_bytes = used_bytes
+    def measure(self, used: UsedSpace) -> None:
+        """Update the sizes after a commit."""
+        self.used_bytes, self._chunk_bytes = used
         self.file_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
 
     @property
@@ -115,13 +130,15 @@ class LmdbSpace:
     @property
     def free_bytes_for_data(self) -> int:
         """How much more data fits, in unused pages and in new ones."""
-        return max(self._end_of_data - self.used_bytes, 0)
+        end = self._end_of_data
+        rewrite_bytes = min(self._chunk_bytes, end // 4, _REWRITE_RESERVE_BYTES_MAX)
+        return max(end - rewrite_bytes - self.used_bytes, 0)
 
     @property
     def spare_bytes(self) -> int:
-        """The bytes that a removal may add: `free_bytes_for_data` plus up to half of the reserve.
+        """The bytes that a removal may add: all unused space except half of the fixed reserve.
 
-        The reserve is the part of LMDB's map that is kept for deletions. If the disk fills up
+        That reserve is the part of LMDB's map that is kept for deletions. If the disk fills up
         before the map does, the reserve file provides the half that must stay free.
         """
         half_bytes = min(self._map_reserve_bytes // 2, reserve.BYTES_MIN)
@@ -129,7 +146,7 @@ class LmdbSpace:
 
     @property
     def _end_of_data(self) -> int:
-        """The size to which LMDB's map and the disk let the file grow, minus the reserve."""
+        """The size to which LMDB's map and the disk let the file grow, minus the fixed reserve."""
         disk = os.fstatvfs(self._file)
         on_disk_bytes = max(self.file_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize
         return min(self._end_in_map, on_disk_bytes - reserve.reserved_disk_bytes(self.partitions))

@@ -27,7 +27,12 @@ from dynamo.storage.disk.lmdb_files import (
 )
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_read_ahead import file_range_of_value, read_ahead, read_all_ahead
-from dynamo.storage.disk.lmdb_space import LmdbSpace, choose_map_size_bytes, table_pages_bytes
+from dynamo.storage.disk.lmdb_space import (
+    LmdbSpace,
+    UsedSpace,
+    choose_map_size_bytes,
+    table_pages_bytes,
+)
 from dynamo.storage.free_space import is_nearly_full, target_free_bytes
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import KeyRange, Table, TableKeys
@@ -132,7 +137,7 @@ class LmdbStore:
             if sync:
                 self._env.sync(True)
             with self._env.begin() as reading:
-                self.space = LmdbSpace(self._env, data, self._used_bytes(reading), partitions)
+                self.space = LmdbSpace(self._env, data, self._used_space(reading), partitions)
             opened.callback(self.space.close)
             self._page_bytes: int = self._env.stat()["psize"]
             self._file = os.open(data, os.O_RDONLY)
@@ -305,10 +310,10 @@ class LmdbStore:
                         seal(_POSITION_KEY, _POSITION_KEY, payload),
                         db=self._positions,
                     )
-                used_bytes = self._used_bytes(writing)
+                used = self._used_space(writing)
                 if (
                     not use_reserve
-                    and used_bytes - self.space.used_bytes > self.space.free_bytes_for_data
+                    and used.total_bytes - self.space.used_bytes > self.space.free_bytes_for_data
                 ):
                     raise NoDiskSpace("no room on the disk, or within map_bytes_max")
         except lmdb.Error as error:
@@ -316,10 +321,13 @@ class LmdbStore:
                 raise NoDiskSpace(f"no room on the disk: {error}") from error
             raise
         self.position = position or self.position
-        self.space.measure(used_bytes)
+        self.space.measure(used)
 
-    def _used_bytes(self, transaction: lmdb.Transaction) -> int:
-        return table_pages_bytes(transaction, self._tables.values())
+    def _used_space(self, transaction: lmdb.Transaction) -> UsedSpace:
+        return UsedSpace(
+            table_pages_bytes(transaction, self._tables.values()),
+            table_pages_bytes(transaction, [self._tables[Table.CHUNKS]]),
+        )
 
     def _is_out_of_space(self, error: Exception) -> bool:
         """Whether an error only means a full disk: nothing was lost, and a smaller batch may fit.

@@ -14,13 +14,15 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.dumps.contents import RestorePageRequest
-from dynamo.core.encoding.codec import stamps_in
+from dynamo.core.encoding.codec import encode_siblings, encode_value, stamps_in
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
-from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, RequestError
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, OutOfSpace, RequestError
+from dynamo.node.calls import await_commit
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import held, holders, primaries
@@ -492,3 +494,54 @@ def test_below_level_6_a_consistent_bucket_is_neither_created_nor_written():
             with pytest.raises(LevelTooLow, match="level 6"):
                 await request
         assert not holders(world, KEY)
+
+
+# -- full disks ----------------------------------------------------------------------------------
+
+
+async def restart_with_full_disks(world, coordinator, reserve_bytes=0):
+    """Fill all disks, and restart a node so that it has a new term and a new actor."""
+    await asyncio.sleep(1)
+    for machine in world.machines.values():
+        machine.disk.full, machine.disk.reserve_bytes = True, reserve_bytes
+    world.crash(coordinator)
+    await world.start(coordinator)
+    await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize("options", [THREE, FIVE], ids=["three nodes", "five nodes"])
+def test_reading_a_settled_key_needs_no_disk_space(options):
+    @story(options)
+    async def _(world, first, second, *_others):
+        await created(world, first)
+        await restart_with_full_disks(world, first)
+        assert bodies(await read(world, second, KEY)) == [b"old"]
+
+
+def test_a_read_that_must_rewrite_its_key_leaves_the_last_of_the_reserve_for_deletes():
+    @story()
+    async def _(world, first, _second, third):
+        old = await created(world, first)
+        world.crash(third)
+        await restart_with_full_disks(world, first, reserve_bytes=2**14)
+        with pytest.raises(OutOfSpace):
+            await read(world, first, KEY)
+        assert await remove(world, first, KEY, if_match(old))
+
+
+@pytest.mark.parametrize("is_hint", [False, True], ids=["copy", "hint"])
+def test_a_key_is_not_settled_while_a_former_primary_holds_an_unseen_write(is_hint):
+    @story(replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)))
+    async def _(world, first, second, _third, other, _last):
+        await created(world, first)
+        await restart_with_full_disks(world, first)
+        world.machines[other].disk.full = False
+        stores, key = world.node(other).stores, encode_key(KEY)
+        unseen = encode_siblings(EMPTY.write(b"stranded", encode_value(Value(body=b"new")), {}, 0))
+        if is_hint:
+            now_ms = world.node(other).wall_ms()
+            await await_commit(partial(stores.hints.merge, second, key, unseen, now_ms))
+        else:
+            await await_commit(partial(stores.objects.merge, key, unseen))
+        with pytest.raises(OutOfSpace):
+            await read(world, first, KEY)

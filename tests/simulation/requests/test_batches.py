@@ -15,6 +15,7 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
+from dynamo.storage.tree_index import state_digest
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
 from tests.simulation.support.scenario import in_world
@@ -193,7 +194,7 @@ def test_a_batch_reads_what_one_replica_has_missed_and_repairs_it(behind):
         await put_many(world, KEYS, W3)
         store = world.node(behind).stores.objects
         for key in map(encode_key, KEYS[::2]):
-            store.remove_if_unchanged(key, store.get(key), lambda error: None)
+            store.drop_unread_objects({key: state_digest(key, store.get(key))}, lambda error: None)
         await asyncio.sleep(0.1)
         assert await get_many(world, KEYS) == names(KEYS)
         await asyncio.sleep(1)

@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from itertools import product
+from unittest.mock import patch
 
 import pytest
 
@@ -18,6 +19,7 @@ from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_for_error
 from dynamo.node.extensions.space.evictor import Evictor
+from dynamo.node.extensions.space.replica_survey import EvictionReplicaReader
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, primaries, wrong_ledgers
 from tests.simulation.support.redis_clients import redis
@@ -542,3 +544,18 @@ def test_an_expired_key_stays_while_a_majority_in_reach_does_not_answer(monkeypa
             await until(lambda: len(unanswered) >= 2, within_s=20)
             assert not world.sum_counters()["expired_keys_replaced"]
         await replaced(world)
+
+
+def test_half_of_the_primaries_are_no_majority_for_eviction():
+    async def time_out(*_args):
+        return {}
+
+    @story()
+    async def _(world):
+        pair = key("pairs")
+        node = world.node(next(iter(primaries(world.node("n1"), pair))))
+        await put(world, "n1", pair)
+        await until(lambda: not node.stores.may_have_lost(encode_key(pair)), within_s=20)
+        reader = EvictionReplicaReader(node.ctx, node.view, node.stores, None, None)
+        with patch("dynamo.node.extensions.space.replica_survey.call_all", time_out):
+            assert await reader.ask_clocks([encode_key(pair)]) == [None]

@@ -10,6 +10,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, Key, NodeId, encode_key
+from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
@@ -30,6 +31,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tombstones import TombstoneStore
+from dynamo.storage.tree_index import state_digest
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.node import replicas
 from tests.unit.node.asking import ask
@@ -131,7 +133,13 @@ class Member:
 
     async def forget(self, key: bytes, state: bytes) -> None:
         told: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        assert self.objects.remove_if_unchanged(key, state, told.set_result)
+        assert self.objects.newest_state(key) == state
+        if is_dead(state, 0):
+            assert not self.objects.collect_dead_objects([key], lambda *_: True, told.set_result)
+        else:
+            assert self.objects.drop_unread_objects(
+                {key: state_digest(key, state)}, told.set_result
+            )
         assert await told is None
 
     async def keep_hint(self, key: bytes, state: bytes, target: NodeId) -> None:

@@ -176,7 +176,7 @@ async def test_a_full_disk_frees_the_chunks_of_a_removed_key(monkeypatch):
         schedule.write()
         schedule.settle()
     schedule.disk.full = True
-    schedule.objects.remove_if_unchanged(schedule.key, schedule.objects.get(schedule.key), ignore)
+    schedule.objects.collect_dead_objects([schedule.key], lambda *_: True, ignore)
     schedule.settle()
     assert not schedule.disk.count(Table.CHUNKS)
 
@@ -206,7 +206,7 @@ async def test_large_members_are_stored_and_freed_a_few_at_a_time():
         commit()
     schedule.objects.merge(key, encode_siblings(state), ignore)
     commit()
-    schedule.objects.remove_if_unchanged(key, schedule.objects.get(key), ignore)
+    schedule.objects.collect_dead_objects([key], lambda *_: True, ignore)
     while engine.queue:
         commit()
         schedule.free()

@@ -18,6 +18,7 @@ from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDis
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import DeadKeyEntry, TombstoneStore
+from dynamo.storage.tree_index import state_digest
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, blind, deleted, key, state, write_one
 
 K = key(b"k")
@@ -50,7 +51,11 @@ class Listed:
 
     async def forget(self, key, state):
         told = Told()
-        assert self.store.remove_if_unchanged(key, state, told)
+        assert self.store.newest_state(key) == state
+        if is_dead(state, 0):
+            assert not self.store.collect_dead_objects([key], lambda *_: True, told)
+        else:
+            assert self.store.drop_unread_objects({key: state_digest(key, state)}, told)
         await told.error()
 
     def listed(self):
@@ -253,7 +258,11 @@ class ListAndObjects(RuleBasedStateMachine):
         newest = self.listed.store.newest_state(key)
         if newest is not None and is_dead(newest, 0):
             assert self.on_loop(
-                lambda: self.listed.store.remove_if_unchanged(key, newest, lambda error: None)
+                lambda: (
+                    not self.listed.store.collect_dead_objects(
+                        [key], lambda _key, held: held == newest, lambda error: None
+                    )
+                )
             )
 
     @rule()

@@ -45,7 +45,7 @@ async def test_what_is_forgotten_is_in_neither():
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
     told = Told()
-    opened.store.remove_if_unchanged(KEYS[0], state(A, b"1"), told)
+    opened.store.collect_dead_objects([KEYS[0]], lambda *_: True, told)
     assert await told.error() is None
     assert opened.root == 0
     assert opened.trees.index.page(PARTITION, b"", 10) == ([], False)
@@ -151,8 +151,8 @@ def test_a_tree_loaded_with_writes_going_on_is_the_one_of_the_objects(before, me
         if what == "write" and isinstance(on, bytes):
             write_one(opened.store, on, blind(b"x"), lambda error: None)
         elif what == "forget" and isinstance(on, bytes):
-            if (newest := opened.store.newest_state(on)) is not None:
-                opened.store.remove_if_unchanged(on, newest, lambda error: None)
+            if opened.store.newest_state(on) is not None:
+                opened.store.collect_dead_objects([on], lambda *_: True, lambda error: None)
         elif what == "page" and isinstance(on, int):
             return opened.trees.load_page(PARTITION, on)
         await asyncio.sleep(0)

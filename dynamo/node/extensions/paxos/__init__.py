@@ -33,7 +33,8 @@ The rules
    later write.
 6. An update that changes nothing answers without a write only if the state that it read is final:
    no failed earlier write can still replace it (`OrderPosition`). Otherwise it writes the same
-   content under a new stamp. An update that finds its key expired writes a tombstone.
+   content under a new stamp. An update that finds its key expired writes a tombstone. When space
+   is short, it first tries to prove that no such write exists (`../space/settled_keys.py`).
 7. A stamped write may lose to a higher stamp, and the values that it has replaced are then lost
    too. So it replaces a value without a stamp only if a majority had that value when they accepted
    the update's ballot.

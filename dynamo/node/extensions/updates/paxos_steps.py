@@ -17,6 +17,7 @@ from dynamo.core.versioning.stamps import (
     cluster_of,
     highest_stamps,
     is_uninherited_stamp,
+    stamp_after,
     term_of,
 )
 from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
@@ -102,7 +103,19 @@ def assign_stamp(
     is_agreed = _is_agreed(request, found)
     if unstamped and not (is_agreed or _is_replicated(request, unstamped)):
         raise NeedsWriteBack(found)
-    return OrderPosition(stamp, b"" if unstamped else base, is_agreed)
+    return OrderPosition(
+        stamp, b"" if unstamped else base, is_agreed, is_settled=attempt.is_settled
+    )
+
+
+def would_restamp(request: AnyUpdateRequest) -> bool:
+    """Whether an update would rewrite the stamped value that it has read even without a change."""
+    if request.attempt.term is None or not request.mode.is_stamped:
+        return False
+    ballot = request.attempt.read_condition
+    base, unstamped = _base_of(request.state, cluster_of(ballot))
+    position = OrderPosition(stamp_after(base, ballot, 0), base, _is_agreed(request, request.state))
+    return bool(base) and not unstamped and not position.can_skip_restamping(deletes=False)
 
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:

@@ -42,6 +42,7 @@ class UpdateAttempt(WriteAttempt):
         round_trip_s: how long a majority takes to answer (`Updater._estimate_round_trip`).
         is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.
         replicated_version: the stamp and clock of a state that a majority has stored.
+        is_settled: its read has found every earlier write (`../space/settled_keys.py`).
         pauses_left: how often its work on a large collection may still yield to the event loop.
         check_space: called with the key's state before and after the update, and the size of the
             new chunks. Raises `OutOfSpace`.
@@ -63,6 +64,7 @@ class UpdateAttempt(WriteAttempt):
 
     # Set when the update is applied, before the phase becomes SENT or `WritingPhase`.
     is_read_timed: bool = False
+    is_settled: bool = False
     pauses_left: int = 4
     check_space: Callable[[Siblings, Siblings, int], None] | None = None
     updated: UpdateOutcome | None = None

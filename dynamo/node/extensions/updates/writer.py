@@ -34,6 +34,8 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
 from dynamo.node.extensions.collections.workspaces import ChunkWorkspaceProvider
 from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
+from dynamo.node.extensions.space.settled_keys import SettledKeyChecker
+from dynamo.node.extensions.updates.paxos_steps import would_restamp
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.phases import WritingPhase
 from dynamo.node.requests.writes.writer import Writer
@@ -48,6 +50,9 @@ In so large an update, new chunks may be stored before the chunks that they repl
 
 _TOMBSTONE_BYTES: Final = 2**12
 
+_KEPT_FOR_REMOVALS_BYTES: Final = 2**15
+"""An update that neither adds nor frees content must leave room for removals of this size."""
+
 _KNOWN_CHUNK_HOLDERS_MAX: Final = 2**12
 
 
@@ -61,8 +66,10 @@ class UpdateWriter:
         workspaces: ChunkWorkspaceProvider,
         copier: ChunkCopier,
         space: QuorumDiskSpaceChecker,
+        settled_keys: SettledKeyChecker,
     ) -> None:
         self.space = space
+        self._settled_keys = settled_keys
         self._ctx = ctx
         self._writer = writer
         self._workspaces = workspaces
@@ -81,6 +88,10 @@ class UpdateWriter:
                 if type(request.change) is GroupUpdate:
                     # Not `NotReady`: that error would make a forwarding node try another primary.
                     raise Overloaded("space is short, so each command is judged alone")
+                if not attempt.is_settled and would_restamp(request):
+                    attempt.is_settled = await self._settled_keys.is_settled(
+                        request.encoded, attempt.read_condition, request.state.clock(), until_s
+                    )
                 spaces = await self.space.ask_free_space(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_space_and_prefetch(request)
@@ -157,6 +168,8 @@ class UpdateWriter:
             size_bytes = _TOMBSTONE_BYTES
         elif made_bytes > _REPLACED_IN_PLACE_BYTES_MAX:
             size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
+        elif after is not before and 0 < size_bytes == content_bytes(before):
+            size_bytes += _KEPT_FOR_REMOVALS_BYTES
         self.space.require_space(
             request.encoded, request.write, spaces, size_bytes, is_removal=is_removal
         )

@@ -466,7 +466,10 @@ class SlowPathWrite:
             self._check_free_space(primary, self._key, self._state)
         except StorageError:
             return
-        self._send_hint(primary, ReplicaPut(self._key, self._state, primary))
+        # The hint of an unacknowledged write must respect this node's Paxos promises
+        # (`extensions/space/settled_keys.py`).
+        stamp = b"" if self._tally.verdict is QuorumVerdict.MET else self._condition
+        self._send_hint(primary, ReplicaPut(self._key, self._state, primary, stamp=stamp))
 
     def _keep_collection_hints(self) -> None:
         primaries, self._primaries_to_hint = self._primaries_to_hint, ()

@@ -37,6 +37,7 @@ from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.log.overlay import MemtableOverlay
+from dynamo.storage.disk.staged_write import write_in_stages
 from dynamo.storage.engine import Batch
 
 Errors = list[StorageError | None]
@@ -197,7 +198,7 @@ class LoggedStore:
             # Commit two empty transactions: LMDB reuses a freed page only after later commits.
             for _ in range(2):
                 self._store.write({}, self._store.position)
-            self._store.write(changes)
+            write_in_stages(self._store, changes)
         except NoDiskSpace as error:
             return error
         finally:

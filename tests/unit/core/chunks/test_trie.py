@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.chunks import trie
-from dynamo.core.chunks.chunk import child_chunk_ids, decode_chunk
+from dynamo.core.chunks.chunk import LeafChunk, child_chunk_ids, decode_chunk
 from dynamo.core.chunks.edits import edit_trie
 from dynamo.core.chunks.heads import CHUNKED, root_chunk_ids_in_encoded
 from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
@@ -18,6 +18,16 @@ from tests.unit.core.chunks.building import chunked_hash
 
 KEYS = st.lists(st.sampled_from([0, 1, 16, 255]), max_size=3).map(bytes)
 CHANGES = st.dictionaries(KEYS, st.sampled_from([None, None, b"", b"a", b"b" * 30]), max_size=12)
+
+
+def contains_chunk(source, root, chunk_id, path):
+    """Whether following `path` from `root` leads to the chunk."""
+    while root != chunk_id:
+        above = source.load(root)
+        if isinstance(above, LeafChunk) or (child := above.child_for_path(path)) is None:
+            return False
+        root = child.id
+    return True
 
 
 @given(st.lists(CHANGES, max_size=5), KEYS)
@@ -34,7 +44,7 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
         differing = sorted({key for key, _ in old.items() ^ items.items()})
         assert list(trie.differing_keys(workspace, old_root, root)) == differing
     for chunk_id, (data, _) in workspace.made.items() if root else ():
-        is_reached = trie.contains_chunk(
+        is_reached = contains_chunk(
             ChunksInMemory(workspace.new_chunks_under([root.id])),
             root.id,
             chunk_id,

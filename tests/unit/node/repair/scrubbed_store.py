@@ -133,8 +133,8 @@ async def act(kept: Kept, action: tuple[str, bytes | None], turn: int) -> None:
     elif what == "merge":
         kept.store.merge(name, state(A, *[b"x"] * (1 + turn)), lambda error: None)
     elif what == "forget":
-        if (newest := kept.store.newest_state(name)) is not None:
-            kept.store.remove_if_unchanged(name, newest, lambda error: None)
+        if kept.store.newest_state(name) is not None:
+            kept.store.collect_dead_objects([name], lambda *_: True, lambda error: None)
     else:
         table = Table.OBJECTS if what == "damage" else Table.TREES
         if kept.disk.get(table, kept.row(table, name)) is not None:

@@ -87,6 +87,7 @@ actions = st.one_of(
     st.tuples(st.sampled_from(["write", "write", "merge", "forget", "damage"]), keys),
     st.tuples(st.sampled_from(["fail", "wait", "settle", "crash", "unload"]), st.none()),
     st.tuples(st.sampled_from(["commit", "commit", "commit", "short", "n", "share"]), st.none()),
+    st.just(("nearly full", None)),
 )
 
 
@@ -99,7 +100,9 @@ def test_a_power_cut_at_any_moment_leaves_the_trees_of_a_rebuild(history, journa
             if what == "commit":
                 await asyncio.sleep(0.00011)
             elif what == "short":
-                kept.disk.bytes_max ^= 2**40 | 2**20
+                kept.disk.bytes_max = 2**40 if kept.disk.bytes_max == 2**20 else 2**20
+            elif what == "nearly full":
+                kept.disk.bytes_max = kept.disk.held_bytes + 2**16
             elif what == "n":
                 kept.n_of = lambda bucket, turn=turn: 1 + (len(bucket.bucket) + turn) % 3
                 kept.trees.on_properties_changed()
@@ -152,7 +155,7 @@ def test_listings_merge_the_journal_with_the_index_on_the_disk():
         await kept.checkpointer.close()
         await kept.filled(MANY[100:150])
         for name in MANY[:75]:
-            kept.store.remove_if_unchanged(name, state(A, b"x"), lambda error: None)
+            kept.store.collect_dead_objects([name], lambda *_: True, lambda error: None)
         await kept.settled()
         index, listed = kept.trees.index, []
         assert kept.disk.count(Table.TREES) == 100
@@ -244,16 +247,16 @@ def test_snapshots_are_used_only_while_each_bucket_has_its_n(monkeypatch, bucket
     run(scenario)
 
 
-def test_a_full_disk_gets_the_space_of_the_journal_back_and_its_trees_are_stored_again_later():
+def test_a_short_disk_gets_the_space_of_the_journal_back_and_its_trees_are_stored_again_later():
     async def scenario(kept):
         await kept.filled(MANY)
-        kept.disk.full, held_bytes = True, kept.disk.held_bytes
+        kept.disk.bytes_max, held_bytes = 2**20, kept.disk.held_bytes
         for name in MANY[:4]:
-            kept.store.remove_if_unchanged(name, state(A, b"x"), lambda error: None)
+            kept.store.collect_dead_objects([name], lambda *_: True, lambda error: None)
         await asyncio.sleep(10)
         assert (kept.rows(tree_journal.PREFIX), kept.wrongs()) == ([], [])
         assert kept.disk.held_bytes < held_bytes - 20 * len(MANY)
-        kept.disk.full = False
+        kept.disk.bytes_max = 2**40
         await asyncio.sleep(10)
         kept.crash(0)
         assert (kept.trees.key_count(), kept.wrongs()) == (len(MANY) - 4, [])
@@ -311,3 +314,35 @@ def test_a_store_with_only_an_index_gets_its_snapshots_while_it_takes_writes():
         assert (kept.trees.key_count(), kept.wrongs()) == (len(MANY), [])
 
     run(scenario)
+
+
+def test_draining_on_a_full_disk_defers_new_entries_and_frees_the_rows_of_removals():
+    async def scenario(kept):
+        await kept.filled(MANY[:100])
+        await kept.checkpointer.close()
+        await kept.filled(MANY[100:])
+        kept.disk.full = True
+        for removed in MANY[:50], MANY[100:200], MANY[200:201]:
+            kept.store.collect_dead_objects(removed, lambda *_: True, lambda error: None)
+            await asyncio.sleep(10)
+            assert (kept.disk.count(Table.TREES), kept.wrongs()) == (50, [])
+        assert len(kept.rows(tree_journal.PREFIX)) <= 201
+        kept.crash(0)
+        assert [*filter(kept.trees.index.has_entry, MANY)] == MANY[50:100] + MANY[201:]
+        await asyncio.sleep(10)
+        kept.disk.full, kept.disk.bytes_max = False, 2**20
+        await asyncio.sleep(10)
+        assert (kept.rows(tree_journal.PREFIX), kept.wrongs()) == ([], [])
+        assert kept.disk.count(Table.TREES) == 249
+
+    run(scenario, 2**20)
+
+
+def test_records_between_includes_start_and_excludes_stop():
+    async def scenario(kept):
+        await kept.filled(MANY[:50])
+        journal = kept.trees.index.journal
+        start, stop = sorted(journal.storage_keys_in_partition(0))[:2]
+        assert [*journal.records_between(start, stop)] == [start]
+
+    run(scenario, 2**20)

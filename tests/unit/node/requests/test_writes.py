@@ -184,6 +184,16 @@ async def test_coordinator_keeps_the_hint_of_a_primary_that_fails_when_no_stand_
     assert replicas.request_to(ME) == hint_for(N2)
 
 
+@pytest.mark.parametrize(("stored", "stamp"), [([N1], b"stamp"), ([N1, N3], b"")])
+async def test_hint_carries_the_paxos_stamp_until_the_quorum_is_met(stored, stamp) -> None:
+    replicas = Replicas()
+    _write(replicas).start(b"state", stored_by=None, condition=b"stamp")
+    for node in stored:
+        replicas.answer(node, Done())
+    replicas.answer(N2, PeerLost("gone"))
+    assert replicas.request_to(ME) == ReplicaPut(b"key", b"state", N2, stamp=stamp)
+
+
 async def test_hint_of_the_coordinator_never_counts() -> None:
     replicas = Replicas()
     write = _write(replicas, w=3)

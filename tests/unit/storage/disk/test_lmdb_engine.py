@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.errors import CommitFailed, ConfigError, StartupError, StorageError
+from dynamo.errors import CommitFailed, ConfigError, NoDiskSpace, StartupError, StorageError
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import DeleteRow, PutRow, RemovalBatch
@@ -302,4 +302,34 @@ async def test_without_a_limit_a_store_may_fill_a_large_disk(tmp_path, monkeypat
     monkeypatch.setattr(os, "fstatvfs", lambda _: disk)
     engine = LmdbEngine(tmp_path)
     assert engine.size.room_bytes == pytest.approx(2**40, rel=0.001)
+    await engine.close()
+
+
+async def test_rows_with_empty_values_do_not_use_the_reserve(tmp_path):
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
+    await filled(engine)
+    rows = [PutRow(OBJECTS, b"%0200d" % number, b"") for number in range(200)]
+    assert isinstance(await committed(engine, *rows), NoDiskSpace)
+    await engine.close()
+
+
+@pytest.mark.parametrize(("root_bytes", "fits"), [(100, True), (2**20, False)])
+async def test_a_removal_on_a_full_store_replaces_all_its_chunks_or_none(
+    tmp_path, root_bytes, fits
+):
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
+    rng = random.Random(1)
+    keys = [rng.randbytes(20) for _ in range(2100)]
+    for at in range(0, 1600, 50):
+        chunks = [PutRow(Table.CHUNKS, key, bytes(900)) for key in keys[at : at + 50]]
+        assert await committed(engine, *chunks) is None
+    await filled(engine)
+    removal = RemovalBatch([PutRow(OBJECTS, b"root", bytes(root_bytes))])
+    removal += [DeleteRow(Table.CHUNKS, key) for key in keys[:600]]
+    removal += [PutRow(Table.CHUNKS, key, bytes(800)) for key in keys[1600:]]
+    errors = asyncio.Queue()
+    engine.commit(removal, errors.put_nowait)
+    assert (await errors.get() is None) == (engine.get(OBJECTS, b"root") is not None) == fits
+    stored = engine.keys(Table.CHUNKS, b"", None, len(keys))
+    assert stored == sorted(keys[600:] if fits else keys[:1600])
     await engine.close()
