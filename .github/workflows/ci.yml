@@ -14,15 +14,28 @@ concurrency:
 
 jobs:
   checks:
+    name: ${{ matrix.command }}
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - .ci/run lint site ids
+          - .ci/run quick
+          - .ci/run lowest newest
+          - .ci/run simulations
+          - .ci/run lab
+          - .ci/run processes
+          - .ci/wheel
     runs-on: ubuntu-latest
-    # .ci/run installs Debian's packages, makes a network namespace, and a test of full disks mounts a file
-    # system. The image has no newer Python, so .ci/newest lets uv download one.
+    # The steps install Debian packages, create network namespaces and mount file systems.
     container:
       image: debian:12
       options: --privileged --init
-    timeout-minutes: 60
+    timeout-minutes: 40
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git python3-venv
       - uses: actions/checkout@v4
-      - run: .ci/run
-      - run: .ci/wheel
+        with:
+          fetch-depth: 0 # the upgrade tests build earlier releases from the history
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: ${{ matrix.command }}
