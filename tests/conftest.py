@@ -5,6 +5,7 @@ import math
 import random
 import sys
 import time
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
+from tests.support.selection import parse_shard, sample_combinations
 
 pytest_plugins = ["tests.isolation.plugin", "tests.isolation.exclusive"]
 
@@ -24,7 +26,10 @@ LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"
 """All of its tests count as `slow`, since the quick tests are about the store."""
 
 USUAL_FRACTION_OF_SEEDS = 1 / 4
-"""Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
+"""How much of `parametrize("seed", range(n))` a quick simulation runs without `--thorough`.
+
+A slow simulation runs only the first seed. A list of seeds always runs in full.
+"""
 
 THOROUGH_TIMEOUT_S = 1800
 """Replaces the default timeout with `--thorough`, where tests do ten or more times the work."""
@@ -41,6 +46,13 @@ def pytest_addoption(parser):
         "--thorough",
         action="store_true",
         help="run all tests, with fresh seeds and at their large sizes",
+    )
+    group.addoption(
+        "--shard",
+        type=parse_shard,
+        default="1/1",
+        metavar="K/N",
+        help="run only the Kth of N disjoint parts of the tests",
     )
     group.addoption("--seed", type=int, help="replay this seed of the swarm or of a fuzzer")
     group.addoption("--nodes", type=int, default=100, help="for tests/cluster/test_many_nodes.py")
@@ -101,6 +113,8 @@ def _is_in_quick_folder(path):
 @pytest.hookimpl(tryfirst=True)  # before `-m` looks at the markers
 def pytest_collection_modifyitems(config, items):
     kept, left_out = [], []
+    _mark_further_combinations(items)
+    shard = set(sorted(items, key=lambda item: item.nodeid)[config.option.shard])
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         folder = item.path.relative_to(TESTS).parts[0]
@@ -111,16 +125,28 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("quick")
         if "linux" in markers and sys.platform != "linux":
             item.add_marker(pytest.mark.skip(reason="needs Linux"))
-        (left_out if is_thorough and not SEARCH.is_thorough else kept).append(item)
+        is_wanted = item in shard and (SEARCH.is_thorough or not is_thorough)
+        (kept if is_wanted else left_out).append(item)
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
+
+
+def _mark_further_combinations(items):
+    by_function = defaultdict(dict)
+    for item in items:
+        if item.get_closest_marker("sample_combinations"):
+            by_function[item.function][item] = item.callspec.params
+    for variants in by_function.values():
+        for item in variants.keys() - sample_combinations(variants):
+            item.add_marker("thorough")
 
 
 def _is_further_seed(item):
     for marker in item.iter_markers("parametrize"):
         match marker.args:
             case ("seed", range() as seeds):
-                usual = seeds[: math.ceil(len(seeds) * USUAL_FRACTION_OF_SEEDS)]
+                count = math.ceil(len(seeds) * USUAL_FRACTION_OF_SEEDS)
+                usual = seeds[: 1 if item.get_closest_marker("slow") else count]
                 return item.callspec.params["seed"] not in usual
     return False
 

@@ -9,10 +9,21 @@ import textwrap
 import pytest
 
 from tests.applications.running import ROOT, pytest_in
+from tests.search import SEARCH, sized
 
 MANUAL = (ROOT / "docs/learn/your-tests.md").read_text()
 AMPLE = "--dynamo-budget=9000"
 """So that a slow machine leaves nothing out."""
+
+SEEDS = sized(1, thorough=5)
+
+
+def search_example(directory, *arguments, faults, plugins=()):
+    """Search with the fault kinds that expose the example's bugs, or with all kinds if thorough."""
+    if not SEARCH.is_thorough:
+        plugins = [*plugins, "tests.applications.short_search"]
+    options = ["-pno:cacheprovider", AMPLE]
+    return pytest_in(directory, *arguments, *options, plugins=plugins, SEARCHED_FAULTS=faults)
 
 
 def test_the_shop_has_three_mistakes_that_replay_in_another_process(tmp_path):
@@ -33,10 +44,10 @@ def test_the_shop_has_three_mistakes_that_replay_in_another_process(tmp_path):
     assert "as in the last session" in again
 
 
-@pytest.mark.parametrize("seeds", [5, pytest.param(100, marks=pytest.mark.thorough)])
-def test_the_fixed_shop_passes(seeds):
-    options = [f"--dynamo-seeds={seeds}", "-pno:cacheprovider", AMPLE]
-    said = pytest_in(ROOT, "docs/examples", "-k", "fixed", *options)
+def test_the_fixed_shop_passes():
+    seeds = sized(2, thorough=100)
+    options = ["-k", "fixed", f"--dynamo-seeds={seeds}"]
+    said = search_example(ROOT, "docs/examples", *options, faults="split lose-replies")
     assert said.count("every single fault") == said.count(f"{seeds} seeds passed") == 3, said
 
 
@@ -45,7 +56,7 @@ def test_the_first_test_of_the_manual_fails_and_its_fix_passes(tmp_path):
     (tmp_path / "test_cart.py").write_text(test)
     fixed = re.sub(r" *carts = .*\n", textwrap.indent(fix, " " * 8), test)
     (tmp_path / "test_fixed.py").write_text(fixed)
-    said = pytest_in(tmp_path, "--dynamo-seeds=5", AMPLE)
+    said = pytest_in(tmp_path, f"--dynamo-seeds={SEEDS}", AMPLE)
     assert "1 failed, 1 passed" in said, said
     assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in said
 
@@ -61,8 +72,8 @@ def test_the_test_of_the_readme_finds_a_split(tmp_path):
     ("folder", "fault"), [("flask_coupons", "split"), ("django_prices", "lose-request")]
 )
 def test_a_framework_example_fails_until_it_is_fixed(folder, fault):
-    options = ["--dynamo-seeds=5", "-pno:cacheprovider", "-rA", AMPLE]
-    said = pytest_in(ROOT, f"docs/examples/{folder}", *options, plugins=["pytest_django.plugin"])
+    arguments = [f"docs/examples/{folder}", f"--dynamo-seeds={SEEDS}", "-rA"]
+    said = search_example(ROOT, *arguments, faults=fault, plugins=["pytest_django.plugin"])
     assert re.search(r"FAILED .*\[mistaken\]", said), said
     assert re.search(r"\[fixed\]: every single fault", said), said
     assert f"--dynamo-replay='0: {fault}" in said
@@ -72,8 +83,9 @@ def test_a_framework_example_fails_until_it_is_fixed(folder, fault):
 def test_the_javascript_example_fails_until_it_is_fixed(variant, status):
     [line] = re.findall(r"^dynamo chaos search .*", MANUAL, re.M)
     words = shlex.split(line.replace("mistaken", variant))
+    options = [f"--pairs={sized(1, thorough=5)}", f"--seeds={SEEDS}", "--budget=9000"]
     done = subprocess.run(
-        [sys.executable, "-m", *words[:3], "--pairs=5", "--seeds=5", "--budget=9000", *words[3:]],
+        [sys.executable, "-m", *words[:3], *options, *words[3:]],
         cwd=ROOT / "docs/examples/javascript_orders",
         capture_output=True,
         text=True,

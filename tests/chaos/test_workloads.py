@@ -20,9 +20,9 @@ from chaos.workloads.elements import cart_outcome, outcome_of_set
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from dynamo.core.ids import NodeId
-from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 
 pytestmark = pytest.mark.cluster
@@ -37,7 +37,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
         cluster=ClusterConfig(bucket_types=BUCKET_TYPES),
         node=NodeConfig(node_id=NodeId("n1"), data_dir=Path("data")),
     )
-    cluster = LocalCluster(tmp_path / "data", nodes=3, base_port=free_base_port(3), shared=shared)
+    cluster = ForkedCluster(tmp_path / "data", nodes=3, base_port=free_base_port(3), shared=shared)
     loop = asyncio.get_running_loop()
     history = RequestLog(loop.time)
     several = [Registers(MODE, keys=20), SetAdd(MODE), ShoppingCarts(MODE, keys=2), Deletes(MODE)]

@@ -30,7 +30,7 @@ from typing import NamedTuple
 
 import pytest
 
-from dynamo.local.cluster import LocalCluster
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import NO_ROOT_CERTIFICATES, dynamo, free_base_port
 
 ROOT = Path(__file__).parents[2]
@@ -180,7 +180,7 @@ async def test_commands_print_what_the_pages_show(trials: list[Trial], tmp_path:
             await (await stack.enter_async_context(starting)).says("Ctrl-C", within_s=240)
             trials = [trial._replace(commands=f"exec 2>&1\n{trial.commands}") for trial in trials]
         else:
-            cluster = LocalCluster(tmp_path / "dynamo-data", nodes=5, base_port=base_port)
+            cluster = ForkedCluster(tmp_path / "dynamo-data", nodes=5, base_port=base_port)
             await stack.enter_async_context(cluster)
         output = ""
         for trial in trials:

@@ -9,6 +9,7 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 async def five(tmp_path: Path) -> AsyncIterator[LocalCluster]:
-    made = LocalCluster(tmp_path / "data", nodes=5, base_port=free_base_port(5))
+    made = ForkedCluster(tmp_path / "data", nodes=5, base_port=free_base_port(5))
     async with made:
         yield made
 

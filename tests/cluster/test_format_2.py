@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
@@ -24,7 +24,7 @@ async def test_a_cluster_goes_on_from_data_of_format_2(tmp_path: Path) -> None:
     data = tmp_path / "data"
     for _ in range(2):  # the second time it is of today's format
         async with (
-            LocalCluster(data, base_port=free_base_port(3)) as cluster,
+            ForkedCluster(data, base_port=free_base_port(3)) as cluster,
             Client(cluster.urls) as client,
         ):
             bucket, carts = client.bucket("b"), client.bucket("carts")

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
@@ -31,7 +31,7 @@ VALUES = {
 async def test_hints_of_format_3_are_delivered(tmp_path):
     unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
-    async with LocalCluster(data, base_port=free_base_port(3)) as cluster:
+    async with ForkedCluster(data, base_port=free_base_port(3)) as cluster:
         delivered = 0
         for url in cluster.urls[:2]:
             async with Client([url]) as holder:

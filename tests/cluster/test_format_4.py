@@ -21,8 +21,8 @@ import pytest
 
 from dynamo.client.client import Client
 from dynamo.client.reports import Located, fetch_member_list, parse_report
-from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import eventually, free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
@@ -76,7 +76,7 @@ async def test_data_of_format_4_is_all_there_and_stays_where_it_is(tmp_path):
     unpack(SAMPLE, tmp_path)
     primaries = json.loads((tmp_path / "primaries.json").read_bytes())
     data = tmp_path / "data"
-    async with LocalCluster(data, base_port=free_base_port(4)) as cluster:
+    async with ForkedCluster(data, base_port=free_base_port(4)) as cluster:
         assert list(cluster.nodes) == ["n1", "n2", "n3", "n4"]
         for url in cluster.urls:
             async with Client([url]) as client:

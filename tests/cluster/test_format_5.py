@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
@@ -25,7 +25,7 @@ VALUES = {**{f"k{number}": b"v%d" % number for number in range(120)}, "k7": None
 async def test_a_move_of_format_5_ends_with_all_data(tmp_path):
     unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
-    async with LocalCluster(data, base_port=free_base_port(4)) as cluster:
+    async with ForkedCluster(data, base_port=free_base_port(4)) as cluster:
         await cluster.wait_until_settled(30)
         async with Client(cluster.urls[3:]) as client:
             assert sum("n4" in nodes for nodes in (await client.placement())["replicas"]) == 192

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
 from tests.cluster.witnesses import CLIENTS, Witnesses
 from tests.search import sized
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
@@ -95,7 +95,7 @@ class Operator:
 async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tmp_path):
     witnesses = Witnesses("b", keys=KEYS)
     async with (
-        LocalCluster(
+        ForkedCluster(
             tmp_path, nodes=3, base_port=free_base_port(7), shared=QUICK, adjust=in_waves
         ) as cluster,
         Client(cluster.urls[:1]) as client,

@@ -15,9 +15,9 @@ import pytest
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
-from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from tests.search import sized
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 
 KILLS = sized(6, thorough=200)
@@ -79,7 +79,7 @@ class Writer:
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[NodeProcess]:
-    async with LocalCluster(tmp_path / "data", nodes=1, base_port=free_base_port(1)) as cluster:
+    async with ForkedCluster(tmp_path / "data", nodes=1, base_port=free_base_port(1)) as cluster:
         (only,) = cluster.nodes.values()
         yield only
 

@@ -19,6 +19,7 @@ from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.schema import NodeConfig
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
@@ -39,7 +40,7 @@ async def five_nodes(
     tmp_path: Path, adjust: Callable[[NodeConfig], NodeConfig]
 ) -> AsyncIterator[LocalCluster]:
     data_dir = tmp_path / "data"
-    async with LocalCluster(
+    async with ForkedCluster(
         data_dir, nodes=5, base_port=free_base_port(5), adjust=adjust
     ) as cluster:
         yield cluster

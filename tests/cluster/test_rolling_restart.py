@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynamo.local.cluster import LocalCluster
 from tests.cluster.witnesses import Witnesses
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 
 pytestmark = pytest.mark.cluster
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.cluster
 async def test_no_request_fails_during_a_rolling_restart(tmp_path):
     """Four nodes, so that writes of the clients that ask in turn are also forwarded."""
     direct, in_turn = Witnesses("direct", keys=200), Witnesses("in-turn", keys=200)
-    async with LocalCluster(tmp_path, nodes=4, base_port=free_base_port(4)) as cluster:
+    async with ForkedCluster(tmp_path, nodes=4, base_port=free_base_port(4)) as cluster:
         for clients in (direct, in_turn):
             await clients.write_all(cluster.urls)
         async with direct.asking(cluster.urls), in_turn.asking(cluster.urls, direct=False):

@@ -11,9 +11,9 @@ from random import Random
 import pytest
 
 from chaos.clusters.local.ports import free_ports
-from dynamo.local.cluster import LocalCluster
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 from tests.support.redis_client import connected
 
@@ -64,7 +64,7 @@ async def heard(talk, batch=()):
 
 async def test_replies_and_messages_are_those_of_redis(tmp_path):
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
-    async with LocalCluster(
+    async with ForkedCluster(
         tmp_path / "nodes",
         nodes=3,
         base_port=free_base_port(3),

@@ -7,8 +7,8 @@ import pytest
 
 from chaos.clusters.local.ports import free_ports
 from dynamo.client.client import Client
-from dynamo.local.cluster import LocalCluster
 from tests.conformance.redis.replay import CLIENTS, differences
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 from tests.support.redis_client import connected
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.cluster
 
 async def test_three_nodes_give_every_recorded_answer_and_keep_a_key_when_one_is_killed(tmp_path):
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
-    async with LocalCluster(
+    async with ForkedCluster(
         tmp_path,
         nodes=3,
         base_port=free_base_port(3),

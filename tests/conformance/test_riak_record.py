@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import pytest
 
-from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.toml_files import load_shared
 from tests.conformance.record import exchanges
 from tests.conformance.replay import Differing, Replay, ask
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import dynamo, eventually, free_base_port
 
 HERE = Path(__file__).parent
@@ -49,7 +49,7 @@ async def test_only_listed_exchanges_differ_from_the_record_and_only_as_listed(
     tmp_path: Path,
 ) -> None:
     shared = load_shared(HERE / "bucket-types.toml")
-    made = LocalCluster(
+    made = ForkedCluster(
         tmp_path / "data", nodes=NODES, base_port=free_base_port(NODES), shared=shared
     )
     async with made as cluster:

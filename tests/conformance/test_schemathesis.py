@@ -18,6 +18,7 @@ from dynamo.local.node_process import NodeProcess
 from dynamo.settings.toml_files import load_shared
 from tests.conformance.unharmed import require_unharmed
 from tests.search import SEARCH, sized
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 
 HERE = Path(__file__).parent
@@ -41,7 +42,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(2 * RUN_S_MAX)]
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
     """Three nodes that serve, with the bucket types and keys that the hooks name."""
-    made = LocalCluster(
+    made = ForkedCluster(
         tmp_path / "data",
         nodes=3,
         base_port=free_base_port(3),

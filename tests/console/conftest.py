@@ -3,8 +3,8 @@
 import pytest_asyncio
 
 from dynamo.client.client import Client
-from dynamo.local.cluster import LocalCluster
 from tests.console.browser import WIDE, Tab, chromium
+from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 
 shared = pytest_asyncio.fixture(scope="package", loop_scope="session")
@@ -25,7 +25,7 @@ async def page(browser):
 @shared
 async def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("console") / "data"
-    async with LocalCluster(directory, nodes=4, base_port=free_base_port(4)) as cluster:
+    async with ForkedCluster(directory, nodes=4, base_port=free_base_port(4)) as cluster:
         yield cluster
 
 

@@ -72,6 +72,7 @@ def test_a_pop_is_stored_only_if_its_answer_can_come_in_time(through, round_trip
 
 @pytest.mark.parametrize("padding", ["", "." * 3000], ids=["small", "chunked"])
 @pytest.mark.parametrize(("add", "take"), [("RPUSH", "LPOP"), ("SADD", "SPOP")])
+@pytest.mark.sample_combinations
 def test_renames_beside_steady_additions_take_each_member_once(add, take, padding):
     @story()
     async def _(world, *nodes):

@@ -22,6 +22,7 @@ from dynamo.node.node import Node
 from dynamo.node.streaming import orphans
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.storage.tables import Table
+from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.scenario import in_world
@@ -588,7 +589,7 @@ def test_divergence_does_not_take_writes_under_way_for_differences() -> None:
                 context = written.state.context()
 
         writing = asyncio.gather(*(write(key) for key in names))
-        for at in world.names * 2:
+        for at in sized(world.names[:2], thorough=world.names * 2):
             assert (await report(world, at)).equal
         assert not writing.done()
         reported.set()
