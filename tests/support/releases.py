@@ -47,17 +47,17 @@ def built(release, home):
 
 
 class Node:
-    """One of three nodes, with settings that both versions know."""
+    """One of `count` nodes, with settings that both versions know."""
 
-    def __init__(self, home, base_port, number):
+    def __init__(self, home, base_port, number, count=3):
         self.name, self.url = f"n{number + 1}", f"http://127.0.0.1:{base_port + number}"
         self.settings, self.log = home / f"{self.name}.toml", home / f"{self.name}.log"
         self.process = None
-        seeds = [f"n{other + 1}@127.0.0.1:{base_port + 3 + other}" for other in range(3)]
+        seeds = [f"n{other + 1}@127.0.0.1:{base_port + count + other}" for other in range(count)]
         self.settings.write_text(
             f'[node]\nnode_id = "{self.name}"\ndata_dir = "{self.name}"\n'
             f"seeds = {json.dumps(seeds)}\n"
-            f"http_port = {base_port + number}\nrpc_port = {base_port + 3 + number}\n"
+            f"http_port = {base_port + number}\nrpc_port = {base_port + count + number}\n"
         )
 
     async def start(self, program):
@@ -79,10 +79,10 @@ class Node:
         self.process.stdin.close()
         return status
 
-    async def reaches_all(self):
+    async def reaches_all(self, key="k"):
         try:
             async with Client([self.url]) as client:
-                await client.bucket("probe").put("k", b"x", pw=3)
+                await client.bucket("probe").put(key, b"x", pw=3)
         except DynamoError:
             return False
         return True
