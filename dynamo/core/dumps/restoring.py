@@ -2,7 +2,8 @@
 
     the live key                                          outcome
     is missing, or is an earlier state of the dumped      restored
-    is a later state of the dumped, or shows all of it    kept
+    is a later state of the dumped, or equals it          kept
+    shows all of the dumped, and is not older             kept
     is deleted, and may have had the dumped values        deleted; with `undelete`, restored
     is deleted, and has not seen them                     conflict; with either option, restored
     can be merged so that all of both is kept             restored
@@ -113,7 +114,11 @@ def restore_key(
         )
     elif _covers(held.version_vector() if is_own else live.seen, old.seen):
         may_be_older = _may_be_older_copy(old, live)
-        if (not may_be_older and _is_later_state(old, live)) or _is_contained(old, live):
+        if may_be_older:
+            is_kept = _is_up_to_date(old, live)
+        else:
+            is_kept = _is_later_state(old, live) or _is_contained(old, live)
+        if is_kept:
             return "kept", held
         # The key was deleted (perhaps by FLUSHDB) and then created again. If it surely had the
         # dumped values before, they count as deleted, and not as a conflict.
@@ -123,7 +128,7 @@ def restore_key(
         outcome = "deleted" if had_them and not (undelete or may_be_older) else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
         return "restored", _merged(dumped, held, is_own=is_own)
-    elif _is_contained(old, live):
+    elif _is_up_to_date(old, live):
         return "kept", held
     else:
         outcome = "conflict"
@@ -245,6 +250,20 @@ def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
     if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
         return True
     return old.content is not None and have_common_creation(old.content, live.content)
+
+
+def _is_up_to_date(old: _DecodedState, live: _DecodedState) -> bool:
+    """Whether a live key that is not known to descend from the dumped key needs no restore.
+
+    An older key must match exactly, because the dump may have dropped a value or changed the TTL.
+    """
+    if not _is_contained(old, live):
+        return False
+    if old.content and live.content:
+        is_older = live.content.created_at_ms < old.content.created_at_ms
+    else:
+        is_older = live.written_ms < old.written_ms
+    return not is_older or (old.expiry_ms == live.expiry_ms and _is_contained(live, old))
 
 
 def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:

@@ -199,3 +199,31 @@ def test_newer_dump_of_a_recreated_string_conflicts_with_the_undeleted_older_val
 def test_overwrite_with_a_slow_clock_is_kept():
     dumped = put(EMPTY, A, 20, b"old")
     assert restore(dumped, put(dumped, B, 10, b"new"), is_own=True, replace=True)[0] == "kept"
+
+
+SIBLINGS = put(EMPTY, A, 10, b"a").merge(put(EMPTY, B, 10, b"b"))
+PERMANENT = put(EMPTY, A, 10, b"a")
+SAME_VALUES_OR_FEWER = {
+    "siblings_resolved": (SIBLINGS, put(SIBLINGS, A, 20, b"a")),
+    "ttl_added": (PERMANENT, put(PERMANENT, A, 20, b"a", expires_at_ms=70)),
+    "set_recreated": (written(A, 10, sadd(b"a"), sadd(b"b")), written(B, 20, sadd(b"a"))),
+    "ttl_removed": (written(A, 10, SetText(b"a"), EXPIRE), written(B, 20, SetText(b"a"))),
+}
+
+
+@pytest.mark.parametrize(
+    ("change", "is_flushed"),
+    [
+        *((one, False) for one in SAME_VALUES_OR_FEWER),
+        ("set_recreated", True),
+        ("ttl_removed", True),
+    ],
+)
+def test_newer_dump_conflicts_with_an_older_value_that_contains_it(change, is_flushed):
+    monday, tuesday = SAME_VALUES_OR_FEWER[change]
+    deleted = EMPTY if is_flushed else put(tuesday, B, 30, b"", deleted=True)
+    _, held = restore(monday, deleted, is_own=True)
+    assert restore(tuesday, held, is_own=True) == ("conflict", None)
+    _, after = restore(tuesday, held, is_own=True, replace=True)
+    assert decoded_siblings_of(after) == decoded_siblings_of(tuesday)
+    assert restore(tuesday, after, is_own=True, replace=True) == ("kept", after)
