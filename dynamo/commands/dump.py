@@ -15,6 +15,7 @@ from typing import BinaryIO
 
 import click
 
+from dynamo.commands.dump_checks import ConsistentKeyChecker
 from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
@@ -45,6 +46,7 @@ class _DumpProgress:
     """The progress of a dump."""
 
     verifier: DumpVerifier | None
+    consistent_keys: ConsistentKeyChecker | None = None
     header: DumpHeader | None = None
     frames: FrameWriter = field(default_factory=FrameWriter)
     cursor: DumpCursor = field(default_factory=DumpCursor)
@@ -58,7 +60,7 @@ class _DumpProgress:
         self.may_lack |= page.may_lack
 
     def verify(self, page: DumpPage | None) -> None:
-        if self.verifier is None or page is None:
+        if self.verifier is None or self.header is None or page is None:
             return
         try:
             self.verifier.verify_page(page)
@@ -67,6 +69,8 @@ class _DumpProgress:
                 f"dump verification failed: {error}. Keep your earlier dumps. Overwrite or delete"
                 " the key and start a new dump, or select other keys with --type or --bucket."
             ) from error
+        self.consistent_keys = self.consistent_keys or ConsistentKeyChecker(self.header)
+        self.consistent_keys.check_page(page)
 
 
 @click.command(
@@ -135,6 +139,12 @@ def dump(
     ProgressLine.print_message(
         f"dumped {pluralize(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT
     )
+    if written.consistent_keys and written.consistent_keys.problem:
+        raise click.ClickException(
+            f"dump verification failed: {written.consistent_keys.problem}. The dump is complete,"
+            " but restores only with --keep-properties, into a cluster in which that bucket type"
+            " is not consistent."
+        )
 
 
 def _to_file(

@@ -200,6 +200,11 @@ class _KeyInOrder:
         return self._state.write(actor, stamped, replaced, self._minted_count)
 
 
+def require_single_object(state: Siblings, now_ms: int) -> None:
+    """Raise `BadRequest` if a consistent bucket can neither serve nor restore this state."""
+    _object_in(state, now_ms)
+
+
 def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -> _Object | None:
     """The value or tombstone with the highest stamp; None if the state has none.
 

@@ -71,6 +71,12 @@ def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> li
     return entries
 
 
+def consistent_types_of(header: DumpHeader) -> list[bytes]:
+    """The names of the consistent bucket types in a dump."""
+    types = [entry for entry in header.buckets if not entry.bucket]
+    return [entry.bucket_type for entry in types if _given_properties(entry).get("consistent")]
+
+
 def plan_restore(
     header: DumpHeader, registry: PropertyRegistry, *, nodes: int, n_val: int, keep_properties: bool
 ) -> RestorePlan:

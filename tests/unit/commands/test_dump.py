@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
-from dynamo.core.dumps.contents import DumpCursor
+from dynamo.core.dumps.contents import BucketEntry, DumpCursor
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.coverage import dump_restorer, scans
@@ -235,3 +235,19 @@ async def test_dump_fails_if_a_restore_would_reject_a_page(damaged):
             assert "verification failed" in result.stderr
         assert (await source.run("dump", "--no-verify", str(DUMP))).exit_code == 0
         assert (await source.run("restore", "--check", str(DUMP))).exit_code == 1
+
+
+async def test_dump_is_completed_but_fails_if_a_consistent_key_has_siblings(monkeypatch):
+    async with served(NAMES) as source:
+        await source.run("bucket-type", "update", "default", '{"allow_mult": true}')
+        for body in (b"a", b"b"):
+            await source.bucket.put("torn", body)
+        # The header after a restart with settings that make the type consistent.
+        entries = [BucketEntry(b"default", b"", b'{"consistent": true}')]
+        monkeypatch.setattr("dynamo.api.dumps.bucket_entries_of", lambda *_: entries)
+        result = await source.run("dump", str(DUMP))
+        assert result.exit_code == 1
+        assert "default/b/torn" in result.stderr
+        assert "13 keys" in (await source.run("restore", "--check", str(DUMP))).stdout
+        assert (await source.run("dump", "--no-verify", "-")).exit_code == 0
+        assert (await source.run("dump", "--bucket", "b", "--prefix", "k", "-")).exit_code == 0
