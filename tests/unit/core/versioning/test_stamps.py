@@ -89,3 +89,9 @@ def test_a_merging_value_hides_what_the_values_that_it_replaces_have_hidden():
     assert stamps.winning_stamps([merging, *losers, later]) == {merging, later}
     assert stamps.winning_stamps([merging, *losers]) == {merging}
     assert stamps.is_plausible_stamp(merging)
+
+
+def test_latest_timestamp_includes_every_inherited_stamp():
+    older = stamps.stamp_after(b"", stamps.ballot_of_plain_set(OWN, 10), 1)
+    newer = stamps.stamp_after(b"", stamps.ballot_of_plain_set(OTHER, 20), 1)
+    assert stamps.latest_timestamp_us([older, stamps.inherited_stamps([older, newer])]) == 20

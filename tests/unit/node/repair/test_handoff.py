@@ -18,7 +18,7 @@ from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from tests.unit.node.contexts import node_context, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, key, state
@@ -32,7 +32,8 @@ class Holder:
     def __init__(self, *, delivers: bool = True, interval_s: float = 60.0) -> None:
         self.replicas = Replicas()
         self.view = ClusterView(N1, 8, PropertyRegistry({}, {}))
-        self.store = HintStore(MemoryEngine(SimulatedDisk()), lambda key: 0)
+        self.engine = MemoryEngine(SimulatedDisk())
+        self.store = HintStore(self.engine, lambda key: 0)
         self.pace = Pace()
         self.tasks = Tasks(tasks_max=100)
         self.counters = Counters()
@@ -335,3 +336,14 @@ async def test_the_number_of_waiting_callers_is_limited() -> None:
             one.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
         assert counts(await holder.handoff.wait_for_delivery(0.001)) == (1, {N2: 1})
+
+
+async def test_delivered_hint_is_kept_and_reported_if_its_removal_fails(caplog) -> None:
+    async with holding(reachable=[N2]) as holder:
+        await holder.keep(N2, b"1")
+        start(holder)
+        await holder.sent(1)
+        holder.engine.fail_next_commit(CommitFault.FULL)
+        holder.answer_all(Done())
+        assert await holder.held() == {N2: 1}
+        assert "could not be dropped" in caplog.text

@@ -349,3 +349,24 @@ def test_no_hint_expires_early_whatever_the_wall_clock_shows(jumps):
         hints.append((now_s, wall_ms))
     assert before_ms is not None
     assert abs(before_ms - (wall_ms - 100_000)) <= 2
+
+
+async def test_hint_removed_during_expiry_is_not_sent_to_the_primaries():
+    """The key's tombstone may have been collected since, so sending could resurrect the value."""
+    keeper = Keeper([N2, N3, N4])
+    await keeper.keep(b"k")
+    await keeper.grow_old()
+    keeper.when_asked = lambda: keeper.store.remove_delivered(N2, K, VALUE, Told())
+    assert await keeper.look() == 0
+    assert keeper.asked == [(N3, ReplicaGet)]
+
+
+async def test_space_shortage_drops_only_hints_that_the_other_primaries_have():
+    keeper = Keeper([N2, N3, N4])
+    await keeper.keep(b"k", b"only copy")
+    await keeper.give(N3)
+    await keeper.give(N4)
+    await keeper.expiry.drop_while_space_is_short(lambda: True)
+    assert keeper.store.get(N2, K) is None
+    assert keeper.store.get(N2, key(b"only copy")) == VALUE
+    assert {kind for _, kind in keeper.asked} == {ReplicaGet}

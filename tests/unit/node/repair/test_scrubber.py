@@ -16,6 +16,7 @@ from dynamo.core.merkle import digest_of
 from dynamo.node.repair import scrubber
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.unit.node.repair.scrubbed_store import (
@@ -282,3 +283,37 @@ def test_a_scrub_ends_although_a_damaged_storage_key_leads_backwards() -> None:
         await asyncio.wait_for(kept.scrubber.scrub_partition(0, rate_max=100), 10)
 
     in_loop(scenario)
+
+
+def test_trees_load_across_several_index_pages(monkeypatch) -> None:
+    monkeypatch.setattr(scrubber, "ROWS_AT_ONCE", 2)
+
+    async def scenario(kept: Kept) -> None:
+        for name in KEYS:
+            await kept.merge(name, state(A, b"x"))
+        kept.trees.unload(range(PARTITIONS))
+        await kept.settled()
+        assert kept.in_memory() == kept.by_objects() != {}
+
+    in_loop(scenario)
+
+
+@pytest.mark.parametrize("trigger", ["recheck", "scan"])
+def test_index_repair_is_retried_after_a_failed_commit(trigger, caplog) -> None:
+    async def scenario(kept: Kept) -> None:
+        await kept.merge(KEYS[0], state(A, b"x"))
+        await kept.settled()
+        expected = kept.indexed()
+        kept.disk.apply(DeleteRow(Table.TREES, kept.row(Table.TREES, KEYS[0])))
+        kept.engine.fail_next_commit(CommitFault.FULL)
+        if trigger == "recheck":
+            kept.trees.recheck_partitions(range(PARTITIONS))
+        else:
+            await kept.scrubber.scan()
+            await kept.scrubber.scan()
+        await until(lambda: kept.indexed() == expected, within_s=60)
+        await kept.settled()
+        assert kept.in_memory() == kept.by_objects()
+
+    in_loop(scenario, limit_s=3 * scrubber.ROUND_S_MIN)
+    assert [one.levelname for one in caplog.records if one.name == scrubber.log.name] == ["WARNING"]

@@ -10,9 +10,9 @@ import pytest
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_value
 from dynamo.core.ids import ACTOR_BYTES, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.values import Value
+from dynamo.core.values import TOUCH_TYPE, Value
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.errors import BadRequest, HintsFull, StorageError
+from dynamo.errors import BadRequest, HintsFull, NotReady, StorageError
 from dynamo.node.requests.writes.version_generator import (
     OBJECT_BYTES_LARGE,
     SIBLINGS_MANY,
@@ -269,3 +269,11 @@ async def test_a_write_that_is_part_of_the_next_cannot_be_taken_back():
     assert not node.versions.discard_unsent(KEY, first)
     assert node.versions.discard_unsent(KEY, second)
     assert not node.versions.discard_unsent(KEY, first)
+
+
+async def test_touch_without_a_local_copy_is_rejected() -> None:
+    node = _Node()
+    touch = Value(body=b"", content_type=TOUCH_TYPE, deleted=True, expires_at_ms=1_000)
+    with pytest.raises(NotReady):
+        node.write_detached(PutChange(KEY, encode_value(touch), {}, Conflicts.SIBLINGS))
+    assert node.detached == []

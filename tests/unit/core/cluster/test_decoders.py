@@ -1,0 +1,53 @@
+"""Cluster metadata from peers is validated before it is used."""
+
+import math
+
+import pytest
+
+from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_fact_body, encode_fact_body
+from dynamo.core.cluster.facts import Revision, decode_revision
+from dynamo.core.cluster.levels import decode_level, level_fact
+from dynamo.core.cluster.routing_table import decode_routing_table
+from dynamo.errors import BadRequest, CodecError
+
+
+def test_fact_body_size_limit_is_inclusive():
+    document = {"a": "x" * (BODY_BYTES_MAX - len('{"a":""}'))}
+    body = encode_fact_body(document, "properties")
+    assert decode_fact_body(body) == document
+    with pytest.raises(CodecError):
+        decode_fact_body(body + b" ")
+    with pytest.raises(BadRequest):
+        encode_fact_body({"ab": document["a"]}, "properties")
+
+
+def test_fact_body_can_only_hold_finite_numbers():
+    assert decode_fact_body(encode_fact_body({"a": 1.5}, "properties")) == {"a": 1.5}
+    with pytest.raises(BadRequest):
+        encode_fact_body({"a": math.inf}, "properties")
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b"\xff", b'{"a":NaN}', b'{"a":1e999}'])
+def test_fact_body_must_be_a_strict_json_object(body):
+    with pytest.raises(CodecError):
+        decode_fact_body(body)
+
+
+@pytest.mark.parametrize("revision", [Revision(1, ""), Revision(2**47 + 1, "n1")])
+def test_revision_needs_a_node_name_and_room_to_grow(revision):
+    with pytest.raises(CodecError):
+        decode_revision(revision.encode())
+
+
+@pytest.mark.parametrize("change", [{"name": b"lx"}, {"version": b""}, {"version": b"\0"}])
+def test_malformed_feature_level_is_rejected(change):
+    with pytest.raises(CodecError):
+        decode_level(level_fact(2)._replace(**change))
+
+
+@pytest.mark.parametrize("change", [{"replicas": []}, {"epoch": "1"}])
+def test_malformed_routing_table_is_rejected(change):
+    table = {"node": "n1", "epoch": 1, "replicas": [["n1"]] * 8, "moving": 0, "members": {}}
+    assert list(decode_routing_table(table).replicas_of(b"key")) == ["n1"]
+    with pytest.raises(CodecError):
+        decode_routing_table(table | change)
