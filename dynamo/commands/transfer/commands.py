@@ -27,6 +27,7 @@ from dynamo.commands.transfer.files import (
     open_output,
     read_entries,
 )
+from dynamo.commands.transfer.fragments import split_long_values
 from dynamo.commands.transfer.importer import Done, Importer
 from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large_collection
@@ -330,7 +331,7 @@ def export(
             if is_large_collection(found):
                 large = LargeKeyTransfer(database or TransferClient(urls, named), retry_s)
                 its = split_into_part_records(its, large.read_pages(key, is_redis=bool(database)))
-            file.writelines(map(render, its))
+            file.writelines(map(render, split_long_values(its)))
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
             progress.update(keys, keys)

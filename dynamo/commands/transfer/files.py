@@ -12,6 +12,7 @@ from typing import IO, cast
 import click
 
 from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
+from dynamo.commands.transfer.fragments import join_fragments
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import read_numbered_lines
 from dynamo.commands.transfer.records import ImportEntry, KeyValueFields, group_records_by_key
@@ -42,8 +43,10 @@ def read_entries(
         return iter(())
     again = itertools.chain([first], lines)
     if form == "jsonl" or (form is None and first[1].lstrip().startswith(("{", "["))):
-        return group_records_by_key(read_json_lines(again, layout, note if is_redis else None))
-    return group_records_by_key(read_table(again, layout, columns, note))
+        records = read_json_lines(again, layout, note if is_redis else None)
+    else:
+        records = read_table(again, layout, columns, note)
+    return group_records_by_key(join_fragments(records))
 
 
 @contextlib.contextmanager

@@ -1,7 +1,6 @@
 """The records of JSON Lines and CSV files, and their conversion to and from stored values."""
 
 import math
-import string
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Annotated, Final, NamedTuple
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.client.values import Found
 from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
-from dynamo.commands.transfer.lines import LINE_CHARS_MAX, BadLine
+from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.redis_values import as_redis_value, is_redis_value
 from dynamo.core.bulk.bulk import (
     ValueItem,
@@ -42,10 +41,6 @@ _TOMBSTONE: Final = Value(body=b"", deleted=True)
 _HEADERS_CHARS_MAX: Final = 256 * 2**10
 _HEADERS_ENTRIES_MAX: Final = 1000 + VALUE_ENTRIES_MAX
 
-_TEXT_CHARS_MAX: Final = LINE_CHARS_MAX - 2 * 2**20  # leaves room for the key and the metadata
-_ESCAPE_CHARS: Final = len(r"\u0001")
-_NEVER_ESCAPED: Final = f"{string.ascii_letters}{string.digits} .".encode()
-
 
 class Record(ValueItem):
     """One value with its key. It has the fields of a bulk request, and these:
@@ -57,6 +52,7 @@ class Record(ValueItem):
         object: store it as a plain object, which only HTTP clients read, even in a Redis database.
         parts: if its collection is too large for one record, the number of its records. They
             follow each other, and the expiry of the first counts.
+        fragments: if its value is too long for one line, the number of records that it spans.
     """
 
     expires_at: str | int | float | None = None
@@ -64,6 +60,7 @@ class Record(ValueItem):
     deleted: bool = False
     object: bool = False
     parts: Annotated[int, msgspec.Meta(ge=1)] = 1
+    fragments: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
 class KeyValueFields(NamedTuple):
@@ -194,23 +191,13 @@ def records_of_siblings(
         if value.deleted:
             yield Record(text, binary, siblings=count, deleted=True)
             continue
-        record = _record_of(text, binary, value)
+        record = Record(text, binary, *json_fields_of(value))
         record.siblings, record.object = count, is_redis and not is_redis_value(value)
         if ttl_s is not None:
             record.expires_at = format_timestamp(now_s + ttl_s)
         elif says_never and (record.object or not is_redis):
             record.ttl_s = 0
         yield record
-
-
-def _record_of(key: str | None, key_base64: bytes | None, value: Value) -> Record:
-    """A value's record. Text uses base64 if escaping could make its line too long to import."""
-    record, body = Record(key, key_base64, *json_fields_of(value)), value.body
-    if len(body) * _ESCAPE_CHARS > _TEXT_CHARS_MAX:
-        escapes = len(body.translate(None, _NEVER_ESCAPED))
-        if len(body) + escapes * (_ESCAPE_CHARS - 1) > _TEXT_CHARS_MAX:
-            record.value, record.value_base64 = None, body
-    return record
 
 
 def split_into_part_records(
@@ -225,5 +212,5 @@ def split_into_part_records(
             yield record
             continue
         for count, value in parts:
-            part = _record_of(record.key, record.key_base64, value)
+            part = Record(record.key, record.key_base64, *json_fields_of(value))
             yield replace(part, expires_at=record.expires_at, siblings=record.siblings, parts=count)
