@@ -1,7 +1,7 @@
 """Limits on the number of items in a dumped state. Each check raises `CodecError`.
 
 A compressed frame of a few hundred kB can expand to 256 MiB, and decoding can take fifty times
-that. So items are counted first. The limits are far above any state that a cluster produces.
+that. So items are counted first.
 """
 
 from collections.abc import Sequence
@@ -31,7 +31,12 @@ Each takes 16 bytes, and a page has at most 8 MiB before its last key.
 """
 
 KEY_ITEMS_MAX: Final = 2**22
-"""The most MessagePack items in all siblings of a key. A hash of 10,000 fields has 90,000."""
+"""The most MessagePack items in a key with few siblings. A hash of 10,000 fields has 90,000."""
+
+# Each concurrent writer of a collection stores a full copy, so between these sibling counts the
+# item limit grows in proportion. The upper count exceeds the default `siblings_max`.
+_FEW_SIBLINGS: Final = 32
+_MANY_SIBLINGS: Final = 128
 
 JOIN_STEPS_MAX: Final = 2**21
 """The most work that merging a dumped key's siblings may take.
@@ -64,7 +69,8 @@ def check_msgpack_item_count(state: Siblings) -> None:
         return
     if size_bytes > ENCODED_BYTES_MAX:
         raise CodecError(f"its values have {size_bytes} bytes, the most is {ENCODED_BYTES_MAX}")
-    left = KEY_ITEMS_MAX
+    siblings = min(max(len(state), _FEW_SIBLINGS), _MANY_SIBLINGS)
+    left = items_max = KEY_ITEMS_MAX * siblings // _FEW_SIBLINGS
     for _, value in state.dots():
         described, body = split_header_and_body(value)
         header_end = _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES])
@@ -74,7 +80,7 @@ def check_msgpack_item_count(state: Siblings) -> None:
             left -= count_msgpack_items(datatype_state, left)
             left -= count_msgpack_items(bytes(body), left)  # a data type's body is MessagePack too
         if left < 0:
-            raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
+            raise CodecError(f"its metadata and members have more than {items_max} items")
 
 
 def check_join_cost(values: Sequence[Value]) -> None:

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, Sketch
+from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, Sketch, Text
+from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.dumps import counts
 from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
@@ -17,6 +18,7 @@ from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
 from dynamo.core.encoding.packed_items import count_msgpack_items
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, CodecError
@@ -91,6 +93,34 @@ def test_the_items_of_all_siblings_count_together(monkeypatch, value):
     assert validate_states([KEY], [state_of(value)], 2)
     with pytest.raises(BadRequest, match="1000 items"):
         validate_states([KEY], [state_of(value, value)], 2)
+
+
+def concurrent_hashes(writers, fields):
+    """The state of a hash after each writer has concurrently changed the same field."""
+    common = {b"%d" % at: ContentNode((Text(A, 1, 1, b"v"),)) for at in range(fields)}
+    entries = {A: (1, ())}
+    for actor in (b"%08d" % writer for writer in range(writers)):
+        root = ContentNode((), {**common, b"0": ContentNode((Text(actor, 1, 2, actor),))})
+        version = DatatypeVersion({A: 1, actor: 1}, [Content(Kind.HASH, root)], 3)
+        entries[actor] = 1, (encode_value(encode_version(version, 2)),)
+    return encode_siblings(Siblings(entries))
+
+
+@pytest.mark.parametrize(
+    "scale", [500, pytest.param(1, marks=[pytest.mark.thorough, pytest.mark.timeout(600)])]
+)
+def test_a_hundred_full_hash_siblings_are_restored(monkeypatch, scale):
+    monkeypatch.setattr(counts, "KEY_ITEMS_MAX", counts.KEY_ITEMS_MAX // scale)
+    encoded = concurrent_hashes(100, MEMBERS_MAX // scale)
+    [state] = validate_states([KEY], [encoded], 3)
+    result = state.restore_encoded(b"", Conflicts.SIBLINGS, 3, is_own=False, undelete=False)
+    assert result == ("restored", encoded)
+
+
+def test_item_limit_stops_growing_with_the_number_of_siblings(monkeypatch):
+    monkeypatch.setattr(counts, "KEY_ITEMS_MAX", 8000)
+    with pytest.raises(BadRequest, match="32000 items"):
+        validate_states([KEY], [concurrent_hashes(200, 20)], 3)
 
 
 def test_siblings_that_would_take_long_to_join_are_refused():
