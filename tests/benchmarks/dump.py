@@ -1,6 +1,6 @@
 """The time and the peak memory of `dynamo dump` and `dynamo restore`.
 
-    python -m tests.benchmarks.dump [--keys 1000000] [--value-bytes 100]
+    python -m tests.benchmarks.dump [--keys 1000000] [--value-bytes 100] [--hashes 0]
 
 Three nodes are filled with random values and dumped, and the dump is restored into three empty
 ones, twice. Memory is the command's largest resident size, and the most that one node has allocated
@@ -9,6 +9,7 @@ meanwhile (Linux).
 
 import argparse
 import asyncio
+import json
 import os
 import re
 import resource
@@ -54,15 +55,22 @@ async def measure(cluster, *words):
         out, errors = ended.result()
         assert command.process.returncode == 0, errors.decode()
     tell(
-        f"{'; '.join(out.decode().splitlines())}: {time.monotonic() - began_s:.1f} s, CPU of all"
-        f" {cpu_s() - cpu_before_s:.1f} s; command {command_mb:.0f} MB, node {node_mb:.0f} MB"
+        f"{'; '.join(out.decode().splitlines())}: {time.monotonic() - began_s:.2f} s, CPU of all"
+        f" {cpu_s() - cpu_before_s:.2f} s; command {command_mb:.0f} MB, node {node_mb:.0f} MB"
     )
+
+
+async def import_hashes(cluster, count, file):
+    record = {"value": {f"f{at}": at for at in range(10)}, "content_type": "application/riak_hash"}
+    file.write_text("".join(json.dumps({"key": at, **record}) + "\n" for at in range(count)))
+    await measure(cluster, "import", "--type", "redis", "0", file)
 
 
 async def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--hashes", type=int, default=0, help="Redis hashes of ten fields")
     options, rng = parser.parse_args(), Random(1)
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -73,7 +81,9 @@ async def main():
                 numbers = range(first, min(first + AT_ONCE, options.keys))
                 values = {f"k{number}": rng.randbytes(options.value_bytes) for number in numbers}
                 await client.bucket("b").put_many(values)
-            for option in ("--no-verify", "--verify") * 2:
+            if options.hashes:
+                await import_hashes(source, options.hashes, directory / "hashes.jsonl")
+            for option in ("--no-verify", "--verify") * 3:
                 file.unlink(missing_ok=True)
                 tell(option)
                 await measure(source, "dump", option, file)

@@ -41,6 +41,11 @@ _COUNTER_MAX: Final = 2**62
 It is far below the limit for stored states, so later writes cannot overflow.
 """
 
+_FLAT_KINDS: Final = frozenset(
+    {Kind.STRING, Kind.COUNTER, Kind.HASH, Kind.SET, Kind.GSET, Kind.LIST, Kind.ZSET}
+)
+"""The data types for which decoding is a full validation: reading decoded content cannot fail."""
+
 
 class DumpedState(NamedTuple):
     """A key's state from a dump, after validation.
@@ -117,42 +122,48 @@ def iter_validated_states(
             if key.startswith(TAG_START, check_encoded_key(key)[1]):
                 raise CodecError("its name begins with reserved bytes")
             entries = check_sibling_count(encoded, entries)
-            if not (until_ms := _plain_until_ms(encoded, level)):
+            if (until_ms := _check_simple_state(encoded, level)) is None:
                 _check_state(encoded, level)
-            yield DumpedState(encoded, until_ms)
+            yield DumpedState(encoded, until_ms or 0)
         except CodecError as error:
             raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
 
 
-def _plain_until_ms(encoded: bytes, level: int) -> int:
-    """The expiry time, if the state is one valid plain object or Redis string; otherwise 0."""
+def _check_simple_state(encoded: bytes, level: int) -> int | None:
+    """Validate a single plain object or flat data type, and return its `plain_until_ms`.
+
+    Returns None for any other state, which needs `_check_state`.
+    """
     if level < 2 or (single := single_value_header(encoded)) is None:
-        return 0
+        return None
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = single
     if counter > _COUNTER_MAX or deleted:
-        return 0
+        return None
     if deleted is None:  # compressed
         _check_compression([value := split_single_value(encoded)[1]], level)
         decode_value(value)
-    if state_bytes and (content_type or not _is_string(encoded, level)):
-        return 0
+    kind = _flat_kind_of(encoded, level) if state_bytes and not content_type else None
+    if state_bytes and kind is None:
+        return None
     _check_headers(content_type + encoding, (*meta, *indexes))
+    if kind not in (None, Kind.STRING):
+        return 0
     return expiry_times.NEVER_MS if at_ms is None else at_ms
 
 
-def _is_string(encoded: bytes, level: int) -> bool:
-    """Whether a state's only value is a valid Redis string, with no earlier lifetime stored."""
+def _flat_kind_of(encoded: bytes, level: int) -> Kind | None:
+    """The kind of a state's only value, if it is a valid flat data type with one lifetime."""
     if len(encoded) > KEY_ITEMS_MAX:
-        return False
+        return None
     if not (value := decode_value(split_single_value(encoded)[1])).datatype_state:
-        return False
+        return None
     version = decode_version(value)
     if version.level > level or (
         version.stamp and not (level >= 4 and is_plausible_stamp(version.stamp))
     ):
-        return False
+        return None
     incarnation, *others = version.incarnations
-    return incarnation.kind is Kind.STRING and not others and incarnation.value is not None
+    return incarnation.kind if incarnation.kind in _FLAT_KINDS and not others else None
 
 
 def _check_state(encoded: bytes, level: int) -> None:
