@@ -6,7 +6,7 @@ Sizes lie on both sides of each threshold at which a value takes a different cod
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from hashlib import sha256
+from functools import partial
 from itertools import chain
 from random import Random
 
@@ -24,11 +24,15 @@ from dynamo.core.encoding import codec, compression
 from dynamo.core.values import Value
 from dynamo.node.extensions.chunks import dumps as chunk_dumps
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
+from dynamo.settings.schema import ClusterConfig
 from tests.support.http_client import serving
-from tests.support.redis_client import front_end
+from tests.support.redis_client import Error, Talk, front_end
 
 OVERHEAD_BYTES = 200
 """More than the headers add to a value. Some thresholds count them, and others do not."""
+
+TIMEOUT_S = 1800
+"""Replaces the request deadlines, so that a slow machine does not change the outcome."""
 
 LARGEST_BYTES = 50 * 2**20 - OVERHEAD_BYTES
 THRESHOLDS = {
@@ -105,10 +109,13 @@ class RedisKeys:
         arguments = [self.arguments_of(*numbered) for numbered in enumerate(members)]
         for at in range(0, len(arguments), 1000):
             reply = await store.redis.ask(self.command, key, *chain(*arguments[at : at + 1000]))
-        assert await store.redis.ask("EXISTS", key) == 1, reply
+            assert not isinstance(reply, Error), reply
+        assert await store.redis.ask("EXISTS", key) == 1
 
     async def read(self, store, key):
-        return await store.redis.ask(*self.query.format(key).split())
+        reply = await store.redis.ask(*self.query.format(key).split())
+        assert isinstance(reply, bytes | list), reply
+        return reply
 
 
 @dataclass
@@ -178,7 +185,7 @@ def with_much_metadata():
     return [[Value(body=b"v", meta=meta)] for meta in (long, many)]
 
 
-SLOW, THOROUGH = [pytest.mark.slow], [pytest.mark.thorough, pytest.mark.timeout(600)]
+SLOW, THOROUGH = [pytest.mark.slow], [pytest.mark.thorough, pytest.mark.timeout(TIMEOUT_S)]
 TABLE = [
     ("small", VALUES | COLLECTIONS, sized(SMALL, text, binary), SLOW),
     ("few_members", COLLECTIONS | DATATYPES, counted(1, 400), SLOW),
@@ -190,23 +197,35 @@ TABLE = [
     ("many_members", DATATYPES, counted(MEMBERS_MAX), THOROUGH),
     ("maximum", [*VALUES, "hash", "list"], sized([LARGEST_BYTES], text), THOROUGH),
     ("escaped", ["latest", "string"], sized([LARGEST_BYTES], control_characters), THOROUGH),
+    ("escaped", ["hash"], sized([LARGEST_BYTES], binary), THOROUGH),
 ]
+
+
+@pytest.fixture(autouse=True)
+def long_deadlines(monkeypatch):
+    for name in (
+        "resp.session.TIMEOUT_S",
+        "resp.plans.TIMEOUT_S",
+        "node.extensions.coverage.dump_restorer.PAGE_S",
+        "commands.dump_requests.ANSWER_S_MAX",
+        "commands.transfer.commands._REQUEST_S",
+    ):
+        monkeypatch.setattr(f"dynamo.{name}", TIMEOUT_S)
+    monkeypatch.setattr(Talk, "timeout_s", TIMEOUT_S)
+    cluster = partial(ClusterConfig, stragglers_s_max=TIMEOUT_S)
+    monkeypatch.setattr("tests.unit.http.nodes.ClusterConfig", cluster)
 
 
 @asynccontextmanager
 async def empty_store(kind):
-    async with front_end() as redis, serving(redis.node) as http:
+    deadlines = dict.fromkeys(("replica_timeout_s", "request_timeout_s", "queue_s_max"), TIMEOUT_S)
+    async with front_end(**deadlines) as redis, serving(redis.node) as http:
         if kind.properties is not None:
             await redis.node.bucket_types.create(b"t", kind.properties)
             await redis.node.bucket_types.activate(b"t")
         url = f"http://127.0.0.1:{http.port}"
-        async with Client([url], timeout_s=120) as client:
+        async with Client([url], timeout_s=TIMEOUT_S) as client:
             yield Store(url, client, redis.talk)
-
-
-async def digests(kind, store, keys):
-    """Digests keep a failure's report short."""
-    return {key: sha256(repr(await kind.read(store, key)).encode()).digest() for key in keys}
 
 
 @pytest.mark.parametrize(
@@ -218,12 +237,24 @@ async def digests(kind, store, keys):
     ],
 )
 async def test_round_trip_preserves_values(kind, contents, tmp_path):
+    await check_round_trips(kind, contents, tmp_path)
+
+
+@pytest.mark.parametrize("name", ["siblings", "hash"])
+async def test_round_trip_preserves_values_longer_than_a_line(name, monkeypatch, tmp_path):
+    monkeypatch.setattr("dynamo.commands.transfer.lines.LINE_CHARS_MAX", 2000)
+    monkeypatch.setattr("dynamo.commands.transfer.fragments.VALUE_CHARS_MAX", 1500)
+    monkeypatch.setattr("dynamo.commands.transfer.fragments.FRAGMENT_BYTES", 1000)
+    await check_round_trips(KINDS[name], sized([3000], text, binary, control_characters), tmp_path)
+
+
+async def check_round_trips(kind, contents, tmp_path):
     keys = {f"k{at}": content for at, content in enumerate(contents())}
     bucket = ("--type", kind.bucket_type, "0")
     async with empty_store(kind) as source:
         for key, content in keys.items():
             await kind.write(source, key, content)
-        expected = await digests(kind, source, keys)
+        expected = {key: await kind.read(source, key) for key in keys}
         for suffix in kind.formats:
             file = tmp_path / f"saved.{suffix}"
             save, load = ("export", *bucket), ("import", *bucket)
@@ -233,5 +264,6 @@ async def test_round_trip_preserves_values(kind, contents, tmp_path):
             async with empty_store(kind) as target:
                 await target.run(*load, str(file))
                 assert " 0 keys" in await target.run(*load, str(file)), "a repeat changes nothing"
-                assert await digests(kind, target, keys) == expected, suffix
+                changed = [key for key in keys if await kind.read(target, key) != expected[key]]
+                assert not changed, suffix
             file.unlink()
