@@ -45,7 +45,6 @@ async def fill(world, names, *, reserve_bytes=2**20):
 
 @pytest.mark.parametrize("size", [1, 500])
 @pytest.mark.parametrize("full", [(0, 1, 2), (1, 2), (0, 1)], ids=str)
-@pytest.mark.sample_combinations
 def test_a_queue_is_drained_while_its_producer_keeps_trying(full, size):
     @story
     async def _(world, nodes):
