@@ -46,6 +46,7 @@ def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
 @pytest.mark.parametrize(
     ("votes_ms", "machines", "agreed"),
     [
+        ([], 3, ((-math.inf, math.inf), 0, -math.inf)),
         ([0], 3, ((-1, 1), 0, -math.inf)),
         ([0, 900], 3, ((-1, 901), 898, -1)),
         ([0, 5, 900], 3, ((4, 6), 0, 4)),

@@ -283,3 +283,13 @@ def test_lost_read_that_found_something_is_not_only_not_found() -> None:
     tally.record_not_found("c")
     assert tally.verdict is QuorumVerdict.LOST
     assert not tally.failed_only_by_not_found
+
+
+@pytest.mark.parametrize(("pr", "verdict"), [(0, QuorumVerdict.MET), (2, QuorumVerdict.LOST)])
+def test_primary_that_lost_its_disk_counts_towards_r_but_not_pr(pr, verdict) -> None:
+    tally = _read_tally(2, pr=pr)
+    tally.record_success("a")
+    tally.record_failure("b")
+    assert tally.verdict is QuorumVerdict.LOST
+    tally.count_as_stand_in("b", has_key=True)
+    assert tally.verdict is verdict
