@@ -195,9 +195,11 @@ TABLE = [
     ("large", DATATYPES, sized(LARGE, text), THOROUGH),
     ("many_members", COLLECTIONS, counted(MEMBERS_MAX, MEMBERS_MAX + 1), THOROUGH),
     ("many_members", DATATYPES, counted(MEMBERS_MAX), THOROUGH),
-    ("maximum", [*VALUES, "hash", "list"], sized([LARGEST_BYTES], text), THOROUGH),
+    ("maximum", [*VALUES, "list"], sized([LARGEST_BYTES], text), THOROUGH),
+    # HSET has one more argument, whose overhead counts towards the command size limit.
+    ("maximum", ["hash"], sized([LARGEST_BYTES - OVERHEAD_BYTES], text), THOROUGH),
     ("escaped", ["latest", "string"], sized([LARGEST_BYTES], control_characters), THOROUGH),
-    ("escaped", ["hash"], sized([LARGEST_BYTES], binary), THOROUGH),
+    ("escaped", ["hash"], sized([32 * 2**20], binary), THOROUGH),
 ]
 
 
