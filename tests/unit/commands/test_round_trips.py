@@ -113,9 +113,22 @@ class RedisKeys:
         assert await store.redis.ask("EXISTS", key) == 1
 
     async def read(self, store, key):
-        reply = await store.redis.ask(*self.query.format(key).split())
-        assert isinstance(reply, bytes | list), reply
-        return reply
+        async def ask(*arguments):
+            reply = await store.redis.ask(self.query, key, *arguments)
+            assert isinstance(reply, bytes | list), reply
+            return reply
+
+        if self.query == "GET":
+            return await ask()
+        # A reply contains at most MEMBERS_MAX members.
+        if self.query == "LRANGE":
+            return await ask(0, MEMBERS_MAX - 1) + await ask(MEMBERS_MAX, -1)
+        members, cursor, width = set(), 0, 1 if self.query == "SSCAN" else 2
+        while cursor != b"0":
+            cursor, page = await ask(cursor, "COUNT", 1000)
+            members.update(tuple(page[at : at + width]) for at in range(0, len(page), width))
+        assert members
+        return members
 
 
 @dataclass
@@ -152,13 +165,13 @@ VALUES = {
     "uncompressed": Objects({"compression": False}),
     "expiring": Objects({"ttl_s": 86400}),
     "consistent": Objects({"consistent": True}),
-    "string": RedisKeys("SET", lambda _, one: [one], "GET {}"),
+    "string": RedisKeys("SET", lambda _, one: [one], "GET"),
 }
 COLLECTIONS = {
-    "hash": RedisKeys("HSET", lambda at, one: [at, one], "HGETALL {}"),
-    "set": RedisKeys("SADD", lambda _, one: [one], "SMEMBERS {}"),
-    "zset": RedisKeys("ZADD", lambda at, one: [at, one], "ZRANGE {} 0 -1 WITHSCORES"),
-    "list": RedisKeys("RPUSH", lambda _, one: [one], "LRANGE {} 0 -1"),
+    "hash": RedisKeys("HSET", lambda at, one: [at, one], "HSCAN"),
+    "set": RedisKeys("SADD", lambda _, one: [one], "SSCAN"),
+    "zset": RedisKeys("ZADD", lambda at, one: [at, one], "ZSCAN"),
+    "list": RedisKeys("RPUSH", lambda _, one: [one], "LRANGE"),
 }
 DATATYPES = {
     "http_counter": Datatypes({"datatype": "counter"}, lambda texts: {"increment": len(texts)}),
