@@ -4,9 +4,11 @@ Sizes lie on both sides of each threshold at which a value takes a different cod
 """
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from io import BytesIO
 from itertools import chain
 from random import Random
 
@@ -146,7 +148,9 @@ class Datatypes:
 
     async def _request(self, store, method, key, update=None):
         url = f"{store.url}/types/t/buckets/0/datatypes/{key}?include_context=false"
-        async with aiohttp.request(method, url, json=update) as response:
+        body = None if update is None else BytesIO(json.dumps(update).encode())
+        headers = {"Content-Type": "application/json"}
+        async with aiohttp.request(method, url, data=body, headers=headers) as response:
             assert response.ok, await response.text()
             return await response.read()
 
