@@ -141,7 +141,12 @@ class Datatypes:
     formats = ("dump",)  # an import rejects buckets of data types
 
     async def write(self, store, key, members):
-        await self._request(store, "POST", key, self.update_of([*map(bytes.decode, members)]))
+        # A request body is limited to 4 MiB, so a larger value takes two updates.
+        limit = bulk.BYTES_MAX - OVERHEAD_BYTES
+        texts = [member[:limit].decode() for member in members]
+        await self._request(store, "POST", key, self.update_of(texts))
+        if rest := [member[limit:].decode() for member in members if len(member) > limit]:
+            await self._request(store, "POST", key, self.update_of(rest))
 
     async def read(self, store, key):
         return await self._request(store, "GET", key)
@@ -156,7 +161,7 @@ class Datatypes:
 
 
 def registers(texts):
-    return {"update": {f"r{at}_register": one for at, one in enumerate(texts)}}
+    return {"update": {f"r{at}_{len(one)}_register": one for at, one in enumerate(texts)}}
 
 
 ONE_VALUE = {"allow_mult": False}
