@@ -1,8 +1,8 @@
-"""Measures three nodes of this store and three of Cassandra, in turns, and prints Markdown tables.
+"""Measures this store and Cassandra in turns, and prints Markdown tables.
 
     python -m tests.benchmarks.against_cassandra [LINE ...] [--keys 1000000] [--directory DIRECTORY]
 
-Needs Linux, Java 17, Maven and 12 GB of memory, and root for the line `cold`. All lines take about
+Needs Linux, Java 17, Maven and 18 GB of memory, and root for the line `cold`. All lines take over
 an hour on two idle cores, which are fewer than Cassandra is made for. The files are in `$TMPDIR`,
 which must be on a real disk. A `--directory` is kept instead, and a later run loads no keys.
 
@@ -14,9 +14,12 @@ first warmed up until its CPU per request stands still, since its compiler takes
     lone-put, lone-get      the same with one client
     warm, cold              48 clients with YCSB's workload A on all keys. The data files are in the
                             page cache when a run begins, or none of them is
-    calm, paused, killed    the warm load at a fixed rate through two nodes. The third is well,
+    calm, paused, killed    the warm load at a fixed rate on four nodes. The fifth is healthy,
                             paused for the middle third of a run, or killed after the first third
     disk                    the data files, before and after each store's own full compaction
+
+The fixed-rate lines use five nodes, so that some requests arrive at a node that is not a replica of
+their key. The other lines use a separate cluster of three nodes.
 
 Our CPU time includes the checkpoint after a run. Cassandra's includes only the flushes and
 compactions that fall into the run. Percentiles are those of the answered requests.
@@ -41,7 +44,7 @@ from tests.benchmarks.cassandra_store import VERSION, cassandra_cluster, fetch_j
 from tests.benchmarks.figures import tell
 from tests.benchmarks.http_store import dynamo_cluster
 from tests.benchmarks.socket_load import zipfian_mix
-from tests.benchmarks.store_loads import ALL_NODES, CLIENTS, FAULTS
+from tests.benchmarks.store_loads import CLIENTS, FAULTS
 from tests.support.processes import free_base_port
 
 TITLES = {
@@ -62,6 +65,7 @@ _HOT_LINES = {  # whether they write, and their clients
     "lone-put": (True, 1),
     "lone-get": (False, 1),
 }
+_LINES_BY_CLUSTER_SIZE = {3: [line for line in TITLES if line not in FAULTS], 5: [*FAULTS]}
 _STILL_GAIN_MAX = 1.05
 
 
@@ -143,7 +147,7 @@ class Comparison:
         else:
             requests, clients = zipfian_mix(self._options.keys, time.monotonic()), CLIENTS
         return loads.run_load(
-            store, clients, ALL_NODES, requests, rests=rests, duration_s=duration_s
+            store, clients, store.nodes, requests, rests=rests, duration_s=duration_s
         )
 
     def _run_in_turns(self, table, line, number):
@@ -176,7 +180,7 @@ class Comparison:
             loads.make_warm(store, requests)
         if line in FAULTS:
             return loads.run_with_fault(store, line, requests, options.rate)
-        return loads.run_load(store, CLIENTS, ALL_NODES, requests)
+        return loads.run_load(store, CLIENTS, store.nodes, requests)
 
     def _measure_disks(self):
         before, after = [], []
@@ -213,24 +217,25 @@ def _parse_options():
     return options
 
 
-def compare(directory, options):
+def compare(directory, nodes, lines, options):
+    directory.mkdir(parents=True, exist_ok=True)
     record = directory / "loaded.json"
     loaded = json.loads(record.read_text()) if record.exists() else None
     if loaded["keys"] != options.keys if loaded else any(directory.iterdir()):
         raise SystemExit(f"{directory} has no stores with {options.keys:,} keys: name an empty one")
     # Cassandra's nodes remember each other's ports.
-    jars, port = fetch_jars(), loaded["port"] if loaded else free_base_port(8)
+    jars, port = fetch_jars(), loaded["port"] if loaded else free_base_port(2 * nodes + 2)
     with (
-        dynamo_cluster(directory / "dynamo", port, options.node_command) as ours,
-        cassandra_cluster(jars, directory / "cassandra", port + 3) as cassandra,
+        dynamo_cluster(directory / "dynamo", port, options.node_command, nodes) as ours,
+        cassandra_cluster(jars, directory / "cassandra", port + nodes, nodes) as cassandra,
     ):
         comparison = Comparison(ours, cassandra, options)
         load_s = 0 if loaded else comparison.load()
         record.write_text(json.dumps({"keys": options.keys, "port": port}))
         try:
-            comparison.run([line for line in TITLES if line in options.lines], load_s)
+            comparison.run(lines, load_s)
         finally:  # a failure keeps the lines before it
-            tell(f"\nThis store; Cassandra {VERSION}. {options.keys:,} keys.\n")
+            tell(f"\nThis store; Cassandra {VERSION}. {options.keys:,} keys, {nodes} nodes.\n")
             tell(comparison.tables())
 
 
@@ -245,8 +250,9 @@ def main():
     )
     kept = options.directory
     with nullcontext(kept) if kept else tempfile.TemporaryDirectory() as directory:
-        Path(directory).mkdir(parents=True, exist_ok=True)
-        compare(Path(directory).resolve(), options)
+        for nodes, candidates in _LINES_BY_CLUSTER_SIZE.items():
+            if lines := [line for line in candidates if line in options.lines]:
+                compare(Path(directory, f"{nodes}-nodes").resolve(), nodes, lines, options)
 
 
 if __name__ == "__main__":

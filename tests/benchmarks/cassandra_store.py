@@ -1,6 +1,6 @@
-"""Three nodes of Cassandra, and their CQL requests, as `socket_load.py` needs them.
+"""A Cassandra cluster, and its CQL requests, as `socket_load.py` needs them.
 
-The frames are those of version 4 of its native protocol. The nodes listen on 127.0.0.1 to .3.
+The frames are those of version 4 of its native protocol. Node N listens on 127.0.0.N.
 """
 
 import ctypes
@@ -68,6 +68,7 @@ _QUORUM, _ALL = 4, 5
 _WITH_VALUES_WITHOUT_METADATA = 3
 _VOID = _ONE_ROW = struct.pack(">i", 1)
 
+_READINESS_KEYS = 32  # enough for every node to be a replica of at least one
 _LOAD_CLIENTS = 48
 _LOAD_BATCH_KEYS = 100_000
 _START_S_MAX = 300
@@ -134,10 +135,11 @@ class CassandraStore:
     name = "Cassandra"
     finishes_writes_at_rest = False
 
-    def __init__(self, jars, directory, base_port):
+    def __init__(self, jars, directory, base_port, nodes):
+        self.nodes = range(nodes)
         self._jars = jars
         self._directory = directory
-        self._cql_port, self._peer_port, *self._jmx_ports = range(base_port, base_port + 5)
+        self._cql_port, self._peer_port, *self._jmx_ports = range(base_port, base_port + 2 + nodes)
         self._processes = {}
         self._statement_ids = {}
         opened = (f"--add-opens={name}=ALL-UNNAMED" for name in _OPENED)
@@ -178,7 +180,7 @@ class CassandraStore:
             requests = [PlannedRequest(True, key) for key in range(first, end)]
             for pause_s in range(LOAD_TRIES_MAX):
                 time.sleep(pause_s)
-                with Clients(self, _LOAD_CLIENTS, range(3)) as clients:
+                with Clients(self, _LOAD_CLIENTS, self.nodes) as clients:
                     failures = clients.run(requests).failures
                 if not (requests := [request for request, _ in failures]):
                     break
@@ -188,14 +190,14 @@ class CassandraStore:
 
     def flush(self):
         """Write the memtables to data files, and wait until no compaction is left."""
-        for node in range(3):
+        for node in self.nodes:
             self._nodetool(node, "flush", "b")
-        for node in range(3):
+        for node in self.nodes:
             self._retry(partial(self._require_compacted, node), _COMPACTIONS_S_MAX, pause_s=5)
 
     def compact(self):
         """Merge the data files of each node into one."""
-        for node in range(3):
+        for node in self.nodes:
             self._nodetool(node, "compact", "b")
         self.flush()
 
@@ -210,7 +212,7 @@ class CassandraStore:
     def start(self):
         self._directory.mkdir(exist_ok=True)
         (self._directory / "logback.xml").write_text(_LOGBACK)
-        for node in range(3):
+        for node in self.nodes:
             self._spawn(node)
             self._retry(partial(self.connect, node), _START_S_MAX).close()
         self._wait_for_all()
@@ -222,7 +224,7 @@ class CassandraStore:
             process.wait()
 
     def _wait_for_all(self):
-        for node in range(3):
+        for node in self.nodes:
             self._retry(partial(self._prepare, node), _START_S_MAX)
 
     def _spawn(self, node):
@@ -244,7 +246,7 @@ class CassandraStore:
             "storage_port": self._peer_port,
             "native_transport_port": self._cql_port,
             "commitlog_sync": "batch",
-            # Three cold JVMs on few cores miss the default timeouts.
+            # Cold JVMs on few cores miss the default timeouts.
             "write_request_timeout": "20s",
             "read_request_timeout": "20s",
         }
@@ -269,7 +271,7 @@ class CassandraStore:
         )
 
     def _prepare(self, node):
-        """Fails until the node has the table and reaches both others."""
+        """Fails until the node has the table and reaches all other nodes."""
         with self.connect(node) as link:
             for statement in _SCHEMA if node == 0 else ():
                 _ask(link, _frame(_QUERY, _sized(statement) + struct.pack(">hB", _QUORUM, 0)))
@@ -278,7 +280,8 @@ class CassandraStore:
                 self._statement_ids[is_write] = _ask(link, _frame(_PREPARE, _sized(statement)))[
                     4:22
                 ]
-            _ask(link, self.encode(PlannedRequest(True, 0), _ALL))
+            for key in range(_READINESS_KEYS):
+                _ask(link, self.encode(PlannedRequest(True, key), _ALL))
 
     def _nodetool(self, node, *words):
         tool = ("org.apache.cassandra.tools.NodeTool", "-h", "127.0.0.1")
@@ -307,9 +310,9 @@ class CassandraStore:
 
 
 @contextmanager
-def cassandra_cluster(jars, directory, base_port):
-    """Runs the nodes on five ports from `base_port`."""
-    store = CassandraStore(jars, directory, base_port)
+def cassandra_cluster(jars, directory, base_port, nodes):
+    """Runs the nodes on `nodes + 2` ports from `base_port`."""
+    store = CassandraStore(jars, directory, base_port, nodes)
     try:
         store.start()
         yield store

@@ -1,4 +1,4 @@
-"""Three nodes of this store, and their HTTP requests, as `socket_load.py` needs them."""
+"""A cluster of this store, and its HTTP requests, as `socket_load.py` needs them."""
 
 import asyncio
 import json
@@ -67,7 +67,8 @@ class DynamoStore(HttpStore):
     finishes_writes_at_rest = True
 
     def __init__(self, cluster, base_port, command, runner):
-        super().__init__(range(base_port, base_port + 3))
+        self.nodes = range(len(cluster.nodes))
+        super().__init__([base_port + node for node in self.nodes])
         self._cluster = cluster
         self._command = command
         self._run = runner.run
@@ -114,9 +115,9 @@ class DynamoStore(HttpStore):
 
 
 @contextmanager
-def dynamo_cluster(directory, base_port, command):
-    """Runs the nodes on three ports from `base_port`."""
-    cluster = LocalCluster(directory, nodes=3, base_port=base_port, command=command)
+def dynamo_cluster(directory, base_port, command, nodes):
+    """Runs the nodes on consecutive ports from `base_port`."""
+    cluster = LocalCluster(directory, nodes=nodes, base_port=base_port, command=command)
     with asyncio.Runner() as runner:
         runner.run(cluster.start())
         try:

@@ -17,15 +17,15 @@ from tests.benchmarks.socket_load import Clients, Outcome, zipfian_mix
 CLIENTS = 48
 HOT_KEYS = 5000
 OPEN_LOOP_CLIENTS = 256  # so that a few stuck requests delay no others
-ALL_NODES = 0, 1, 2
+REPLICAS = 3
 
-FAULTS = {  # signals for the third node, by the fraction of the time
+FAULTS = {  # signals for the last node, by the fraction of the time
     "calm": {},
     "paused": {1 / 3: signal.SIGSTOP, 2 / 3: signal.SIGCONT},
     "killed": {1 / 3: signal.SIGKILL},
 }
 
-_REST_CORES_MAX = 0.12  # three idle nodes of Cassandra take nearly this much
+_REST_CORES_PER_NODE_MAX = 0.04  # an idle Cassandra node uses nearly this much
 _REST_SAMPLES = 7  # half a second apart, which outlasts our nodes' wait for an idle checkpoint
 
 
@@ -48,7 +48,7 @@ def rest(store, within_s=60):
     while True:
         samples.append(living_cpu_s(store))
         cores = (samples[-1] - samples[0]) / (0.5 * (_REST_SAMPLES - 1))
-        if len(samples) == _REST_SAMPLES and cores <= _REST_CORES_MAX:
+        if len(samples) == _REST_SAMPLES and cores <= _REST_CORES_PER_NODE_MAX * len(store.nodes):
             return
         if time.monotonic() > deadline_s:
             tell(f"{store.name} is NOT at rest after {within_s} s: it takes {cores:.2f} cores")
@@ -67,7 +67,7 @@ def mixed_requests(keys, count, seed):
 def make_warm(store, requests):
     """Read the store's files, and then the keys, so that the nodes have also mapped their pages."""
     cache_files(store.data_files())
-    with Clients(store, CLIENTS, ALL_NODES) as clients:
+    with Clients(store, CLIENTS, store.nodes) as clients:
         clients.run(PlannedRequest(False, key) for key in {key for _, key in requests})
     time.sleep(1.5)  # a node of ours counts as cold for a second
 
@@ -98,16 +98,17 @@ def run_load(store, count, nodes, requests, *, rests=True, **schedule):
 
 
 def run_with_fault(store, fault, requests, rate):
-    """Send requests at a fixed rate through two nodes, while the third has one of `FAULTS`."""
+    """Send requests at a fixed rate to all nodes but the last, which suffers one of `FAULTS`."""
+    *healthy, faulty = store.nodes
     events = [
-        (fraction * len(requests) / rate, partial(os.kill, store.pids[2], number))
+        (fraction * len(requests) / rate, partial(os.kill, store.pids[faulty], number))
         for fraction, number in FAULTS[fault].items()
     ]
     if fault != "killed":
-        return run_load(store, OPEN_LOOP_CLIENTS, ALL_NODES[:2], requests, rate=rate, events=events)
-    with Clients(store, OPEN_LOOP_CLIENTS, ALL_NODES[:2]) as clients:
+        return run_load(store, OPEN_LOOP_CLIENTS, healthy, requests, rate=rate, events=events)
+    with Clients(store, OPEN_LOOP_CLIENTS, healthy) as clients:
         outcome = clients.run(requests, rate=rate, events=events)
-    store.restart(2)
+    store.restart(faulty)
     rest(store)
     return Run(outcome)
 
@@ -116,4 +117,4 @@ def bytes_per_key(store, keys):
     """The space of the data files on one node, without the logs and the space reserved for them."""
     stats = [path.stat() for path in store.data_files()]
     allocated = sum(min(stat.st_size, stat.st_blocks * 512) for stat in stats)
-    return allocated / keys / len(ALL_NODES)
+    return allocated / keys / REPLICAS
