@@ -46,7 +46,9 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
         action: `read` or `write`.
         measured: the percentage after the nodes had detected the fault.
         measured_before: the percentage before they had detected it; None if nothing was sent then.
-        predicted: from the ring, for the keys that were requested.
+        measured_whole_fault: the percentage over both periods together.
+        requests: the sample size of `measured`.
+        predicted: the prediction for `measured`, from the placement of the requested keys.
         tolerance: the largest allowed difference, in percentage points.
     """
 
@@ -59,6 +61,12 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     measured_before: float | None = None
     predicted: float | None = None
     tolerance: float = 3.0
+    measured_whole_fault: float | None = None
+
+    @property
+    def headline_percent(self) -> float:
+        """The percentage over the whole fault, or after detection if only that was measured."""
+        return self.measured if self.measured_whole_fault is None else self.measured_whole_fault
 
     @property
     def is_as_predicted(self) -> bool:
@@ -212,7 +220,10 @@ class Observation(msgspec.Struct, frozen=True):
 
 
 class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
-    """What an experiment concludes from a recording. `observations` summarise it in words."""
+    """What an experiment concludes from a recording. `observations` summarise it in words.
+
+    Reports show the CAP map in `cap_whole_fault`. `cap` omits requests sent before detection.
+    """
 
     observations: tuple[Observation, ...] = ()
     rules: tuple[RuleOutcome, ...] = ()
@@ -223,6 +234,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     cap: tuple[CapMapPoint, ...] = ()
     costs: tuple[FaultCost, ...] = ()
     tables: tuple[Table, ...] = ()
+    cap_whole_fault: tuple[CapMapPoint, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:
@@ -231,7 +243,8 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
         return [one for one in both if one.predicted is not None and one.tolerance is not None]
 
 
-_FIELDS = {get_args(field.type)[0]: field.name for field in msgspec.structs.fields(Findings)}
+_FIELDS = {get_args(one.type)[0]: one.name for one in reversed(msgspec.structs.fields(Findings))}
+"""The first field of `Findings` that holds each type of finding."""
 
 Finding = msgspec.Struct
 """One result, such as a `Measurement`, `Table` or `RuleOutcome`, or a whole `Findings`."""
@@ -242,7 +255,7 @@ def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
 
     An observation's template can also use the measurements before it that have no `group`.
     """
-    fields: dict[str, Any] = dict.fromkeys(_FIELDS.values(), ())
+    fields: dict[str, Any] = dict.fromkeys(Findings.__struct_fields__, ())
     measured: dict[str, object] = {}
     for one in found:
         if isinstance(one, Findings):

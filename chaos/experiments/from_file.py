@@ -233,27 +233,51 @@ def _expectation(quorum: Quorum, measure: str) -> str:
 
 
 def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Iterator[Finding]:
-    window = detected_fault_window(trial) or fault_window(trial)
-    assert window is not None
-    window = Window(window.from_s, max(window.until_s - TAIL_S, sum(window) / 2))
-    rows = []
-    for quorum, outcomes in zip(quorums, _measured(trial, window, quorums), strict=True):
-        shares = {name: percent(sum(of), len(of)) for name, of in outcomes.items()}
-        rows.append({"mode": quorum.mode.name} | {n: (shares[n], len(outcomes[n])) for n in shares})
-        if clauses := [f"{{{n}_percent}} of {_MEASURES[n]}" for n in shares if outcomes[n]]:
-            numbers = {f"{name}_percent": share for name, share in shares.items()}
+    """Report the cost of the whole fault, and check the file's expectations after detection."""
+    faulty = fault_window(trial)
+    assert faulty is not None
+    checked = detected_fault_window(trial) or faulty
+    checked = checked._replace(until_s=max(checked.until_s - TAIL_S, sum(checked) / 2))
+    whole = checked._replace(from_s=faulty.from_s)
+    results = {window: _measured(trial, window, quorums) for window in {checked, whole}}
+    for quorum, outcomes, overall in zip(quorums, results[checked], results[whole], strict=True):
+        shares = {f"{name}_percent": _flagged_percent(flags) for name, flags in outcomes.items()}
+        shares |= {f"whole_fault_{n}_percent": _flagged_percent(overall[n]) for n in overall}
+        clauses = [f"{{whole_fault_{n}_percent}} of {_MEASURES[n]}" for n in overall if overall[n]]
+        if clauses:
             yield make_observation(
-                f"With {{mode}}, {join_words(clauses)}.", mode=quorum.mode.name, **numbers
+                f"With {{mode}}, {join_words(clauses)}.", mode=quorum.mode.name, **shares
             )
         for name, (least, most) in quorum.expect.ranges().items():
             rule = Rule(_expectation(quorum, name), _SUBJECTS[name], needs_cases=True)
-            count, share = len(outcomes[name]), shares[name]
+            count, share = len(outcomes[name]), shares[f"{name}_percent"]
             holds = share is None or least <= share <= most
-            yield rule.judge(trial, count, {f"{name}_percent": share}, holds=holds)
-    description = (
-        f"Requests and answered reads from {window.description}, and the acknowledged writes"
+            remark = "counted after detection" if checked != whole and name != "lost" else ""
+            yield rule.judge(trial, count, {f"{name}_percent": share}, holds=holds, remark=remark)
+    yield _tabulate_costs("What the faults cost", checked, quorums, results[checked])
+    if checked != whole:
+        title = "What the faults cost, including the time before detection"
+        yield _tabulate_costs(title, whole, quorums, results[whole])
+
+
+def _flagged_percent(flags: Sequence[bool]) -> float | None:
+    return percent(sum(flags), len(flags))
+
+
+def _tabulate_costs(
+    title: str, window: Window, quorums: Sequence[Quorum], results: list[dict[str, list[bool]]]
+) -> Table:
+    return Table(
+        title,
+        f"Requests and answered reads from {window.description}, and the acknowledged writes of"
+        " the whole trial.",
+        [
+            {"mode": quorum.mode.name}
+            | {name: (_flagged_percent(flags), len(flags)) for name, flags in outcomes.items()}
+            for quorum, outcomes in zip(quorums, results, strict=True)
+        ],
+        "{} % of {}",
     )
-    yield Table("What the faults cost", f"{description} of the whole trial.", rows, "{} % of {}")
 
 
 def _measured(

@@ -37,9 +37,9 @@ COLUMNS: Final = (
         lambda dot: dot.unavailable,
         lambda dot: dot.unavailable_interval,
         "unanswered",
-        "Requests without an answer",
-        "once the fault was detected",
-        "left the most requests without an answer",
+        "Failed requests",
+        "from the start of the fault",
+        "had the most failed requests",
     ),
     CostColumn(
         lambda dot: dot.stale,

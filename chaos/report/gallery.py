@@ -40,7 +40,7 @@ def draw_gallery(
     found = judgement.findings
     of_run = (
         draw_costs(found.costs),
-        draw_cap_map(found.cap),
+        draw_cap_map(found.cap_whole_fault),
         draw_availability(found.availability),
         draw_staleness(found.staleness),
     )

@@ -66,7 +66,7 @@ def describe_findings(found: Findings) -> str:
     """
     sums = {
         "availability": describe_availability(found.availability),
-        "cap": describe_cap_map(found.cap),
+        "cap": describe_cap_map(found.cap_whole_fault),
         "costs": _describe_costs(found.costs),
         "staleness": _describe_staleness(found.staleness),
     }
@@ -103,29 +103,29 @@ def describe_availability(rows: Sequence[Availability]) -> str:
             )
             for place in places
         ]
-    text[0] = f"Once the nodes had detected the fault: {text[0][0].lower()}{text[0][1:]}"
+    text[0] = f"From the start of the fault: {text[0][0].lower()}{text[0][1:]}"
     apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
     if apart:
         most = max(apart)
         text.append(
-            "These shares are exactly as predicted."
+            "After detection, availability was exactly as predicted."
             if round(most, 1) == 0
-            else f"The predictions are off by at most {most:.1f} percentage points."
+            else f"After detection, predictions were off by at most {most:.1f} percentage points."
         )
     return " ".join(text)
 
 
 def _describe_side(rows: Sequence[Availability], where: str) -> str:
     worst = {
-        mode: min((row for row in rows if row.mode == mode), key=lambda row: row.measured)
+        mode: min((row for row in rows if row.mode == mode), key=lambda row: row.headline_percent)
         for mode in dict.fromkeys(row.mode for row in rows)
     }
-    whole = [mode for mode, row in worst.items() if row.measured == 100]
-    partly = [
-        f"{row.measured:.0f} % of {row.action}s with {mode}"
+    whole = [mode for mode, row in worst.items() if row.headline_percent == 100]
+    partly = [  # never round a failure up to 100%
+        f"{min(row.headline_percent, 99):.0f} % of {row.action}s with {mode}"
         + ("" if where else f" ({row.trial}, side {row.side})")
         for mode, row in worst.items()
-        if row.measured < 100
+        if row.headline_percent < 100
     ]
     text = [f"all requests were answered with {join_words(whole)}"] if whole else []
     text += [f"the lowest share answered was {join_words(partly)}"] if partly else []

@@ -1,6 +1,6 @@
 """The verdict on the terminal, in 80 columns. In a log it is plain text without control codes."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +37,8 @@ _COLOURS: Final[dict[Verdict, str]] = {
 _BLOCKS = "▁▂▃▄▅▆▇█"
 _BINS_MAX = 48
 _TRIALS_MAX = 3
+
+_CellFormat = Callable[[Availability], Text]
 
 
 def show_judgement(
@@ -102,8 +104,10 @@ def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableT
         yield _heading("Figures")
         yield _figures(figures, several=len(recording.trials) > 1)
     if found.availability:
+        yield _heading("Answered from the start of the fault, %")
+        yield from _availability(found.availability, _whole_fault_cell)
         yield _heading("Answered once the fault was detected, % (predicted)")
-        yield from _availability(found.availability)
+        yield from _availability(found.availability, _prediction_cell)
     trials = [trial for trial in recording.trials if times.requests_under_load(trial)]
     for trial in trials[:_TRIALS_MAX]:
         yield _heading(f"Answered over time, {make_printable(trial.name)}")
@@ -114,7 +118,7 @@ def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableT
 
 
 def _cap_map(judgement: RunJudgement) -> Iterator[RenderableType]:
-    for found in make_cap_tables(judgement.findings.cap):
+    for found in make_cap_tables(judgement.findings.cap_whole_fault):
         yield _heading(found.title + (" (simulated)" if judgement.simulated else ""))
         table = Table(*found.columns, box=None, pad_edge=False, header_style="dim")
         for row in found.rows:
@@ -183,18 +187,20 @@ def _held(figure: Measurement) -> Text:
     return Text(SIGNS[verdict], style=_COLOURS[verdict])
 
 
-def _availability(found: Sequence[Availability]) -> Iterator[RenderableType]:
+def _availability(
+    found: Sequence[Availability], format_cell: _CellFormat
+) -> Iterator[RenderableType]:
     trials = tuple(dict.fromkeys(one.trial for one in found))
     for trial in trials[:_TRIALS_MAX]:
         cells = [one for one in found if one.trial == trial]
         if len(trials) > 1:
             yield Text(make_printable(trial), style="dim")
-        yield _cells(cells)
+        yield _cells(cells, format_cell)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
 
 
-def _cells(cells: Sequence[Availability]) -> Table:
+def _cells(cells: Sequence[Availability], format_cell: _CellFormat) -> Table:
     columns = tuple(dict.fromkeys((one.side, one.action) for one in cells))
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
@@ -202,14 +208,16 @@ def _cells(cells: Sequence[Availability]) -> Table:
         table.add_column(Text(make_printable(f"{side} {action}s")), justify="right", no_wrap=True)
     for mode in dict.fromkeys(one.mode for one in cells):
         of_mode = {(one.side, one.action): one for one in cells if one.mode == mode}
-        shares = [_cell(of_mode.get(column)) for column in columns]
+        shares = [format_cell(of_mode[one]) if one in of_mode else NOTHING for one in columns]
         table.add_row(Text(make_printable(mode)), *shares)
     return table
 
 
-def _cell(one: Availability | None) -> Text:
-    if one is None:
-        return Text(NOTHING)
+def _whole_fault_cell(one: Availability) -> Text:
+    return Text(format_number(one.headline_percent))
+
+
+def _prediction_cell(one: Availability) -> Text:
     text = Text(format_number(one.measured))
     if one.predicted is not None:
         text.append(f" ({format_number(one.predicted)})", style="dim")

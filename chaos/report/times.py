@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window, detected_fault_window
+from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.spans import merge_windows, possible_fault_span
 from chaos.report.words import make_printable, percent
 
@@ -78,16 +78,10 @@ class AvailabilityWindows:
 
 
 def choose_availability_windows(trial: Trial) -> AvailabilityWindows:
-    """The periods over which the percentage of answered requests is computed.
-
-    With a single fault that was detected, that is from its detection to its end. Otherwise it is
-    whenever a fault was active, or the whole trial if it had no fault.
-    """
-    spans, known = fault_spans(trial), detected_fault_window(trial)
+    """The periods in which a fault was active, or the whole trial if it had no fault."""
+    spans = fault_spans(trial)
     if not spans:
         return AvailabilityWindows("under load", (Window(0, trial_end_s(trial)),))
-    if len(spans) == 1 and known is not None and known.from_s < known.until_s:
-        return AvailabilityWindows("once the fault was detected", (known,))
     return AvailabilityWindows(
         "during the fault" if len(spans) == 1 else "while a fault was in force", spans
     )

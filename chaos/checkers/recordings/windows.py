@@ -37,6 +37,12 @@ def fault_window(trial: Trial) -> Window | None:
     return Window(min(fault.began.until_s for fault in faults), until_s)
 
 
+def whole_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
+    """The time from the start of the fault until `tail_s` before its end."""
+    window = fault_window(trial)
+    return window and Window(window.from_s, window.until_s - tail_s)
+
+
 def detected_fault_window(trial: Trial) -> Window | None:
     """The part of the fault window after all nodes had noticed the fault."""
     whole, settled_s = fault_window(trial), trial.head.event_time_s("settled")

@@ -1,8 +1,7 @@
 """Runs a consistent, a strict and a sloppy client on each side of a split, and predicts refusals.
 
-The prediction holds only once the nodes have noticed a fault. So after each change, the totals
-of refused and stale requests are reset when the nodes have noticed it. The plots also include the
-earlier requests.
+The page shows `since_change`, the totals from the moment a fault began or ended. The prediction is
+exact only after the nodes have detected the change, so `total` counts that period separately.
 """
 
 import asyncio
@@ -65,6 +64,7 @@ class LoadGenerator:
         self._placements: dict[str, Placement] = {}
         self._placements_version: object = None
         self._scored_conditions: object = None
+        self._is_change_detected = False
 
     @property
     def _kinds(self) -> list[str]:
@@ -105,7 +105,11 @@ class LoadGenerator:
         sides = [
             {"nodes": side}
             | {
-                kind: {"total": score.total(side), "seconds": score.counts_by_second(side, now_s)}
+                kind: {
+                    "since_change": score.total_since_change(side),
+                    "total": score.total(side),
+                    "seconds": score.counts_by_second(side, now_s),
+                }
                 for kind, score in self._scores.items()
             }
             for side in self._cluster.current_state().split_sides
@@ -170,8 +174,12 @@ class LoadGenerator:
         )
         if conditions != self._scored_conditions:
             for score in self._scores.values():
+                score.record_change(time.monotonic())
+            self._scored_conditions, self._is_change_detected = conditions, False
+        if not self._is_change_detected:
+            for score in self._scores.values():
                 score.reset_totals(time.monotonic())
-            self._scored_conditions = conditions if self._poller.are_faults_detected() else None
+            self._is_change_detected = self._poller.are_faults_detected()
 
     async def _request(self, kind: str, number: int) -> None:
         cluster_state, clients, sent_s = (

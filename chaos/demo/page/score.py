@@ -72,9 +72,16 @@ class Scoreboard:
         self._seconds: dict[int, defaultdict[str, Counter[str]]] = {}
         self._totals = defaultdict[str, Counter[str]](Counter)
         self._since_s = 0.0
+        self._totals_since_change = defaultdict[str, Counter[str]](Counter)
+        self._changed_s = 0.0
+
+    def record_change(self, now_s: float) -> None:
+        """Restart `total_since_change`, because a fault or setting has changed."""
+        self._totals_since_change.clear()
+        self._changed_s = now_s
 
     def reset_totals(self, now_s: float) -> None:
-        """Reset the totals, to count only requests sent from now on. The plot keeps its data."""
+        """Reset `total`, to count only requests sent from now on. The plot keeps its data."""
         self._totals.clear()
         self._since_s = now_s
 
@@ -85,6 +92,12 @@ class Scoreboard:
             del self._seconds[min(self._seconds)]
         if sent_s >= self._since_s:
             self._totals[node].update(counts)
+        if sent_s >= self._changed_s:
+            self._totals_since_change[node].update(counts)
+
+    def total_since_change(self, side: Iterable[str]) -> Counter[str]:
+        """The summed results of the requests to the nodes in `side` since `record_change`."""
+        return _sum(self._totals_since_change, side)
 
     def total(self, side: Iterable[str]) -> Counter[str]:
         """The summed results of the requests to the nodes in `side` since `reset_totals`."""

@@ -17,7 +17,12 @@ from chaos.checkers.findings import CapMapPoint, Findings, Interval, make_observ
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.checkers.recordings.windows import TAIL_S, detected_fault_window, fault_free_window
+from chaos.checkers.recordings.windows import (
+    TAIL_S,
+    detected_fault_window,
+    fault_free_window,
+    fault_window,
+)
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
@@ -124,16 +129,20 @@ def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
     )
 
 
-def measure_cap_map_points(trials: Sequence[Trial], fault: str) -> Iterator[CapMapPoint]:
+def measure_cap_map_points(
+    trials: Sequence[Trial], fault: str, *, whole_fault: bool = False
+) -> Iterator[CapMapPoint]:
     """Yield each mode's percentages of unanswered requests, stale reads and lost writes.
 
-    Requests count from the detection of the fault on, and lost writes over the whole trial. To keep
-    the modes comparable, a read that only lacks a concurrent sibling does not count as stale.
+    Requests count from the start of the fault with `whole_fault`, and otherwise from its detection.
+    Lost writes count over the whole trial. To keep the modes comparable, a read that only lacks a
+    concurrent sibling does not count as stale.
     """
+    window_of = fault_window if whole_fault else detected_fault_window
     unanswered, stale, lost = (defaultdict[str, list[_Case]](list) for _ in range(3))
     for number, trial in enumerate(trials):
-        known = detected_fault_window(trial) or fault_free_window(trial)
-        window = known._replace(until_s=known.until_s - TAIL_S)
+        period = window_of(trial) or fault_free_window(trial)
+        window = period._replace(until_s=period.until_s - TAIL_S)
         checks = check_reads_for_staleness(trial.operations, trial.head.modes, alike=True)
         is_stale = {read.operation: read.is_stale for read in checks}
         for op in window.select(select_workloads(trial, REGISTERS, STRINGS)):
@@ -272,13 +281,20 @@ class Matrix(Experiment):
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
         by_fault = groupby(trials, lambda trial: SCENARIOS[trial.name.partition("-")[0]].title)
-        dots = tuple(
-            dot for title, own in by_fault for dot in measure_cap_map_points([*own], title)
-        )
+        detected, whole = list[CapMapPoint](), list[CapMapPoint]()
+        for title, group in by_fault:
+            rounds = list(group)
+            detected += measure_cap_map_points(rounds, title)
+            whole += measure_cap_map_points(rounds, title, whole_fault=True)
         answered = check_predicted_availability(
             [select_workloads(trial, REGISTERS) for trial in trials]
         )
-        return replace(answered, observations=(make_observation("{cap}"),), cap=dots)
+        return replace(
+            answered,
+            observations=(make_observation("{cap}"),),
+            cap=tuple(detected),
+            cap_whole_fault=tuple(whole),
+        )
 
 
 def _plan(name: str, hardship: FaultScenario, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:

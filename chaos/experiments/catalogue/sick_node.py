@@ -57,16 +57,22 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", dead_ms, trial=dead.name, group=protocol)
+        whole = _requests(sick, mode, after_s=0)
+        overall = {
+            "whole_fault_answered_percent": percent_answered(whole),
+            "whole_fault_p99_ms": latency_quantile_ms(whole, 0.99),
+        }
         yield Observation(
-            "{answered_percent} of {protocol} requests were answered; their p99 was {p99_ms}, and"
-            " {dead_p99_ms} beside a dead node.",
-            {"protocol": protocol, **share, **speed},
+            "From the start of the fault, {whole_fault_answered_percent} of {protocol} requests"
+            " succeeded, with a p99 of {whole_fault_p99_ms}. After detection, the p99 was {p99_ms},"
+            " compared with {dead_p99_ms} for a dead node.",
+            {"protocol": protocol, **share, **speed, **overall},
         )
 
 
-def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:
+def _requests(trial: Trial, mode: ConsistencyMode, after_s: float = NOTICED_S) -> list[Operation]:
     from_s, until_s = certain_fault_span(trial.head.faults[0])
-    window = Window(from_s + NOTICED_S, until_s - TAIL_S)
+    window = Window(from_s + after_s, until_s - TAIL_S)
     return [op for op in window.select(trial) if op.mode == mode.name]
 
 

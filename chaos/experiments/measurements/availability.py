@@ -97,7 +97,7 @@ def check_predicted_availability(
 def measure_availability(
     trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = windows.TAIL_S
 ) -> tuple[Availability, ...]:
-    """The percentage of each side's requests that were answered once a fault was detected.
+    """The percentage of each side's requests that were answered during a fault.
 
     Args:
         trials: each has one fault, or several that begin and end together.
@@ -138,6 +138,7 @@ def _row(
         action=action,
         measured=measured,
         measured_before=percent_answered(asked(windows.undetected_fault_window(trial))),
+        measured_whole_fault=percent_answered(asked(windows.whole_fault_window(trial, tail_s))),
         predicted=predictions.predicted_answered_percent(
             predictions.count_requests_by_target(counted, action),
             trial.head.placements,

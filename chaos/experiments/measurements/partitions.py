@@ -1,6 +1,7 @@
 """Measurements that experiments with network splits share. Pure."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Table, make_observation
@@ -12,9 +13,11 @@ from chaos.checkers.predictions.availability import (
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import (
+    Window,
     detected_fault_window,
     requests_in,
     steady_fault_window,
+    whole_fault_window,
 )
 from chaos.checkers.rules import staleness
 from chaos.checkers.rules.staleness import ReadStaleness
@@ -26,6 +29,8 @@ from chaos.report.times import percent_answered
 OPINIONS: Final = ("opinions_changed_total",)
 
 _LOOKS_MIN: Final = 3
+
+_ReadsByTrial = Mapping[str, Sequence[ReadStaleness]]
 
 
 def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
@@ -55,20 +60,32 @@ def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
 
 @conclude_from_all_trials
 def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
-    """How many percent of the reads on each side were stale once the split was detected."""
-    stale = staleness.staleness_by_mode(read for trial in trials for read in _seen(trial))
+    """The percentage of stale reads, over the whole partition and after its detection."""
+    whole = {trial.name: _check_reads(trial, whole_fault_window(trial)) for trial in trials}
+    detected = {trial.name: _check_reads(trial, steady_fault_window(trial)) for trial in trials}
     yield make_observation(
-        "Stale reads from the detection of the split to its end: {stale_percent:with}.",
-        stale_percent={mode: of.percent for mode, of in stale.items() if of.stale},
+        "Stale reads from the start of the partition: {whole_fault_stale_percent:with}.",
+        whole_fault_stale_percent=_stale_percent_by_mode(whole),
+        stale_percent=_stale_percent_by_mode(detected),
     )
+    yield _tabulate_reads("Stale reads during the split, once it was detected", trials, detected)
+    yield _tabulate_reads("Stale reads from the start of the partition", trials, whole)
+
+
+def _stale_percent_by_mode(reads: _ReadsByTrial) -> dict[str, float | None]:
+    by_mode = staleness.staleness_by_mode(chain.from_iterable(reads.values()))
+    return {mode: result.percent for mode, result in by_mode.items() if result.stale}
+
+
+def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -> Table:
     shares = {
         (trial.name, *group): (one.percent, one.reads)
         for trial in trials
-        for group, one in staleness.staleness_by_side(_seen(trial)).items()
+        for group, one in staleness.staleness_by_side(reads[trial.name]).items()
     }
     sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
-    yield Table(
-        "Stale reads during the split, once it was detected",
+    return Table(
+        title,
         "The share of the answered reads of each side. A read is stale if it misses a write that"
         " had been acknowledged on any side.",
         [
@@ -79,8 +96,7 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     )
 
 
-def _seen(trial: Trial) -> Sequence[ReadStaleness]:
-    window = steady_fault_window(trial)
+def _check_reads(trial: Trial, window: Window | None) -> Sequence[ReadStaleness]:
     return (
         staleness.reads_in_window(
             staleness.check_reads_for_staleness(trial.operations, trial.head.modes), *window

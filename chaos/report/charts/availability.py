@@ -15,7 +15,7 @@ _CELL_IN = 0.38
 _NAMES_IN = 1.85
 _HEAD_IN = 0.72
 _GAP_IN = 0.25
-_COLUMN_IN = 0.70
+_COLUMN_IN = 0.72
 _DARK_PERCENT = 15.0
 _SEEN = 0.05
 """The least difference from a prediction, in percentage points, that shows after rounding."""
@@ -47,8 +47,8 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
         name="availability",
         heading="Requests answered during the fault: measured and predicted",
         description=f"{_in_words(found)} Each cell is the percentage of requests that were"
-        " answered, and below it what follows from where their keys are stored. Darker cells: fewer"
-        " answers. Counted from when the nodes had detected the fault.",
+        " answered from the start of the fault; darker cells had more failures. The second line"
+        " covers only the time after detection, with the prediction in parentheses.",
         figure=figure,
         tips=tips,
         data=format_table("Availability", "", map(_row, found)),
@@ -122,16 +122,16 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
         (column + 0.02, row + 0.03),
         0.96,
         0.94,
-        facecolor=style.ANSWERED(cell.measured / 100),
+        facecolor=style.ANSWERED(cell.headline_percent / 100),
         edgecolor=style.FAIL if off else "none",
         linewidth=2 if off else 0,
     )
     axes.add_patch(box)
     tips.attach(box, _row(cell))
     # Cells keep their colours in the dark, so their texts must, too.
-    colour = "#ffffff" if cell.measured < _DARK_PERCENT else "#10161d"
-    above = f"{format_number(cell.measured)}{' ✘' if off else ''}"
-    below = NOTHING if cell.predicted is None else f"pred. {format_number(cell.predicted)}"
+    colour = "#ffffff" if cell.headline_percent < _DARK_PERCENT else "#10161d"
+    above = f"{format_number(cell.headline_percent)}{' ✘' if off else ''}"
+    below = f"{format_number(cell.measured)} ({format_number(cell.predicted)})"
     for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
         place = (column + 0.5, row + 0.5)
         style.write_text(
@@ -145,7 +145,8 @@ def _row(one: Availability) -> dict[str, str]:
         "mode": one.mode,
         "side": one.side,
         "action": f"{one.action}s",
-        "measured %": f"{one.measured:.1f}{'' if one.is_as_predicted else ' ✘'}",
+        "whole fault %": f"{one.headline_percent:.1f}",
+        "after detection %": f"{one.measured:.1f}{'' if one.is_as_predicted else ' ✘'}",
         "predicted %": format_number(one.predicted),
         "may differ by": NOTHING if one.predicted is None else format_number(one.tolerance),
         "requests": f"{one.requests:,}",

@@ -89,8 +89,8 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
     return Chart(
         name="cap-map",
         heading="The CAP map: what each choice of R and W costs under a fault",
-        description=f"{describe_cap_map(dots)} In each column, less is better. Choices that leave"
-        " more requests without an answer stand higher.",
+        description=f"{describe_cap_map(dots)} In each column, less is better. Rows are sorted by"
+        " failed requests.",
         figure=figure,
         tips=tips,
         data=format_table("The CAP map", "", map(_row, dots)),

@@ -95,6 +95,17 @@ def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
     ]
 
 
+def test_total_since_change_includes_requests_before_detection():
+    score = Scoreboard()
+    score.add("n1", 99, REFUSED)
+    score.record_change(100)
+    score.add("n1", 99.5, REFUSED)
+    score.add("n1", 101, REFUSED)
+    score.reset_totals(102)
+    score.add("n1", 103, REFUSED)
+    assert (score.total_since_change(["n1"])["refused"], score.total(["n1"])["refused"]) == (2, 1)
+
+
 def test_only_the_plotted_seconds_are_kept():
     score = Scoreboard()
     for second in range(3 * PLOT_WINDOW_S + 1):

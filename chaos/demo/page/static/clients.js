@@ -38,7 +38,7 @@ export function clientsPanel(state) {
         "p.muted",
         "Plots: the last minute, prediction dashed.",
         h("br"),
-        "Figures: since the nodes noticed the last change.",
+        "Percentages: since the last change.",
       ),
       count("n", Math.max(load.n, Object.keys(nodes).length)),
       count("r", load.n),
@@ -74,7 +74,7 @@ export function clientsPanel(state) {
   );
 }
 
-function client(kind, { total, seconds }) {
+function client(kind, { since_change: total, seconds }) {
   const figure = (name, whole, text) =>
     h("p", { class: total[name] && name }, h("b", share(total[name], total[whole])), " ", text);
   const area = (run) => `M${run[0][0]} 100L${run.join("L")}V100z`;

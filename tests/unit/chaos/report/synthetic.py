@@ -264,7 +264,7 @@ def _findings(trials: Sequence[str], verdict: Verdict) -> Findings:
             _curve("strict 2/2", 1.0, rng),
         ),
         lanes=(_lanes(trials[0]),),
-        cap=cap_dots(rng),
+        cap_whole_fault=cap_dots(rng),
         tables=(
             Table(
                 title="Where the time went",

@@ -96,9 +96,9 @@ def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> 
     assert (late.from_s, late.until_s >= trial.head.duration_s) == (8, True)
 
 
-def test_the_window_of_a_fault_begins_when_the_nodes_know() -> None:
+def test_availability_window_includes_the_time_before_detection() -> None:
     trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
-    assert choose_availability_windows(trial).spans == (Window(3.5, 9),)
+    assert choose_availability_windows(trial).spans == (Window(2, 9),)
 
 
 def test_between_faults_nothing_is_counted_as_during_them() -> None:

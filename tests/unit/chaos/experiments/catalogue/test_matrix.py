@@ -17,8 +17,9 @@ from chaos.experiments.catalogue.matrix import (
     check_set_additions,
     measure_cap_map_points,
 )
+from chaos.report.sentences import describe_findings
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
-from tests.unit.chaos.experiments.recordings import recording
+from tests.unit.chaos.experiments.recordings import Cut, recording
 
 SLOPPY = ConsistencyMode(r=1, w=1, sloppy=True)
 
@@ -159,6 +160,16 @@ def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
     assert [dot.fault for dot in findings.cap] == ["split 2 | 3"]
     assert [(dot.mode, dot.stale) for dot in findings.cap] == [("sloppy 1/1", 100)]
     assert [one.template for one in findings.observations] == ["{cap}"]
+
+
+def test_cap_map_includes_failures_before_detection():
+    cut = Cut(mode=SLOPPY)
+    cut.asks("A", Action.GET, [9, 11], answered=False)
+    cut.asks("A", Action.GET, [13, 14, 15])
+    findings = Matrix().conclude(recording(of_workload(cut.trial("split"), REGISTERS)))
+    [whole], [detected] = findings.cap_whole_fault, findings.cap
+    assert (whole.unavailable, detected.unavailable) == (25, 0)
+    assert "25 %" in describe_findings(findings)
 
 
 def test_rounds_have_other_keys_and_narrow_the_intervals():

@@ -62,6 +62,7 @@ def test_what_was_asked_before_the_fault_was_known_counts_by_itself() -> None:
     cut.asks("A", GET, [20.0, 25.0], answered=False)  # nothing is broken any more
     row = rows(cut)["A", "read"]
     assert (row.measured_before, row.measured, row.requests) == (25.0, 100.0, 10)
+    assert row.headline_percent == 100 * 11 / 14
 
 
 def test_what_may_be_answered_after_the_fault_is_left_out() -> None:
