@@ -36,8 +36,8 @@ from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads import read_repair
+from dynamo.node.requests.writes import slow_write as writes
 from dynamo.node.requests.writes import version_generator as minting
-from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer

@@ -23,8 +23,8 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.writes import write_batches
+from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.node.requests.writes.version_generator import PutChange
-from dynamo.node.requests.writes.write import SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.storage import objects

@@ -4,6 +4,7 @@ import contextlib
 
 from dynamo.core.cluster.facts import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
+from dynamo.core.quorums.replica_failures import Failure
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.paxos import AcceptorState
 from dynamo.errors import StaleEpoch, UnknownEpoch
@@ -12,8 +13,8 @@ from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.placement import voter
 from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.requests.phases import WritingPhase
-from dynamo.node.requests.reads import read as reads
-from dynamo.node.requests.writes import write as writes
+from dynamo.node.requests.reads import slow_read as reads
+from dynamo.node.requests.writes import slow_write as writes
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from dynamo.storage.hints.hints import HintStore
@@ -87,7 +88,7 @@ def a_refused_write_keeps_its_answers():
 
 
 def a_stand_in_replaces_a_refusal():
-    return replaced(writes, "StaleEpoch", lambda _: None)
+    return replaced(writes, "_FAILURE_BY_ERROR", lambda right: right | {StaleEpoch: Failure.OTHER})
 
 
 def a_vote_needs_no_witnesses():

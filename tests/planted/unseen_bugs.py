@@ -2,7 +2,7 @@
 
 from dynamo.api.contexts import ContextBinder
 from dynamo.node.extensions.coverage.key_lister import KeyLister
-from dynamo.node.requests.reads.read import SlowPathRead
+from dynamo.node.requests.reads.slow_read import SlowPathRead
 from tests.planted.replacing import replaced
 
 

@@ -88,6 +88,12 @@ class Tally:
         """Whether the quorum is pending, met or lost, given the replies so far."""
         return self._verdict(self._requirements)
 
+    def needs_any_of(self, nodes: Set[NodeId]) -> bool:
+        """Whether the quorum would be lost if all these nodes failed."""
+        return any(
+            self._count(one, self._possible(one) - nodes) < one.count for one in self._requirements
+        )
+
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
         """The requirement to name in the error: the first unmet one of the failed replica set.
 

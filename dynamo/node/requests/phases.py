@@ -21,8 +21,8 @@ from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
 from dynamo.errors import DynamoError
-from dynamo.node.requests.reads.read import SlowPathRead
-from dynamo.node.requests.writes.write import SlowPathWrite
+from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.rpc.messages.replicas import WriteDone
 
 

@@ -38,8 +38,9 @@ last. Between them are two *waits*, in each of which the clock of every node adv
    which waits for a commit.
 2. Memory. So a process with a stale copy in memory has had or requested it since before the end of
    the first round, and so since before its answer to the next round. It sends to others what it has
-   read within S (`write.py`, `read.py`), a large state takes up to S more (`large_states.py`). So
-   when the node answers the middle round, it has sent every stale copy that it will ever send.
+   read within S (`slow_write.py`, `slow_read.py`), a large state takes up to S more
+   (`large_states.py`). So when the node answers the middle round, it has sent every stale copy that
+   it will ever send.
 3. Network. A message says when it was sent. Its receiver refuses it when S and H have passed since
    then, by the receiver's clock. They have passed when the receiver answers the last round. If it
    accepted a stale copy before that, there are two cases. Either it stored the value, which

@@ -15,8 +15,8 @@ from dynamo.node.deadlines import Deadlines
 from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.senders import Senders
-from dynamo.node.requests.reads.read import SlowPathRead
-from dynamo.node.requests.writes.write import SlowPathWrite
+from dynamo.node.requests.reads.slow_read import SlowPathRead
+from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from tests.unit.node.contexts import node_context

@@ -77,8 +77,8 @@ from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
 from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
 from dynamo.node.requests.reads.get import Reader
+from dynamo.node.requests.writes.slow_write import new_write_tally
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
-from dynamo.node.requests.writes.write import new_write_tally
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import ForwardUpdate, UpdateDone
 from dynamo.storage.objects import MakeState

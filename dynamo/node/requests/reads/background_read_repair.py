@@ -22,7 +22,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.latencies import PeerLatencies
-from dynamo.node.requests.reads.read import SlowPathRead
+from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGets
 

@@ -20,8 +20,8 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, ReadingPhase
-from dynamo.node.requests.reads.read import CopyRemoved, SlowPathRead
 from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.node.requests.reads.slow_read import CopyRemoved, SlowPathRead
 
 
 class QueryAnswerer(Protocol):

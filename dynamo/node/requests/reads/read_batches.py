@@ -32,7 +32,7 @@ from dynamo.node.requests.phases import HAS_READ, ReadingPhase
 from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair
 from dynamo.node.requests.reads.hedged_call import HedgedCall
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
-from dynamo.node.requests.reads.read import SlowPathRead
+from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.tracing import Replies, trace_of_replies
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
@@ -359,7 +359,9 @@ class ReadBatches:
             self._ctx, self._time, self._senders, key, read.route, request.read, None, ballot
         )
         request.phase, request.reply_trace = ReadingPhase(of_all), of_all.reply_trace
-        sources = {*read.sources, *unasked[:needs_object]}
+        sources = {*read.sources}
+        if needs_object:
+            sources.update(unasked[:1])
         of_all.continue_from_batch(request.began_s, sources, read.answers, unasked)
         self._fall_back(read, why)
 

@@ -92,7 +92,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             # 3. Send it to the other nodes of the first N that can be reached (4.5).
             self._writer.store_and_send(request)
         # 4. Answer when W nodes have stored it (4.5). In place of a node that fails, a stand-in
-        #    stores it with a hint (4.6, `write.py`).
+        #    stores it with a hint (4.6, `slow_write.py`).
         await self._writer.wait_for_quorum(request)
 
     # -- 1. the coordinator ------------------------------------------------------------------------

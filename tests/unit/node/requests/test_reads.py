@@ -11,7 +11,7 @@ from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, PeerLost
-from dynamo.node.requests.reads.read import CopyRemoved, SlowPathRead
+from dynamo.node.requests.reads.slow_read import CopyRemoved, SlowPathRead
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut

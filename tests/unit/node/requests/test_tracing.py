@@ -12,9 +12,9 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome, QuorumTrace, ReplicaAnswer, version_tag
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, StorageError
-from dynamo.node.requests.reads.read import SlowPathRead
+from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.write import SlowPathWrite
+from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyReply
 from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route

@@ -19,7 +19,7 @@ from dynamo.errors import (
     PeerUnreachable,
     QuorumError,
 )
-from dynamo.node.requests.writes.write import CheckFreeSpace, SlowPathWrite
+from dynamo.node.requests.writes.slow_write import CheckFreeSpace, SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route

@@ -11,14 +11,8 @@ it is kept only once a quorum has stored the write.
 Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
 
-An overloaded node is replaced only if the quorum would be lost otherwise. A stand-in has to store
-the write and later hand it over, which is additional work while there is too much already. The same
-goes for a primary that has not stored the placement, since reads ask its stand-in only as a last
-resort. If this node's own commit takes longer than the replica timeout, a stand-in is asked too,
-and the two count once.
-
-A node that refuses for a temporary reason is asked again: a stand-in that a burst of writes has
-overloaded, and other nodes if `WriteHooks` say so.
+`core/quorums/replica_failures.py` decides what happens when a replica fails. If this node's own
+commit takes longer than the replica timeout, a stand-in is asked too, and the two count once.
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -26,15 +20,15 @@ refused.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from copy import copy
-from functools import partial
 from typing import Protocol
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.core.quorums.replica_failures import Action, Failure, QuorumState, choose_action
 from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import (
@@ -62,12 +56,16 @@ CheckFreeSpace = Callable[[NodeId, bytes, bytes], object]
 """Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
 encoded state."""
 
-ASKED_AGAIN_MAX = 4
-
 _CATCH_UP_POLL_S = 0.02
 
 _QUEUE_PAUSE_S = 0.05
-_QUEUE_RETRIES_MAX = 2
+
+_FAILURE_BY_ERROR: Mapping[type[DynamoError], Failure] = {
+    BadRequest: Failure.INVALID,
+    StaleEpoch: Failure.NEWER_PLACEMENT,
+    UnknownEpoch: Failure.OLDER_PLACEMENT,
+    Overloaded: Failure.OVERLOADED,
+}
 
 _HINTS_FULL = "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max"
 
@@ -272,43 +270,104 @@ class SlowPathWrite:
         self._send(node, request, self._ctx.config.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
-        """Handle the answer of a node; called once for each node that was asked."""
-        stands_in_for = self._waiting[node]
-        if type(reply) is NoDiskSpace and self._may_ask_again():
-            self._no_space_retries += 1
-            self._is_definite &= reply.definite
-            self._ask(node, stands_in_for or NodeId(""))
-            return
-        if stands_in_for and type(reply) is Overloaded and self._may_wait_for_queue(node):
-            self._overloads[node] = self._overloads.get(node, 0) + 1
-            self._ctx.loop.call_later(_QUEUE_PAUSE_S, self._ask, node, stands_in_for)
-            return
-        if isinstance(reply, DynamoError) and self._waits_for_catch_up(node, reply):
-            return
-        tally = self._tally
+        """Handle a node's acknowledgement or error."""
+        if isinstance(reply, DynamoError):
+            self._on_failure(node, reply)
+        elif self._record_reply(node, reply):
+            self._tally.record_success(node)
+            self._advance()
+
+    def _record_reply(self, node: NodeId, reply: Done | DynamoError) -> bool:
+        """Record a node's final reply. Returns False if this write has been restarted."""
         if self._trace_recorder is not None:
             self._trace_recorder.record_write_answer(node, reply)
-        place = stands_in_for or node
-        if self._has_placement_changed:
+        if not self._has_placement_changed:
+            self._replies[node] = reply, self._ctx.stopwatch_s()
+        return not self._has_placement_changed
+
+    def _on_failure(self, node: NodeId, error: DynamoError) -> None:
+        failure = self._classify(node, error)
+        action = self._choose_action(node, failure, {node})
+        if action is Action.RETRY:
+            self._retry(node, failure, error)
+        elif not self._record_reply(node, error):
             return
-        self._replies[node] = reply, self._ctx.stopwatch_s()
-        if not isinstance(reply, DynamoError):
-            tally.record_success(node)
-        elif type(reply) is StaleEpoch:
-            self._retry_on_new_epoch(node)
-            return
+        elif action is Action.RESTART:
+            self._has_placement_changed = True
+            self.done.set_exception(StaleEpoch("the placement has changed"))
+        elif action is Action.RESEND_UNCOUNTED:
+            request = ReplicaPut(self._key, self._state, "")
+            self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
         else:
-            tally.record_failure(node)
-            self._is_definite &= reply.definite
-            if type(reply) is NoDiskSpace:
-                self._hooks.on_full(node)
-            if isinstance(reply, BadRequest):  # a stand-in would refuse it too
-                self._bad_request = copy(reply)  # a batch's writes may share one error
-            else:
-                if error := self._hooks.on_refused(self._key, self._condition, reply):
-                    self._error_if_quorum_lost = error
-                self._cover_failure(place, node, reply)
-        if self._primaries_to_hint and tally.verdict is QuorumVerdict.MET:
+            self._count_failure(node, error)
+            if action is not Action.GIVE_UP:
+                self._replace(node, action)
+            self._advance()
+
+    def _classify(self, node: NodeId, error: DynamoError) -> Failure:
+        if type(error) is NoDiskSpace and self._hooks.frees_space(self._key):
+            return Failure.EVICTING
+        if self._hooks.is_catching_up(node, self._key, error):
+            return Failure.CATCHING_UP
+        kinds = (kind for cls, kind in _FAILURE_BY_ERROR.items() if isinstance(error, cls))
+        return next(kinds, Failure.OTHER)
+
+    def _choose_action(self, node: NodeId, failure: Failure, without: Set[NodeId]) -> Action:
+        """Look up the action for `node`, assuming that no node in `without` stores the write."""
+        if self.done.done():
+            quorum = QuorumState.REPORTED
+        elif self._tally.needs_any_of(without):
+            quorum = QuorumState.SHORT
+        else:
+            quorum = QuorumState.REACHABLE
+        is_evicting = failure is Failure.EVICTING
+        return choose_action(
+            failure,
+            quorum,
+            is_stand_in=self._waiting[node] is not None,
+            retries=self._no_space_retries if is_evicting else self._overloads.get(node, 0),
+            has_time=self._has_time,
+        )
+
+    @property
+    def _has_time(self) -> bool:
+        return self._ctx.loop.time() <= self._replaces_until_s
+
+    def _retry(self, node: NodeId, failure: Failure, error: DynamoError) -> None:
+        if failure is Failure.EVICTING:
+            self._no_space_retries += 1
+            self._is_definite &= error.definite
+            self._resend(node, error)
+        elif failure is Failure.OVERLOADED:
+            self._overloads[node] = self._overloads.get(node, 0) + 1
+            self._ctx.loop.call_later(_QUEUE_PAUSE_S, self._resend, node, error)
+        else:
+            self._ctx.loop.call_later(_CATCH_UP_POLL_S, self._resend_if_caught_up, node, error)
+
+    def _resend(self, node: NodeId, error: DynamoError) -> None:
+        if self._has_time:
+            self._ask(node, self._waiting[node] or NodeId(""))
+        else:
+            self._on_failure(node, error)
+
+    def _resend_if_caught_up(self, node: NodeId, error: DynamoError) -> None:
+        if self.done.done() or self._hooks.is_catching_up(node, self._key, error):
+            self._on_failure(node, error)
+        else:
+            self._resend(node, error)
+
+    def _count_failure(self, node: NodeId, error: DynamoError) -> None:
+        self._tally.record_failure(node)
+        self._is_definite &= error.definite
+        if type(error) is NoDiskSpace:
+            self._hooks.on_full(node)
+        if isinstance(error, BadRequest):
+            self._bad_request = copy(error)  # a batch's writes may share one error
+        elif for_client := self._hooks.on_refused(self._key, self._condition, error):
+            self._error_if_quorum_lost = for_client
+
+    def _advance(self) -> None:
+        if self._primaries_to_hint and self._tally.verdict is QuorumVerdict.MET:
             self._keep_collection_hints()
         self._conclude()
 
@@ -329,57 +388,6 @@ class SlowPathWrite:
         lacks_space = any(type(reply) is NoDiskSpace for reply, _ in self._replies.values())
         is_nowhere = self._is_definite and not self.acks
         return self._bad_request is not None or (lacks_space and is_nowhere)
-
-    def _waits_for_catch_up(self, node: NodeId, refusal: DynamoError) -> bool:
-        """If a refusing primary is catching up, ask it again afterwards, and return True.
-
-        Catching up may take longer than a replica timeout.
-        """
-        ctx, is_behind = self._ctx, partial(self._hooks.is_catching_up, node, self._key, refusal)
-
-        def is_wanted() -> bool:
-            return not self.done.done() and ctx.loop.time() <= self._replaces_until_s
-
-        def poll() -> None:
-            if is_wanted() and not is_behind():
-                self._ask(node, NodeId(""))
-            else:
-                self.on_reply(node, refusal)
-
-        if self._waiting[node] or not (is_wanted() and is_behind()):
-            return False
-        ctx.loop.call_later(_CATCH_UP_POLL_S, poll)
-        return True
-
-    def _may_ask_again(self) -> bool:
-        return (
-            self._no_space_retries < ASKED_AGAIN_MAX
-            and self._ctx.loop.time() <= self._replaces_until_s
-            and self._hooks.frees_space(self._key)
-        )
-
-    def _may_wait_for_queue(self, stand_in: NodeId) -> bool:
-        """Whether to ask an overloaded stand-in again after a pause.
-
-        A short burst can overload it, because hints may fill only half of its disk's write queue.
-        """
-        return (
-            self._overloads.get(stand_in, 0) < _QUEUE_RETRIES_MAX
-            and self._ctx.loop.time() + _QUEUE_PAUSE_S <= self._replaces_until_s
-            and not self.done.done()
-        )
-
-    def _retry_on_new_epoch(self, node: NodeId) -> None:
-        """Handle a refusal because the key's replicas have changed: the write is sent again."""
-        if self.done.done():
-            # The quorum is met: enough old replicas have the write, and the new ones copy it from
-            # them. `node` may be both an old and a new replica and copy nothing, so send it again.
-            if self._ctx.loop.time() <= self._replaces_until_s:
-                request = ReplicaPut(self._key, self._state, "")
-                self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
-            return
-        self._has_placement_changed = True
-        self.done.set_exception(StaleEpoch("the placement has changed"))
 
     def _quorum_error(self) -> RequestError:
         tally, definite = self._tally, self._is_refused_by_all
@@ -403,21 +411,16 @@ class SlowPathWrite:
             causes.append(_HINTS_FULL.format(", ".join(sorted(full))))
         return out_of_space(error, "; ".join(causes)) if causes else error
 
-    def _cover_failure(self, primary: NodeId, failed: NodeId, error: DynamoError) -> None:
-        """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
-        if self._ctx.loop.time() > self._replaces_until_s:
-            return
-        is_needed = self._tally.verdict is QuorumVerdict.LOST and not self.done.done()
-        may_replace = is_needed or not isinstance(error, Overloaded | UnknownEpoch)
-        replaced = may_replace and self._ask_stand_in(primary, failed)
-        if not may_replace:
+    def _replace(self, failed: NodeId, action: Action) -> None:
+        """Send a failed node's copy of the write to a stand-in, or keep it here as a hint."""
+        me, primary = self._ctx.me, self._waiting[failed] or failed
+        if action is Action.KEEP_HINT:
             self._tally.record_no_stand_in(primary)
+        elif self._ask_stand_in(primary, failed):
+            return
         # If this node failed as a stand-in for a large collection, it can still keep a hint,
         # because such a hint needs no chunks.
-        me = self._ctx.me
-        if not replaced and (
-            failed != me or (primary != me and self._hooks.is_collection_root(self._state))
-        ):
+        if failed != me or (primary != me and self._hooks.is_collection_root(self._state)):
             self._keep_hint(primary)
 
     def on_own_disk_late(self) -> None:
@@ -473,7 +476,9 @@ class SlowPathWrite:
 
     def _keep_collection_hints(self) -> None:
         primaries, self._primaries_to_hint = self._primaries_to_hint, ()
-        for primary in primaries if self._ctx.loop.time() <= self._replaces_until_s else ():
+        if not self._has_time:
+            return
+        for primary in primaries:
             self._send_hint(primary, StoreCollectionHint(self._key, self._state, primary))
 
     def _send_hint(self, primary: NodeId, request: ReplicaPut | StoreCollectionHint) -> None:
