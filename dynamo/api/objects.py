@@ -97,7 +97,7 @@ class ObjectService:
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
-        return Trace(self._stopwatch_s)
+        return Trace(self._stopwatch_s, self._node.stragglers)
 
     def decode_session_token(self, tokens: str) -> SessionState:
         """Decode a client's session token, which lets it read its own writes.

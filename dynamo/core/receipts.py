@@ -105,10 +105,12 @@ class Receipt:
 
     Attributes:
         read: the last read, if there were several.
+        stragglers: the nodes that the request stopped waiting for, because others were faster.
     """
 
     read: QuorumTrace | None = None
     write: QuorumTrace | None = None
+    stragglers: tuple[NodeId, ...] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -129,11 +131,13 @@ def version_tag(clock: bytes) -> str:
 
 def encode_receipt(receipt: Receipt) -> str:
     """A receipt as one line of ASCII JSON, without empty fields."""
-    shown = {
+    shown: dict[str, object] = {
         name: _trace_json(account)
         for name, account in (("read", receipt.read), ("write", receipt.write))
         if account is not None
     }
+    if receipt.stragglers:
+        shown["stragglers"] = receipt.stragglers
     return json.dumps(shown, separators=(",", ":"))
 
 
@@ -178,8 +182,12 @@ def decode_receipt(text: str) -> Receipt:
         document = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise CodecError(f"a receipt is not JSON: {error!s:.80}") from error
+    if not isinstance(stragglers := document.get("stragglers", []), list):
+        raise CodecError("the stragglers in a receipt must be a list")
     return Receipt(
-        read=_parse_trace(document.get("read")), write=_parse_trace(document.get("write"))
+        read=_parse_trace(document.get("read")),
+        write=_parse_trace(document.get("write")),
+        stragglers=tuple(map(_parse_node, stragglers)),
     )
 
 

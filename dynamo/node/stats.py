@@ -40,6 +40,10 @@ class Counters:
     reads_unmet: Annotated[int, "reads that failed their quorum or their deadline"] = 0
     writes_unmet: Annotated[int, "writes that failed their quorum or their deadline"] = 0
     reads_hedged: Annotated[int, "reads that asked more replicas because one was late"] = 0
+    reads_rerouted: Annotated[int, "reads repeated without a straggler"] = 0
+    writes_hedged: Annotated[int, "copies of writes sent to a stand-in for a straggler"] = 0
+    coordinators_bypassed: Annotated[int, "writes not forwarded to an unresponsive primary"] = 0
+    straggler_probes: Annotated[int, "probes sent because a request was waiting for a node"] = 0
     objects_fetched: Annotated[int, "whole objects fetched because versions differed"] = 0
     read_hits: Annotated[int, "reads of clients that found a value"] = 0
     read_misses: Annotated[int, "reads of clients that found no value"] = 0

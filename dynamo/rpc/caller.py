@@ -9,7 +9,7 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
@@ -57,6 +57,20 @@ class PeersLimits:
     write_buffer_bytes_max: int = 64 * 2**20
     frame_bytes_max: int = FRAME_BYTES_MAX
     dial_timeout_s: float = HANDSHAKE_S_MAX
+
+
+class LinkActivity(NamedTuple):
+    """Recent traffic on a connection, which distinguishes a busy peer from a silent one.
+
+    Attributes:
+        since_reply_s: the time since the last reply.
+        since_bulk_received_s: the time since a part of a large reply arrived.
+        bulk_sending_s: how much longer large requests may occupy the connection.
+    """
+
+    since_reply_s: float = math.inf
+    since_bulk_received_s: float = math.inf
+    bulk_sending_s: float = 0.0
 
 
 class OutgoingConnections(PeerConnections):
@@ -197,6 +211,16 @@ class OutgoingConnection(PeerConnection):
         self.write(frame)
         if deadline_s < self._sweep_at_s:
             self._sweep_by(deadline_s)
+
+    def activity(self) -> LinkActivity:
+        """The recent traffic on this connection."""
+        assert self._id_holder is not None, "the handshake is over"
+        now_s = self._loop.time()
+        return LinkActivity(
+            now_s - self._id_holder.heard_s,
+            now_s - self._bulk_received_s,
+            max(self._bulk_sent_s - now_s, 0.0),
+        )
 
     @property
     def _written_id(self) -> int:

@@ -7,6 +7,7 @@ system call. Malformed bytes end the connection. This is an `asyncio.Protocol` b
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterable
 from typing import cast
 
@@ -19,6 +20,12 @@ log = logging.getLogger(__name__)
 
 CLOSE_GRACE_S = 1.0
 """How long a closing connection may take to send what was written."""
+
+BYTES_PER_S_MIN = 10 * 2**20
+"""The lowest speed expected between nodes. Timeouts for large states are extended accordingly."""
+
+_BULK_READ_BYTES_MIN = 8 * 2**10
+_BULK_WRITE_BYTES_MIN = 256 * 2**10
 
 WARNING_PAUSE_S = 60.0
 WARNED_PEERS_MAX = 256
@@ -121,6 +128,9 @@ class PeerConnection(asyncio.Protocol):
         # What the transport still held after the last flush, plus the outbox.
         self._unsent_bytes = 0
         self.lost: asyncio.Future[None] = loop.create_future()
+        # Large frames delay the calls behind them: when a part of one last arrived, and by when
+        # those that were written should have been transmitted.
+        self._bulk_received_s = self._bulk_sent_s = -math.inf
         self.address = "?"
         self.proven: str | None = None
 
@@ -157,6 +167,8 @@ class PeerConnection(asyncio.Protocol):
         self._owner.bytes_in += len(data)
         try:
             bodies = self._decoder.feed(data)
+            if not bodies and len(data) >= _BULK_READ_BYTES_MIN:
+                self._bulk_received_s = self._loop.time()
             if bodies and not self._greeted:
                 self.handle_hello(bodies.pop(0))
                 self._greeted = True
@@ -196,7 +208,10 @@ class PeerConnection(asyncio.Protocol):
         self._outbox = []
         data = b"".join(outbox)
         transport.write(data)
-        self._owner.bytes_out += len(data)
+        self._owner.bytes_out += (size_bytes := len(data))
+        if size_bytes >= _BULK_WRITE_BYTES_MIN:
+            sent_s = self._loop.time() + size_bytes / BYTES_PER_S_MIN
+            self._bulk_sent_s = max(self._bulk_sent_s, sent_s)
         self._unsent_bytes = transport.get_write_buffer_size()
 
     def close(self) -> None:

@@ -16,7 +16,13 @@ from functools import partial
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreachable
-from dynamo.rpc.caller import OnReply, OutgoingConnection, OutgoingConnections, PeersLimits
+from dynamo.rpc.caller import (
+    LinkActivity,
+    OnReply,
+    OutgoingConnection,
+    OutgoingConnections,
+    PeersLimits,
+)
 from dynamo.rpc.handshake import HandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE, PeerLink
@@ -123,6 +129,11 @@ class Peers(OutgoingConnections):
             # Breaks a reference cycle (future, error, traceback, frame) that would keep the request
             # in memory until the next garbage collection.
             del answer
+
+    def activity_of(self, node: NodeId) -> LinkActivity:
+        """The recent traffic on the connection to a peer; none if there is no connection."""
+        caller = self._callers.get(node)
+        return LinkActivity() if caller is None else caller.activity()
 
     async def wait_for_dial(self, node: NodeId, timeout_s: float | None = None) -> None:
         """Wait until the dial to a peer has ended, if one is in progress."""

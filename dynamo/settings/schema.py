@@ -121,6 +121,9 @@ _Count = Annotated[
 _Seconds = Annotated[
     float, msgspec.Meta(ge=0.01, le=3600, description="a number of seconds from 0.01 to 3600")
 ]
+_OptionalSeconds = Annotated[
+    float, msgspec.Meta(ge=0, le=3600, description="a number of seconds from 0.01 to 3600, or 0")
+]
 _Age = Annotated[
     float, msgspec.Meta(ge=1, le=10 * 365 * 86400, description="a number of seconds from 1 on")
 ]
@@ -309,6 +312,8 @@ class NodeConfig:
             the probability (phi-accrual).
         replica_timeout_s: seconds after which a replica that does not answer counts as failed for a
             request; at most `request_timeout_s`. If `stragglers_s_max` is lower, that is used.
+        hedge_delay_s: seconds after which a request routes around a replica that is much slower
+            than the others; 0 disables this. If `replica_timeout_s` is lower, that is used.
         request_timeout_s: seconds for a whole client request that names no timeout.
         object_bytes_max: the largest object, in bytes, including its metadata.
         siblings_max: the most siblings of one key; a write that would exceed this is refused.
@@ -378,6 +383,7 @@ class NodeConfig:
     gossip_interval_s: _Seconds = 0.5
     suspect_phi: _Phi = 8.0
     replica_timeout_s: _Seconds = 2.0
+    hedge_delay_s: _OptionalSeconds = 0.1
     request_timeout_s: _Seconds = 60.0
     object_bytes_max: _Bytes = 50 * 2**20
     siblings_max: _Count = 100
@@ -427,6 +433,11 @@ class NodeConfig:
         if self.link_port and self.link_port in (self.http_port, self.rpc_port, self.redis_port):
             raise ConfigError(
                 f"[node] link_port is {self.link_port}, but must differ from the other ports"
+            )
+        if 0 < self.hedge_delay_s < 0.01:
+            raise ConfigError(
+                f"[node] hedge_delay_s is {self.hedge_delay_s:g}, but must be at least 0.01,"
+                " or 0 to disable hedging"
             )
         if self.replica_timeout_s > self.request_timeout_s:
             raise ConfigError(

@@ -168,6 +168,12 @@ class ObjectStore(ObjectReader):
         """
         return self._newest(self._storage_key(key)) or None
 
+    def keys_with_stalled_writes(self, keys: Iterable[bytes], delay_s: float) -> Collection[bytes]:
+        """Those of `keys` that have uncommitted writes, if flushes take `delay_s` or longer."""
+        if not self._pending or self._engine.commit_delay_s < delay_s:
+            return ()
+        return {key for key in keys if self._storage_key(key) in self._pending}
+
     def newest_states_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
         """`newest_state` for some storage keys, with b"" for nothing; valid until the next await.
 

@@ -20,6 +20,7 @@ class Failure(enum.Enum):
     EVICTING = "its disk is full, but eviction is freeing space"
     CATCHING_UP = "it lacks chunks that are being copied to it"
     OVERLOADED = "its write queue is full"
+    STRAGGLING = "it has not replied, although other nodes respond promptly"
     OTHER = "any other error, including a timeout or a lost connection"
 
 
@@ -39,7 +40,8 @@ class Action(enum.Enum):
     KEEP_HINT = "keep a hint on the coordinator, which does not count towards W"
     RESTART = "send the same version to the replicas of the new placement"
     RESEND_UNCOUNTED = "send it again without an epoch, and ignore the reply"
-    GIVE_UP = "do nothing more for this replica"
+    HEDGE = "also send it to a responsive stand-in, and count whichever replies first"
+    NONE = "send nothing more for this replica"
 
 
 def choose_action(
@@ -47,6 +49,7 @@ def choose_action(
     quorum: QuorumState,
     *,
     is_stand_in: bool,
+    is_covered: bool,
     retries: int,
     has_time: bool,
 ) -> Action:
@@ -56,6 +59,7 @@ def choose_action(
         failure: what went wrong.
         quorum: the state of the quorum without this replica.
         is_stand_in: the replica is a stand-in rather than a primary.
+        is_covered: another node has stored, or is storing, the copy for the same primary.
         retries: the number of earlier retries for this kind of failure.
         has_time: the write may still be sent. Later it could resurrect a deleted value whose
             tombstone has been collected.
@@ -65,7 +69,7 @@ def choose_action(
         case Failure.NEWER_PLACEMENT if is_pending:
             return Action.RESTART
         case _ if failure is Failure.INVALID or not has_time:
-            return Action.GIVE_UP
+            return Action.NONE
         case Failure.NEWER_PLACEMENT:
             # New replicas copy the write from the old ones, but a node in both sets copies nothing.
             return Action.RESEND_UNCOUNTED
@@ -76,6 +80,10 @@ def choose_action(
         case Failure.OVERLOADED if is_pending and is_stand_in and retries < OVERLOAD_RETRIES_MAX:
             # Hints may fill only half of a write queue, so a short burst can overload a stand-in.
             return Action.RETRY
+        case _ if is_covered:
+            return Action.NONE
+        case Failure.STRAGGLING:
+            return Action.HEDGE if quorum is QuorumState.SHORT else Action.NONE
         case Failure.OVERLOADED | Failure.OLDER_PLACEMENT if quorum is not QuorumState.SHORT:
             # A stand-in adds work, and reads do not ask it while its primary is reachable.
             return Action.KEEP_HINT

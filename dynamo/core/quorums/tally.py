@@ -79,6 +79,11 @@ class Tally:
         self.good.discard(node)
 
     @property
+    def awaited(self) -> Set[NodeId]:
+        """The nodes that were asked and have not replied."""
+        return self._waiting
+
+    @property
     def all_replied(self) -> bool:
         """Whether every node that was asked has answered."""
         return not self._waiting
@@ -158,8 +163,9 @@ class Tally:
 class ReadTally(Tally):
     """The tally of a read, which also decides when "not found" counts as an answer.
 
-    A stand-in's "not found" counts only once all primaries have answered or failed. Otherwise two
-    fast stand-ins could outvote the one slow primary that has the value.
+    While a primary is awaited, a stand-in's "not found" does not count, and its value counts only
+    together with a primary's reply. Otherwise two fast stand-ins could outvote the one slow primary
+    that has the newest value.
 
     Without `notfound_ok`, "not found" does not count from the *judges*: all replicas, or during a
     move the old set. New replicas are still copying, so a key missing there means nothing. But the
@@ -248,9 +254,10 @@ class ReadTally(Tally):
 
     def _counted_nodes(self, requirement: QuorumRequirement) -> Set[NodeId]:
         nodes = self._answered(requirement)
-        if nodes is not self.good and self._primaries(self._in(requirement.among, self._waiting)):
-            return self.good | self._primaries(self._missing)
-        return nodes
+        if not self._primaries(self._in(requirement.among, self._waiting)):
+            return nodes
+        primaries = self._primaries(nodes)
+        return self.good | primaries if primaries else frozenset()
 
     def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
         judges, nodes = self._judges, super()._possible(requirement)

@@ -66,6 +66,7 @@ from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.voter import Voter
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchRequestHandler
+from dynamo.node.replica.probes import ProbeHandler
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.local_reports import LocalReports
@@ -225,7 +226,7 @@ class NodeAssembly(LowerLayers, ABC):
 
     def _build_requests(self) -> None:
         ctx, view, send = self.ctx, self.view, self._senders.send
-        self._session_search = SessionSearch(ctx, view, self.stores, self.replica, send)
+        self._session_search = SessionSearch(ctx, view, self.stores, self.replica, self._senders)
         self._workspaces = ChunkWorkspaceProvider(self.chunks, ctx.tasks)
         start = self._lineage_tracker.lineage.last_start
         self.broker = Broker(view, send, start, self.links.instances.nodes)
@@ -247,7 +248,7 @@ class NodeAssembly(LowerLayers, ABC):
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
         observers = RequestObservers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
-        contexts = ContextExpander(ctx.me, self.stores.merged_copy_and_hints, senders.send)
+        contexts = ContextExpander(ctx.me, self.stores.merged_copy_and_hints, senders.stragglers)
         self._hidden_writes = HiddenWriteLog(view, ctx.clock_s, time.now_ms)
         self.stores.objects.on_concurrent = self._hidden_writes.on_merge
         puts = PutSteps(
@@ -292,7 +293,9 @@ class NodeAssembly(LowerLayers, ABC):
             ctx, view, time, modes, batcher, writer, puts, updates, groups, observers
         )
         self.object_requests = ObjectRequests(ctx, view, self.coordinator, observers)
-        self.forwarded = ForwardedWriteHandler(ctx, (puts, updates), self._is_serving)
+        self.forwarded = ForwardedWriteHandler(
+            ctx, senders.stragglers, (puts, updates), self._is_serving
+        )
 
     def _build_listings_and_dumps(self) -> None:
         ctx, view, time, send = self.ctx, self.view, self.time, self._senders.send
@@ -355,6 +358,7 @@ class NodeAssembly(LowerLayers, ABC):
                 state_bytes_max=ctx.config.siblings_bytes_max,
                 on_backlog=stores.catch_up_tracker.note_hints,
             ),
+            ProbeHandler(ctx, stores.engine),
             ChunkRequestHandler(ctx, self.replica),
             self.chunks,
             self._workspaces,

@@ -34,6 +34,7 @@ from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.peers.links import PeerLinks
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.peers.senders import Senders
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.placement.voter import VoteRecord
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
@@ -154,14 +155,17 @@ class LowerLayers:
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
         chunked = ChunkSupplyingSender(ctx, objects, self.dispatch.send, self.chunks)
         batches = ReplicaPutBatcher(ctx.me, chunked.send, state_bytes_max=state_bytes_max)
-        self._senders = Senders(chunked.send, batches.send, epochs)
+        self.stragglers = StragglerDetector(
+            ctx, view, self.dispatch.send, self.links.peers, self.links.heartbeats
+        )
+        self._senders = Senders(chunked.send, batches.send, epochs, self.stragglers)
 
     def _build_replica(self) -> None:
         ctx, view, stores, send = self.ctx, self.view, self.stores, self.dispatch.send
         self.time = ClusterTime(view, send, ctx.stopwatch_s, ctx.wall_ms)
         self.cluster_ms = self.time.now_ms
         acceptor = Acceptor(view, stores, self._level_lock, send)
-        self.terms = TermRegistry(ctx, view, self.time, stores.objects, send, acceptor)
+        self.terms = TermRegistry(ctx, view, self.time, stores.objects, self.stragglers, acceptor)
         self.replica = Replica(ctx, self.time, stores, acceptor)
         self._guard = FlushAgreementGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
 

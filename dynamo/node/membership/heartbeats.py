@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 CHECKS_PER_INTERVAL = 5
 """How often per heartbeat interval a silent peer is checked, to notice its failure sooner."""
 
+ROUND_TRIPS_KEPT = 4
+
 PEERS_PER_INTERVAL = 16
 TURN_INTERVALS_MAX = 8
 """The most intervals between two heartbeats to a peer. It overrides `PEERS_PER_INTERVAL`."""
@@ -44,6 +46,7 @@ class Heartbeats(Part):
 
     Attributes:
         changes: how often a peer's status (up, suspect or down) has changed.
+        fastest_peer_s: the longest recent round trip to the peer for which that is shortest.
         on_opinion: called with the peer and its new status after each such change.
         on_too_slow_to_dial_back: called with such a peer after each of its heartbeats.
     """
@@ -71,6 +74,8 @@ class Heartbeats(Part):
         self._intervals = 0
         self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # unanswered heartbeats only
         self._round_trips_s = defaultdict[NodeId, float](float)
+        self._answered_in_s: dict[NodeId, deque[float]] = {}
+        self.fastest_peer_s = 0.0
         view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
@@ -126,6 +131,10 @@ class Heartbeats(Part):
         now_s = self._clock_s()
         return max(self._round_trips_s[node], now_s - min(self._sent_at_s[node], default=now_s))
 
+    def last_round_trip_s(self, node: NodeId) -> float:
+        """The round trip of the last heartbeat that a peer has answered; 0 if there is none."""
+        return self._answered_in_s.get(node, (0.0,))[-1]
+
     def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
         times_s = [*map(self.round_trip_s, self._view.reachable - {self._view.me})]
@@ -136,6 +145,10 @@ class Heartbeats(Part):
         if self._is_too_slow_to_dial_back(node):
             self.on_too_slow_to_dial_back(node)
         if not isinstance(reply, DynamoError):
+            recent_s = self._answered_in_s.setdefault(node, deque(maxlen=ROUND_TRIPS_KEPT))
+            recent_s.append(self._round_trips_s[node])
+            of_peers = filter(None, map(self._answered_in_s.get, self._view.reachable))
+            self.fastest_peer_s = min(map(max, of_peers), default=0.0)
             self._detector.on_heartbeat(node, self._clock_s())
             self._update(node)
             if self.intervals_per_rotation > 1 and node in self._view.reachable:

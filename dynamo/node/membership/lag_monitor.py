@@ -47,7 +47,7 @@ _CHECKS_PER_SAMPLE: Final = round(LEASE_S / CHECK_INTERVAL_S)
 Most of a sample may be slow too. Each is kept for as long as its answers may take.
 """
 
-_DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
+DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
 """A write that changes nothing, committed only to measure the disk's flush latency."""
 
 
@@ -139,7 +139,7 @@ class LagMonitor(Part):
     def _probe_disk(self) -> None:
         """Commit a no-op if the disk is idle, so that its measured latency stays current."""
         if not self._engine.queued_bytes:
-            self._engine.commit(_DISK_PROBE_BATCH, lambda _error: None)
+            self._engine.commit(DISK_PROBE_BATCH, lambda _error: None)
 
     def _presume_lag(self, node: NodeId) -> None:
         self._peer_reported_at_s[node] = self._clock_s()

@@ -28,6 +28,7 @@ from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.rpc.caller import OnReply
+from dynamo.rpc.connection import BYTES_PER_S_MIN as BYTES_PER_S_MIN
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
     CopyPartReply,
@@ -41,9 +42,6 @@ from dynamo.rpc.messages.replicas import (
 from dynamo.rpc.server import Respond
 
 LARGE_BYTES = 2**20
-
-BYTES_PER_S_MIN = 10 * 2**20
-"""The lowest speed expected between nodes. Timeouts for large states are extended accordingly."""
 
 INCOMING_BYTES_MAX = 256 * 2**20
 """Memory for states that are still arriving in parts. A single state may exceed it."""

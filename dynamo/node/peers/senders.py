@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from dynamo.node.calls import Send
 from dynamo.node.peers.epochs import EpochSynchroniser
+from dynamo.node.peers.straggler_detector import StragglerDetector
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,8 +15,10 @@ class Senders:
         send: sends a request at once.
         send_batched: combines the small writes of one event loop iteration into one message.
         epochs: fetches the newer placement from a node that has refused a request as outdated.
+        stragglers: finds the nodes that a request should stop waiting for.
     """
 
     send: Send
     send_batched: Send
     epochs: EpochSynchroniser
+    stragglers: StragglerDetector

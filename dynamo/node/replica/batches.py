@@ -63,6 +63,8 @@ class BatchRequestHandler(Part):
         found: list[bytes] = []
         skipped = []
         copies = self._replica.own_copies(request.keys, request.version_only)
+        if request.skips_stalled:
+            self._replica.skip_stalled(request.keys, copies)
         if request.ballots:
             _check(request.keys, request.ballots)
             for at, ballot in enumerate(request.ballots):

@@ -13,6 +13,7 @@ from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.quorums.stragglers import HEAD_START
 from dynamo.errors import (
     BadRequest,
     BallotTooLow,
@@ -26,6 +27,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
@@ -75,6 +77,8 @@ class Replica(Part):
         self._unverified = stores.objects.unverified.keys
         self._may_lack = stores.may_have_lost
         self._takes_writes = True
+        self._stalled_s = HEAD_START * ctx.config.hedge_delay_s
+        self._stalled_bytes_max = min(LARGE_BYTES, ctx.config.siblings_bytes_max)
 
     def handlers(self) -> Handlers:
         return {
@@ -194,7 +198,25 @@ class Replica(Part):
             raise BallotTooLow
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
+        if request.shows_stalled and hint_for is None and (stalled := self._stalled_state(key)):
+            data = clock_of(stalled) if request.version_only else stalled
         return CopyReply(data, not request.stands_in_for and self._may_lack(key))
+
+    def _stalled_state(self, key: bytes) -> bytes | None:
+        """The key's newest state, if it is waiting for a stalled disk and fits into one reply."""
+        if not self._objects.keys_with_stalled_writes([key], self._stalled_s):
+            return None
+        # After this call, a failure of the commit is not reported as having had no effect.
+        state = self.newest_copy(key)
+        is_large = len(state) > self._stalled_bytes_max or root_chunk_ids_in_encoded(state)
+        return None if is_large else state
+
+    def skip_stalled(self, keys: Sequence[bytes], copies: list[bytes | None]) -> None:
+        """Replace the copies that lack a stalled write by None, as in `own_copy`."""
+        if stalled := self._objects.keys_with_stalled_writes(keys, self._stalled_s):
+            for at, key in enumerate(keys):
+                if key in stalled:
+                    copies[at] = None
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """This node's state of a key, or only its clock; `MISSING` if it holds none.

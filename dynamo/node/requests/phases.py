@@ -20,6 +20,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.writes.slow_write import SlowPathWrite
@@ -48,6 +49,7 @@ class ForwardedPhase(Struct, frozen=True):
     """A batch has forwarded the write to a primary, and the slow path must handle the reply."""
 
     route: Route
+    node: NodeId
     reply: WriteDone | DynamoError
 
 
@@ -78,6 +80,7 @@ class WriteAttempt(Struct, eq=False):
         write_condition: the ordering stamp sent with the new state, which replicas may refuse.
         written: the encoded state with its dot; empty if the key did not exist and was not created.
         is_forgotten: this node keeps no copy of `written`, so no later write can resend it.
+        has_bypassed_primary: its preferred coordinator was skipped as unresponsive.
     """
 
     route: Route | None = None
@@ -86,3 +89,4 @@ class WriteAttempt(Struct, eq=False):
     write_condition: bytes = b""
     written: bytes = b""
     is_forgotten: bool = False
+    has_bypassed_primary: bool = False

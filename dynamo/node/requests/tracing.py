@@ -2,8 +2,8 @@
 
 Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
 answer is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
-includes slow ones. Other requests keep only their replies, from which `trace_of_replies` makes a
-less detailed receipt.
+includes all but stragglers. Other requests keep only their replies, from which `trace_of_replies`
+makes a less detailed receipt.
 """
 
 import asyncio
@@ -24,21 +24,28 @@ from dynamo.core.receipts import (
     version_tag,
 )
 from dynamo.errors import CodecError, DynamoError, PeerLost, RequestError
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.rpc.messages.base import Done, Reply
 
 log = logging.getLogger(__name__)
 
 
 class Trace:
-    """Records the read and the write of one request, for its receipt."""
+    """Records the read and the write of one request, for its receipt.
 
-    def __init__(self, clock_s: Callable[[], float]) -> None:
+    Attributes:
+        stragglers: the nodes that the request has stopped waiting for.
+    """
+
+    def __init__(self, clock_s: Callable[[], float], detector: StragglerDetector) -> None:
+        self.stragglers: set[NodeId] = set()
+        self._detector = detector
         self._clock_s = clock_s
         self._read: TraceRecorder | None = None
         self._write: TraceRecorder | None = None
         self._forwarded_write: QuorumTrace | None = None
         self._forwarded_read: QuorumTrace | None = None
-        self._awaited_count = 0
+        self._asked_s: dict[NodeId, list[float]] = {}  # unanswered requests only
         self._changed = asyncio.Event()
 
     def begin_read(self, me: NodeId) -> "TraceRecorder":
@@ -81,6 +88,7 @@ class Trace:
         except CodecError as error:
             log.error("a receipt makes no sense", extra={"peer": node, "reason": str(error)})
             return
+        self.stragglers.update(theirs.stragglers)
         if theirs.read is not None:
             self._forwarded_read = replace(theirs.read, forwarded_by=me)
             self._forwarded_write = None
@@ -89,16 +97,23 @@ class Trace:
             self._forwarded_write = replace(account, forwarded_by=me, hop_ms=round(hop_ms, 3))
 
     async def wait_for_all_answers(self, until_s: float) -> None:
-        """Wait until all nodes have answered, but at most until `until_s` on the loop's clock.
+        """Wait for all nodes except stragglers, but at most until `until_s` on the loop's clock."""
+        if self._asked_s and self._detector.is_hedging:
+            self._detector.watch(self._find_stragglers, min(map(min, self._asked_s.values())))
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(until_s):
+                    while self._asked_s.keys() - self.stragglers:
+                        self._changed.clear()
+                        await self._changed.wait()
+        finally:
+            self._detector.unwatch(self._find_stragglers)
 
-        Each node answers or fails within `replica_timeout_s`. A stand-in that is asked after a
-        failure has the same time again.
-        """
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(until_s):
-                while self._awaited_count:
-                    self._changed.clear()
-                    await self._changed.wait()
+    def _find_stragglers(self) -> bool:
+        awaited = {node: times_s[0] for node, times_s in self._asked_s.items()}
+        self.stragglers |= self._detector.find(awaited, 1, is_write=True).stragglers
+        self._changed.set()
+        return True
 
     def receipt(self) -> Receipt:
         """The receipt as far as it is known now."""
@@ -106,7 +121,9 @@ class Trace:
         if write is None and self._write is not None:
             write = self._write.reply_trace()
         return Receipt(
-            read=self._read.reply_trace() if self._read else self._forwarded_read, write=write
+            read=self._read.reply_trace() if self._read else self._forwarded_read,
+            write=write,
+            stragglers=tuple(sorted(self.stragglers)),
         )
 
     def attach_to(self, error: DynamoError) -> None:
@@ -117,13 +134,15 @@ class Trace:
         if isinstance(error, RequestError) and receipt.write is not None:
             error.acks = max(error.acks, receipt.write.acks)
 
-    def record_request(self) -> None:
+    def record_request(self, node: NodeId) -> None:
         """Count a request to a node, whose answer the receipt must wait for."""
-        self._awaited_count += 1
+        self._asked_s.setdefault(node, []).append(self._clock_s())
 
-    def record_answer(self) -> None:
+    def record_answer(self, node: NodeId) -> None:
         """Count a request to a node as answered or failed."""
-        self._awaited_count -= 1
+        del self._asked_s[node][0]
+        if not self._asked_s[node]:
+            del self._asked_s[node]
         self._changed.set()
 
 
@@ -204,6 +223,10 @@ class TraceRecorder:
         """Record that a replica was sent the request."""
         self._replicas[node] = self._ask(node, stands_in_for)
 
+    def record_straggler(self, node: NodeId) -> None:
+        """Record that the request has stopped waiting for a node."""
+        self._trace.stragglers.add(node)
+
     def record_read_answer(self, node: NodeId, clock: bytes) -> None:
         """Record that a node answered a read with this clock."""
         note = self._replicas[node]
@@ -218,16 +241,16 @@ class TraceRecorder:
         """Record that a node failed to answer a read."""
         self._fail(self._replicas[node], reply)
 
-    def record_fetch_request(self) -> None:
+    def record_fetch_request(self, node: NodeId) -> None:
         """Record that a node which answered with its clock is asked for the whole object too."""
-        self._trace.record_request()
+        self._trace.record_request(node)
 
     def record_fetch_answer(
         self, node: NodeId, clock: bytes | None, reply: Reply | DynamoError
     ) -> None:
         """Record that a node sent the whole object with this clock, or failed if that is None."""
         note = self._replicas[node]
-        self._trace.record_answer()
+        self._trace.record_answer(node)
         if clock is not None:
             note.version = version_tag(clock)
         else:
@@ -257,7 +280,7 @@ class TraceRecorder:
     # --------------------------------------------------------------------------------------------
 
     def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> _TracedCall:
-        self._trace.record_request()
+        self._trace.record_request(node)
         return _TracedCall(node, stands_in_for, self._clock_s() - self._began_s)
 
     def _conclude(self, note: _TracedCall, reply: Reply | DynamoError) -> None:
@@ -273,7 +296,7 @@ class TraceRecorder:
     def _end(self, note: _TracedCall, outcome: Outcome) -> None:
         note.outcome = outcome
         note.took_s = self._clock_s() - self._began_s
-        self._trace.record_answer()
+        self._trace.record_answer(note.node)
 
 
 Replies = dict[NodeId, tuple[bytes | Reply | DynamoError, float]]

@@ -58,9 +58,9 @@ class LargeCopyReply(Reply):
     awaits=Precondition.STATES,
     is_step=True,
     or_else=LargeCopyReply,
-    added=1,
+    added=2,
 )
-class ReplicaGet(Request[CopyReply]):
+class ReplicaGet(Request[CopyReply], omit_defaults=True):
     """Reads the peer's copy of `key`. A large copy is answered with `LargeCopyReply`.
 
     Attributes:
@@ -70,6 +70,8 @@ class ReplicaGet(Request[CopyReply]):
         epoch: the epoch of the sender's placement.
         ballot: the Paxos ballot of a linearizable update (`node/extensions/paxos/`); b"" if the
             read needs no Paxos promise.
+        shows_stalled: include writes that are waiting for a stalled disk, since stand-ins may have
+            acknowledged them. Requires feature level 7.
     """
 
     key: bytes
@@ -77,6 +79,7 @@ class ReplicaGet(Request[CopyReply]):
     version_only: bool
     epoch: int = ANY_EPOCH
     ballot: bytes = b""
+    shows_stalled: bool = False
 
 
 @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True, added=1)
@@ -115,18 +118,20 @@ class CopiesReply(Reply):
 
 
 @request(
-    41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=1
+    41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=2
 )
-class ReplicaGets(Request[CopiesReply]):
+class ReplicaGets(Request[CopiesReply], omit_defaults=True):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
-    `ballots` is empty if no key has one.
+    `ballots` is empty if no key has one. With `skips_stalled` (feature level 7), keys with a write
+    that is waiting for a stalled disk are skipped too.
     """
 
     keys: Items[bytes]
     version_only: Items[bool]
     epoch: int
     ballots: Items[bytes] = field(default_factory=list)
+    skips_stalled: bool = False
 
 
 @reply(101)
@@ -356,3 +361,11 @@ class ReadLastWinner(Request[LastWinnerReply]):
 
     key: bytes
     epoch: int
+
+
+@request(243, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=7)
+class Probe(Request[Done]):
+    """Checks how promptly the peer could serve a read, or with `flushes` a write."""
+
+    epoch: int
+    flushes: bool

@@ -66,6 +66,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         {},
         read=_ACCOUNT,
         write=_ACCOUNT,
+        stragglers=described_schema(
+            "Nodes that the request stopped waiting for.", array_schema(NODE)
+        ),
     ),
     "PreferenceList": object_schema(
         "The nodes that are asked for a key now.",

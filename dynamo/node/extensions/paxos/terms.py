@@ -16,13 +16,14 @@ from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.versioning import stamps
 from dynamo.errors import NotReady, StorageError
-from dynamo.node.calls import Send, await_commit, call_all
+from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.rename_locks import RenameLocks
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.rpc.messages.paxos import EndTerm, PromisesReply
 from dynamo.storage.objects import ObjectStore
 
@@ -104,14 +105,14 @@ class TermRegistry(Part):
         view: ClusterView,
         time: ClusterTime,
         objects: ObjectStore,
-        send: Send,
+        stragglers: StragglerDetector,
         acceptor: Acceptor,
     ) -> None:
         self.acceptor = acceptor
         self._view = view
         self._promises = acceptor.promises
         self._partition_of = view.ring.partition_of
-        self._send = send
+        self._stragglers = stragglers
         self._passed_ms = time.majority_lower_bound_ms
         self._clock_s = asyncio.get_running_loop().time
         self._cluster_name = ctx.cluster.name
@@ -230,14 +231,14 @@ class TermRegistry(Part):
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
         """Ask the primaries and the last coordinator to end their Paxos terms for a partition.
 
-        Lagging nodes are skipped. Returns the highest term and the highest floor for SET stamps
-        (`FLOOR_LAG_US`) that any answering node has promised.
+        Lagging nodes and stragglers are skipped. Returns the highest term and the highest floor for
+        SET stamps (`FLOOR_LAG_US`) that any answering node has promised.
         """
         view = self._view
         nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}
         nodes -= view.lagging - {view.me}
         requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
-        replies = await call_all(self._send, requests, HANDOVER_S_MAX)
+        replies = await self._stragglers.call_responsive(requests, HANDOVER_S_MAX)
         told = [one for one in replies.values() if isinstance(one, PromisesReply)]
         told.append(self.acceptor.promised_terms([partition]))
         return max(term for one in told for term in one.terms), max(one.floor_us for one in told)

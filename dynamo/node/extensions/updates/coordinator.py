@@ -160,6 +160,7 @@ class DataTypeCoordinator(Coordinator):
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
             request.object_operation, needs_first_primary = first, True
             request.probes_coordinator = write.sloppy
+            request.may_bypass_stragglers = not request.is_ordinary_conditional_write
         request.mode = modes.mode_of(key, update, read, write)
         request.needs_first_primary = needs_first_primary or request.mode.needs_term
         request.known = session.context_with_session_dots(encoded, {}) if session else None

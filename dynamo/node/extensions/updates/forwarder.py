@@ -116,18 +116,16 @@ class UpdateForwarder:
         """
         ctx, primaries = self._ctx, self._view.sort_lagging_last(route.preference.primaries)
         earlier = [*takewhile(ctx.me.__ne__, primaries)]
-        if self._view.reachable.issuperset(earlier):
+        if self._view.reachable.issuperset(earlier) and not request.attempt.has_bypassed_primary:
             return False
+        later = [node for node in primaries[len(earlier) + 1 :] if node in self._view.reachable]
         try:
-            for node in primaries[len(earlier) + 1 :]:
-                if node in self._view.reachable and await self._forwarder.forward_to_node(
-                    request, node, route.epoch, partial(to_message, is_relay=True)
-                ):
-                    return True
+            return await self._forwarder.forward_to_any(
+                request, later, route, partial(to_message, is_relay=True)
+            )
         except StaleEpoch:
             await self._epochs.wait_for_newer_placement(route, request.deadline_s)
             raise BallotTooLow from None
-        return False
 
     async def offer_to_other_primaries(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Offer an update that this node cannot coordinate to the later primaries.
@@ -142,7 +140,7 @@ class UpdateForwarder:
         ][1:]
         nodes = [node for node in later if node in self._view.reachable]
         with suppress(StaleEpoch):
-            return await self._forwarder.forward_to_any(request, nodes, route.epoch)
+            return await self._forwarder.forward_to_any(request, nodes, route)
         return False
 
     async def relay(self, request: AnyUpdateRequest, route: Route, sender: NodeId) -> None:
@@ -156,7 +154,7 @@ class UpdateForwarder:
         ]
         nodes = [node for node in primaries_before_me(self._ctx.me, route) if node in earlier]
         try:
-            if await self._forwarder.forward_to_any(request, nodes, route.epoch):
+            if await self._forwarder.forward_to_any(request, nodes, route):
                 return
         except QuorumError as error:
             if not error.definite:

@@ -73,6 +73,7 @@ from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
+from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
 from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
@@ -85,6 +86,12 @@ from dynamo.storage.objects import MakeState
 
 LARGE_UPDATES_MAX: Final = 6
 """The most updates of large collections in one event loop iteration. Each takes about 1 ms."""
+
+NEW_TERM_SILENCE: Final = 2.5
+"""The hedge delays of complete silence after which a Paxos coordinator is replaced.
+
+A new term makes the old coordinator's writes in flight fail, so brief stalls are tolerated.
+"""
 
 _unpack_update = make_unpacker(Update, "an update")
 _unpack_group = make_unpacker(GroupUpdate, "a group of commands")
@@ -192,6 +199,13 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def may_skip_overloaded(self, request: AnyUpdateRequest) -> bool:
         return not request.mode.needs_term and request.object_operation is None
 
+    def silence_before_takeover(self, request: AnyUpdateRequest, *, is_primary: bool) -> float:
+        if request.forwarded is not None and request.forwarded.is_relay:
+            return 0  # the sender has already waited
+        if request.mode.needs_term:
+            return NEW_TERM_SILENCE
+        return 0 if is_primary else LAST_PRIMARY_SILENCE  # the update's read would wait as long
+
     to_message = staticmethod(to_message)
 
     def from_message(
@@ -208,6 +222,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request.read, request.write = quorums_for_update(update, read, quorum)
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
             request.object_operation = first
+            request.may_bypass_stragglers = not request.is_ordinary_conditional_write
         request.mode = self._modes.mode_of(key, update, request.read, request.write)
         request.needs_first_primary = request.mode.needs_term
         return request

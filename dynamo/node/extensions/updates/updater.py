@@ -158,9 +158,9 @@ class Updater:
         ):
             return False
         primaries = self._view.preference_list(request.encoded, request.write.n).primaries
-        if (self._view.reachable - self._view.lagging).issuperset(
-            primaries
-        ) and updates.has_droppable_data(request.state, request.attempt.settled_ms):
+        if self._view.reachable.issuperset(primaries) and updates.has_droppable_data(
+            request.state, request.attempt.settled_ms
+        ):
             return True
         request.attempt.settled_ms = 0
         return False
@@ -177,7 +177,9 @@ class Updater:
         until_s = min(until_s, self._clock_s() + SETTLING_S_MAX)
         try:
             request.state = request.state.merge(
-                await make_extra_read(request, replace(request.read, r=n, pr=n), until_s)
+                await make_extra_read(
+                    request, replace(request.read, r=n, pr=n), until_s, is_optional=True
+                )
             )
         except RequestError:
             request.attempt.settled_ms = 0

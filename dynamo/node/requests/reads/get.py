@@ -3,15 +3,13 @@
 An ordinary GET, on which R primaries agree, does not come here. It takes the same four steps in
 `read_batches.py`.
 
-If a sloppy read misses its quorum because nodes are stuck on their disks, it is repeated as if they
-were down. Other primaries that fail are not replaced: they may hold a value that no stand-in has,
-and will probably answer the client's next attempt.
+A read that depends on stragglers or failed nodes is repeated without them (`detours.py`).
 """
 
 import asyncio
+from functools import partial
 from typing import Protocol
 
-from dynamo.core.ids import NodeId
 from dynamo.errors import DeadlineExceeded, QuorumError, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -20,6 +18,7 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, ReadingPhase
+from dynamo.node.requests.reads.detours import ReadRouter, Rerouted
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.reads.slow_read import CopyRemoved, SlowPathRead
 
@@ -72,25 +71,34 @@ class Reader:
     async def read(self, request: AnyKeyRequest, until_s: float) -> None:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         ctx, key, quorum = self._ctx, request.encoded, request.read
-        stuck: set[NodeId] = set()
+        stragglers = self._senders.stragglers
+        router = ReadRouter(self._view, stragglers, request)
         while (phase := request.phase) is not HAS_READ:
             if isinstance(phase, ReadingPhase):  # a batch has already sent the requests
                 read = phase.read
             else:
                 # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).
-                route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
-                if stuck:
-                    route = self._view.sloppy_route_without(route, stuck)
+                route = router.next_route()
                 # 2. Ask them all for their versions.
                 trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
                 condition = request.attempt.read_condition
                 read = SlowPathRead(
-                    ctx, self._time, self._senders, key, route, quorum, trace_recorder, condition
+                    ctx,
+                    self._time,
+                    self._senders,
+                    key,
+                    route,
+                    quorum,
+                    trace_recorder,
+                    condition,
+                    has_session=request.session is not None,
                 )
                 request.reply_trace = read.reply_trace
                 read.start()
                 request.phase = ReadingPhase(read)
             ctx.deadlines.add(read, until_s)
+            check = partial(router.reroute_if_stalled, read)
+            stragglers.watch(check, read.began_s)
             try:
                 # 3. Wait for R answers, and keep the versions that no other supersedes (4.4).
                 # 4. Answer. The `SlowPathRead` goes on, and repairs the primaries that are behind
@@ -98,17 +106,17 @@ class Reader:
                 request.state, request.phase = await read.done, HAS_READ
                 request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0
-            except CopyRemoved:
+            except (CopyRemoved, Rerouted) as reason:
+                ctx.counters.reads_rerouted += isinstance(reason, Rerouted)
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
             except QuorumError:
-                newly_stuck = read.stuck_nodes(self._view.lagging) - stuck
-                if not (quorum.sloppy and newly_stuck):
+                if not router.exclude_failed_nodes(read):
                     raise
-                stuck |= newly_stuck
             except StaleEpoch:
                 await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:
                 ctx.deadlines.remove(read)
+                stragglers.unwatch(check)
                 if request.phase is not HAS_READ:
                     request.phase = ROUTED

@@ -53,11 +53,16 @@ class HedgedCall:
         self.expire = on_deadline
         self._is_overdue = False
 
-    def send(self, send: Send, message: ReplicaGets, deadline_s: float) -> None:
-        """Send the message, and start the timers."""
+    def send(
+        self, send: Send, message: ReplicaGets, deadline_s: float, patience_s_max: float
+    ) -> None:
+        """Send the message, and start the timers.
+
+        `patience_s_max` limits the percentile, which a past fault may have inflated.
+        """
         ctx, self._key_count = self._ctx, len(message.keys)
         self._sent_s = ctx.stopwatch_s()
-        patience_s = max(self._latencies.p95_s(self._node), TIMER_S_MIN)
+        patience_s = max(min(self._latencies.p95_s(self._node), patience_s_max), TIMER_S_MIN)
         self._timer = ctx.loop.call_later(patience_s, self._on_timer, self._sent_s + patience_s)
         ctx.deadlines.add(self, deadline_s)
         send(self._node, message, ctx.config.replica_timeout_s, self._on_reply)

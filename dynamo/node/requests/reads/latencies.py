@@ -56,12 +56,9 @@ class _PeerLatency:
 class PeerLatencies:
     """The latencies of all peers."""
 
-    def __init__(
-        self, me: NodeId, zone_of: Callable[[NodeId], str], lagging: Set[NodeId] = frozenset()
-    ) -> None:
+    def __init__(self, me: NodeId, zone_of: Callable[[NodeId], str]) -> None:
         self._me = me
         self._zone_of = zone_of
-        self._lagging = lagging
         self._peers: defaultdict[NodeId, _PeerLatency] = defaultdict(_PeerLatency)
         self._choices: dict[tuple[tuple[Slot, ...], int], ReplicaChoice | None] = {}
 
@@ -131,5 +128,4 @@ class PeerLatencies:
             return False, -1.0
         peer = self._peers[node]
         is_near = self._zone_of(node) == self._zone_of(self._me)
-        is_late = peer.overdue > 0 or node in self._lagging
-        return is_late, peer.p95_s * (1 if is_near else OTHER_ZONE_FACTOR)
+        return peer.overdue > 0, peer.p95_s * (1 if is_near else OTHER_ZONE_FACTOR)

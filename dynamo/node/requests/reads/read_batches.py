@@ -12,6 +12,8 @@ behaves like a read of all primaries whose other requests are slow, and has the 
 
 import math
 from functools import partial
+from operator import attrgetter
+from typing import Final
 
 from msgspec import Struct
 
@@ -41,6 +43,8 @@ from dynamo.rpc.messages.replicas import (
     ReplicaGets,
     empty_if_all_blank,
 )
+
+_WITNESSES: Final = attrgetter("choice.witnesses")
 
 
 class _BatchedRead(Struct, eq=False):
@@ -106,7 +110,7 @@ class ReadBatches:
         self._senders = senders
         self._on_reads_done = on_reads_done
         self._to_slow_path = fall_back
-        self._latencies = PeerLatencies(ctx.me, self._zone_of, view.lagging)
+        self._latencies = PeerLatencies(ctx.me, self._zone_of)
         self._read_repair = BackgroundReadRepair(ctx, view, time, senders, self._latencies)
 
     def begin(self, requests: list[AnyKeyRequest]) -> None:
@@ -160,8 +164,11 @@ class ReadBatches:
         """Read the copies that this node holds, and ask the peers for the rest."""
         me, questions, agreed = self._ctx.me, [], []
         own = [read.request.encoded for read in reads if read.choice.source == me]
-        own_states = iter(self._replica.own_copies(own, [False] * len(own)))
-        now_s = self._ctx.stopwatch_s()
+        copies = self._replica.own_copies(own, [False] * len(own))
+        # If a read has witnesses, they report stalled writes instead.
+        if own and not all(map(_WITNESSES, reads)) and self._senders.stragglers.is_hedging:
+            self._replica.skip_stalled(own, copies)
+        own_states, now_s = iter(copies), self._ctx.stopwatch_s()
         for read in reads:
             source, witnesses, _ = read.choice
             if source != me:
@@ -187,15 +194,18 @@ class ReadBatches:
 
     def _send_message(self, node: NodeId, questions: list[_Question]) -> None:
         keys, version_only, ballots, deadline_s = [], [], [], math.inf
+        stragglers, is_sloppy = self._senders.stragglers, False
         for question in questions:
             request = question.read.request
             keys.append(request.encoded)
             version_only.append(not question.wants_object)
             ballots.append(request.attempt.read_condition)
             deadline_s = min(deadline_s, request.deadline_s)
+            is_sloppy |= request.read.sloppy
         message = ReplicaGets(
             keys, version_only, questions[0].read.route.epoch, empty_if_all_blank(ballots)
         )
+        message.skips_stalled = is_sloppy and stragglers.is_hedging
         call = HedgedCall(
             self._ctx,
             self._latencies,
@@ -205,7 +215,7 @@ class ReadBatches:
             on_overdue=partial(self._on_overdue, questions),
             on_deadline=partial(self._on_deadline, questions),
         )
-        call.send(self._senders.send, message, deadline_s)
+        call.send(self._senders.send, message, deadline_s, stragglers.delay_s / 2)
 
     # -- 3. wait for R answers, and compare their versions (4.4) -----------------------------------
 
@@ -310,6 +320,22 @@ class ReadBatches:
             if question.read.is_open:
                 self.hedge_with_spare_primary(question.read, question.node, spare_questions)
         self._ask_peers(spare_questions)
+        check = partial(self._hand_over_if_stalled, questions)
+        self._senders.stragglers.watch(check, questions[0].read.request.began_s)
+
+    def _hand_over_if_stalled(self, questions: list[_Question]) -> bool:
+        """Move reads to the slow path if their peer is a straggler. Returns whether any is left."""
+        node = questions[0].node
+        reads = [one.read for one in questions if one.read.is_open and node not in one.read.answers]
+        if not reads:
+            return False
+        awaited, preference = {node: reads[0].request.began_s}, reads[0].route.preference
+        needed = min(one.request.read_witnesses for one in reads)
+        if not self._senders.stragglers.find(awaited, needed, preference).stragglers:
+            return True
+        for read in reads:
+            self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
+        return False
 
     def hedge_with_spare_primary(
         self, read: _BatchedRead, late: NodeId, questions: list[_Question]
@@ -356,7 +382,15 @@ class ReadBatches:
         request, unasked = read.request, read.choice.spares[read.hedges :]
         key, ballot = request.encoded, request.attempt.read_condition
         read.fallback_read = of_all = SlowPathRead(
-            self._ctx, self._time, self._senders, key, read.route, request.read, None, ballot
+            self._ctx,
+            self._time,
+            self._senders,
+            key,
+            read.route,
+            request.read,
+            None,
+            ballot,
+            has_session=request.session is not None,
         )
         request.phase, request.reply_trace = ReadingPhase(of_all), of_all.reply_trace
         sources = {*read.sources}

@@ -23,10 +23,11 @@ from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.calls import Send, call, call_all, decode_clock_reply
+from dynamo.node.calls import call, call_all, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.node.peers.senders import Senders
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ClocksReply, FindCopies, ReplicaGet
@@ -63,11 +64,16 @@ class SessionSearch(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, stores: Stores, replica: Replica, send: Send
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        stores: Stores,
+        replica: Replica,
+        senders: Senders,
     ) -> None:
         self.abroad: list[Callable[[bytes, SessionEntry], Abroad]] = []
         self._view = view
-        self._send = send
+        self._senders = senders
         self._replica = replica
         self._hint_targets = stores.hints.counts_by_target
         self._replica_timeout_s = ctx.config.replica_timeout_s
@@ -135,7 +141,7 @@ class SessionSearch(Part):
         self, key: bytes, entry: SessionEntry, known: Siblings, until_s: float, abroad: Abroad
     ) -> Siblings:
         self._searches += 1
-        search = _Search(self._send, key, entry, known)
+        search = _Search(self._senders, key, entry, known)
         within_s = min(until_s - self._clock_s(), SEARCH_S_MAX)
         try:
             async with asyncio.timeout(within_s):
@@ -157,11 +163,13 @@ class SessionSearch(Part):
 class _Search:
     """One search for the writes that a session has seen. `known` merges the states found."""
 
-    def __init__(self, send: Send, key: bytes, entry: SessionEntry, known: Siblings) -> None:
+    def __init__(self, senders: Senders, key: bytes, entry: SessionEntry, known: Siblings) -> None:
         self.known = known
         self.silent: set[NodeId] = set()
         self.regions: set[str] = set()  # the regions that have not answered
-        self._send = send
+        self._send = senders.send
+        self._stragglers = senders.stragglers
+        self._waits_for_stragglers = False
         self._key = key
         self._entry = entry
 
@@ -179,7 +187,7 @@ class _Search:
             self.silent = members - answered - await self._ask(others, ring.epoch, timeout_s)
             if self._has_all() or (all_answered and not self.silent):
                 return
-            all_answered = not self.silent
+            all_answered, self._waits_for_stragglers = not self.silent, True
             await asyncio.sleep(PAUSE_S if self.silent else 0)
 
     async def search_regions_in_parallel(self, at_home: Awaitable[None], abroad: Abroad) -> None:
@@ -219,8 +227,12 @@ class _Search:
         Returns the nodes whose answers are certainly complete.
         """
         requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
+        if self._waits_for_stragglers:
+            replies = await call_all(self._send, requests, timeout_s)
+        else:
+            replies = await self._stragglers.call_responsive(requests, timeout_s)
         complete = set()
-        for node, reply in (await call_all(self._send, requests, timeout_s)).items():
+        for node, reply in replies.items():
             if isinstance(reply, ClocksReply) and await self._fetch(node, reply, timeout_s):
                 complete.add(node)
         return complete

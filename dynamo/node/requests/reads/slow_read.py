@@ -15,7 +15,7 @@ causes no read repair.
 
 import asyncio
 import logging
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
@@ -31,10 +31,8 @@ from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
     DynamoError,
-    PeerLost,
     QuorumError,
     StaleEpoch,
-    UnknownEpoch,
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -64,6 +62,7 @@ class SlowPathRead:
     """One read and the answers to it.
 
     Attributes:
+        began_s: when it was sent, on the stopwatch.
         done: gets the merged state of all nodes that answered, or the error. After
             `StaleEpoch`, `BallotTooLow` or `CopyRemoved` the read has to be retried.
     """
@@ -78,6 +77,8 @@ class SlowPathRead:
         quorum: ReadQuorum,
         trace_recorder: TraceRecorder | None = None,
         condition: bytes = b"",
+        *,
+        has_session: bool = False,
     ) -> None:
         """Prepare the read; `start` sends it.
 
@@ -90,6 +91,7 @@ class SlowPathRead:
             quorum: the answers that are needed.
             trace_recorder: the record for the receipt, if the client wants one.
             condition: the Paxos ballot to send with the read; empty if there is none.
+            has_session: the result goes into a session token, which may name only durable writes.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -107,13 +109,16 @@ class SlowPathRead:
         self._trace_recorder = trace_recorder
         self._condition = condition
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
-        self._began_s = ctx.stopwatch_s()
+        self.began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._copies = ReadReplies()
         self._refilling_nodes: set[NodeId] = set()
         self._counts_refilling = quorum.counts_refilling
-        self._fetching_from: set[NodeId] = set()
+        self._shows_stalled = (
+            quorum.sloppy and not (condition or has_session) and senders.stragglers.is_hedging
+        )
+        self._fetching_from: dict[NodeId, float] = {}
         self._object_from: set[NodeId] = set()
         self._awaits_object = True
         self._fetch_is_late = False
@@ -154,9 +159,9 @@ class SlowPathRead:
             answers: by node, the state or clock that the batch has received, and its arrival time.
             unasked: the peers to ask now.
         """
-        self._asked_s = dict.fromkeys(unasked, self._began_s)
-        self._repair_until_s -= self._began_s - began_s
-        self._began_s, self._object_from = began_s, object_from
+        self._asked_s = dict.fromkeys(unasked, self.began_s)
+        self._repair_until_s -= self.began_s - began_s
+        self.began_s, self._object_from = began_s, object_from
         for node in unasked:
             self.ask_replica(node)
         for node, (data, came_s) in answers.items():
@@ -170,7 +175,9 @@ class SlowPathRead:
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
         condition = b"" if stands_in_for else self._condition
-        request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch, condition)
+        request = ReplicaGet(
+            self._key, stands_in_for, not whole, self.route.epoch, condition, self._shows_stalled
+        )
         self._senders.send(node, request, self._ctx.config.replica_timeout_s, on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -289,15 +296,16 @@ class SlowPathRead:
         self._advance()
 
     def _fetch(self, nodes: list[NodeId]) -> None:
-        self._fetching_from.update(nodes)  # before sending, as this node may answer immediately
+        # Record them all before sending, as this node may answer immediately.
+        self._fetching_from |= dict.fromkeys(nodes, self._ctx.stopwatch_s())
         for node in nodes:
             self._ctx.counters.objects_fetched += 1
             if self._trace_recorder is not None:
-                self._trace_recorder.record_fetch_request()
+                self._trace_recorder.record_fetch_request(node)
             self._send(node, self._on_fetched, whole=True)
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        self._fetching_from.discard(node)
+        del self._fetching_from[node]
         clock = self._record(node, reply, whole=True)
         if clock == MISSING and not self.done.done():
             self.done.set_exception(CopyRemoved())
@@ -334,12 +342,21 @@ class SlowPathRead:
             for node in self._copies.clocks
         )
 
-    def stuck_nodes(self, lagging: Container[NodeId]) -> set[NodeId]:
-        """The nodes that lag and have stayed silent, or could not store the placement in time."""
+    def awaited_nodes(self) -> dict[NodeId, float]:
+        """The nodes whose replies are outstanding, with the times at which they were asked."""
+        asked_s = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
+        return asked_s | self._fetching_from
+
+    def answered_nodes(self) -> set[NodeId]:
+        """The nodes whose replies count towards the quorum."""
+        return self._replies.keys() - self.failures().keys()
+
+    def failures(self) -> dict[NodeId, object]:
+        """The replies that do not count towards the quorum, by node."""
         return {
-            node
+            node: reply
             for node, (reply, _) in self._replies.items()
-            if type(reply) is UnknownEpoch or (isinstance(reply, PeerLost) and node in lagging)
+            if not isinstance(reply, bytes) or node in self._refilling_nodes
         }
 
     def is_unanimous(self) -> bool:
@@ -349,7 +366,7 @@ class SlowPathRead:
     def reply_trace(self) -> QuorumTrace:
         """What the nodes have answered so far."""
         slots = self.route.slots
-        return trace_of_replies(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
+        return trace_of_replies(self._ctx.me, self.began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """Fail the read, because its deadline has passed."""

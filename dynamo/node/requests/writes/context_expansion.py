@@ -44,24 +44,26 @@ from dynamo.core.versioning.siblings import (
     join_contexts,
 )
 from dynamo.errors import CodecError, DynamoError
-from dynamo.node.calls import Send, fan_out
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet
 
 
 class ContextExpander:
     """Expands a client's shortened causal context with the older writes that it implies."""
 
-    def __init__(self, me: NodeId, known: Callable[[bytes], Siblings], send: Send) -> None:
+    def __init__(
+        self, me: NodeId, known: Callable[[bytes], Siblings], stragglers: StragglerDetector
+    ) -> None:
         """Keep the functions that look up a key's clock, locally and on other nodes.
 
         Args:
             me: this node.
             known: returns everything that this node holds of an encoded key, including hints.
-            send: sends a request to a node.
+            stragglers: sends requests to other nodes, without waiting for stragglers.
         """
         self._me = me
         self._known = known
-        self._send = send
+        self._stragglers = stragglers
 
     async def expand(
         self, key: bytes, heads: ShortContext, slots: Iterable[Slot], timeout_s: float
@@ -96,10 +98,10 @@ class ContextExpander:
                 clock = clock.merge(_clock_in(reply))
             return clock.has_seen(heads)
 
-        requests = [
-            (node, ReplicaGet(key, primary or "", version_only=True)) for node, primary in slots
-        ]
-        await fan_out(self._send, requests, timeout_s, merge)
+        requests = {
+            node: ReplicaGet(key, primary or "", version_only=True) for node, primary in slots
+        }
+        await self._stragglers.call_responsive(requests, timeout_s, merge)
         return clock
 
 

@@ -10,6 +10,7 @@ from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError, NotReady, OutcomeUnknown, Overloaded, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.steps import AnyWriteSteps
@@ -28,10 +29,12 @@ class ForwardedWriteHandler(Part):
     def __init__(
         self,
         ctx: NodeContext,
+        stragglers: StragglerDetector,
         kinds: Sequence[AnyWriteSteps],
         is_serving: Callable[[], bool],
     ) -> None:
         self._ctx = ctx
+        self._stragglers = stragglers
         self._kinds = kinds
         self._is_serving = is_serving
         self.at_work = 0
@@ -48,7 +51,7 @@ class ForwardedWriteHandler(Part):
         if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
         request = steps.from_message(message, decode_key(message.key), _write(*numbers), asked)
-        request.trace = Trace(self._ctx.stopwatch_s) if message.trace else None
+        request.trace = Trace(self._ctx.stopwatch_s, self._stragglers) if message.trace else None
         request.is_counted = False
         request.begin(partial(self._respond, asked))
         self.at_work += 1

@@ -2,9 +2,10 @@
 
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
 the key's clock. A batch makes the first attempt. If that fails, the slow path continues with the
-reply, and does not send the write again.
+reply, and does not send the write again. `coordinator_selector.py` chooses among the primaries.
 """
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -33,6 +34,7 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyWriteRequest, FallBack
 from dynamo.node.requests.phases import QUEUED, ForwardedPhase
+from dynamo.node.requests.writes.coordinator_selector import CoordinatorSelector
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 
@@ -56,24 +58,36 @@ class WriteForwarder:
         self._senders = senders
         self._accept = accept
         self._fall_back = fall_back
+        self._selector = CoordinatorSelector(ctx, view, senders)
 
-    def begin(self, request: AnyWriteRequest, route: Route, node: NodeId) -> None:
-        """Forward a batched write to `node`, the first primary that can coordinate it."""
+    def begin(self, request: AnyWriteRequest, route: Route, nodes: list[NodeId]) -> None:
+        """Forward a batched write to the first responsive primary among `nodes`."""
+        self._selector.select(request, route, nodes, partial(self._send, request, route))
+
+    def _send(self, request: AnyWriteRequest, route: Route, node: NodeId | None) -> None:
         ctx = self._ctx
-        if (remaining_s := request.deadline_s - ctx.loop.time()) <= 0 or request.on_done is None:
+        remaining_s = request.deadline_s - ctx.loop.time()
+        if node is None or remaining_s <= 0 or request.on_done is None:
             self._fall_back(request, FallbackReason.LATE)
             return
-        message = self._build_message(request, node, route.epoch)
-        self._senders.send(node, message, remaining_s, partial(self._on_answer, request, route))
+        try:
+            message = self._build_message(request, node, route.epoch)
+        except DynamoError:  # the slow path raises this error again
+            self._fall_back(request, FallbackReason.FAILED)
+            return
+        on_answer = partial(self._on_answer, request, route, ctx.stopwatch_s())
+        self._senders.send(node, message, remaining_s, on_answer)
 
     def _on_answer(
         self,
         request: AnyWriteRequest,
         route: Route,
+        sent_s: float,
         node: NodeId,
         reply: WriteDone | DynamoError,
     ) -> None:
         if not isinstance(reply, DynamoError):
+            self._selector.record_reply(node, sent_s)
             with suppress(OutcomeUnknown):
                 request.acks = min(max(reply.acks, 0), N_MAX)
                 if request.steps.apply_forwarded_reply(request, node, reply):
@@ -82,7 +96,7 @@ class WriteForwarder:
         # If the write was certainly not sent, the slow path sends it, waiting for a connection.
         # Otherwise the slow path continues with this reply.
         if not (isinstance(reply, PeerError) and reply.definite):
-            request.phase = ForwardedPhase(route, reply)
+            request.phase = ForwardedPhase(route, node, reply)
         self._fall_back(request, FallbackReason.FAILED)
 
     def route_to_forward(self, request: AnyWriteRequest) -> Route | None:
@@ -105,7 +119,7 @@ class WriteForwarder:
         while True:
             try:
                 nodes = primaries_before_me(ctx.me, route)
-                is_done = await self.forward_to_any(request, nodes, route.epoch)
+                is_done = await self.forward_to_any(request, nodes, route)
             except StaleEpoch:  # nothing was stored
                 await self._senders.epochs.wait_for_newer_placement(route, request.deadline_s)
             except OutOfSpace:
@@ -131,9 +145,13 @@ class WriteForwarder:
         return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
 
     async def forward_to_any(
-        self, request: AnyWriteRequest, nodes: list[NodeId], epoch: int
+        self,
+        request: AnyWriteRequest,
+        nodes: list[NodeId],
+        route: Route,
+        to_message: BuildForwardMessage | None = None,
     ) -> bool:
-        """Offer the write to each node in turn. Returns whether one has coordinated it.
+        """Offer the write to each responsive node in turn. Returns whether one coordinated it.
 
         If a primary reaches too few replicas, the next one is asked, because it may reach more.
 
@@ -146,9 +164,10 @@ class WriteForwarder:
         """
         overloaded: Overloaded | None = None
         too_few: QuorumError | None = None
-        for node in nodes:
+        while nodes and (node := await self._select(request, route, nodes)):
+            nodes = [other for other in nodes if other != node]
             try:
-                if await self.forward_to_node(request, node, epoch):
+                if await self.forward_to_node(request, node, route.epoch, to_message):
                     return True
             except Overloaded as error:
                 is_hopeless = overloaded is not None and not request.write.sloppy
@@ -162,6 +181,15 @@ class WriteForwarder:
         if refused := overloaded or too_few:
             raise refused
         return False
+
+    async def _select(
+        self, request: AnyWriteRequest, route: Route, nodes: list[NodeId]
+    ) -> NodeId | None:
+        if isinstance(request.phase, ForwardedPhase):
+            return request.phase.node
+        selected: asyncio.Queue[NodeId | None] = asyncio.Queue(1)
+        self._selector.select(request, route, nodes, selected.put_nowait)
+        return await selected.get()
 
     async def forward_to_node(
         self,

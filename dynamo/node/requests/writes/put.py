@@ -22,6 +22,7 @@ from dynamo.core.encoding.codec import (
     uncompressed_bytes,
 )
 from dynamo.core.ids import Key, NodeId
+from dynamo.core.objects.touches import is_touch
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, ShortContext
@@ -29,6 +30,7 @@ from dynamo.errors import BadRequest, CodecError, DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
+from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import ForwardingPeer, WriteRequest, make_extra_read
@@ -122,6 +124,10 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
                 reason = "the write is stored, but its key cannot be read"
                 raise request.unknown_outcome_error(reason) from error
         return True
+
+    def silence_before_takeover(self, request: _Put, *, is_primary: bool) -> float:
+        # A touch fails without a primary, so it waits for one that is merely slow.
+        return LAST_PRIMARY_SILENCE if not is_primary and is_touch(request.change.value) else 0
 
     def to_message(self, request: _Put, quorum: list[int], epoch: int) -> ForwardPut:
         put, returns, is_traced = request.change, request.return_state, request.trace is not None

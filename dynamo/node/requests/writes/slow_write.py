@@ -11,8 +11,8 @@ it is kept only once a quorum has stored the write.
 Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
 
-`core/quorums/replica_failures.py` decides what happens when a replica fails. If this node's own
-commit takes longer than the replica timeout, a stand-in is asked too, and the two count once.
+`core/quorums/replica_failures.py` decides what happens when a replica fails or is a straggler. The
+coordinator's own disk is treated like any other replica. A straggler and its stand-in count once.
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -47,6 +47,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import StoreCollectionHint
@@ -100,6 +101,7 @@ class SlowPathWrite:
 
     Attributes:
         acks: number of nodes that have stored it.
+        began_s: when it was sent, on the stopwatch.
         done: resolved when the quorum is met, or failed with the reason why it cannot be met. After
             `StaleEpoch` the same state has to be sent again.
     """
@@ -145,7 +147,7 @@ class SlowPathWrite:
         self._check_free_space = check_free_space
         self._stand_ins_left: list[NodeId] | None = None
         self._replaces_until_s = replaces_until_s
-        self._began_s = ctx.stopwatch_s()
+        self.began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._trace_recorder = trace_recorder
@@ -177,11 +179,6 @@ class SlowPathWrite:
         """Whether the coordinator is not a primary, and no primary has stored the write so far."""
         took_part = {self._ctx.me, *self._tally.good}
         return took_part.isdisjoint(self._preference.primaries)
-
-    @property
-    def age_s(self) -> float:
-        """The time since it was sent."""
-        return self._ctx.stopwatch_s() - self._began_s
 
     @property
     def is_stored_nowhere(self) -> bool:
@@ -244,7 +241,7 @@ class SlowPathWrite:
         self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
     ) -> None:
         """Instead of `start`: take over a write that a batch has sent, and its acks (`stored`)."""
-        self._state, self._condition, self._began_s = state, condition, began_s
+        self._state, self._condition, self.began_s = state, condition, began_s
         self._counts_own_copy = True
         for node in self._waiting.keys() & stored.keys():
             self._replies[node] = stored[node]
@@ -300,7 +297,7 @@ class SlowPathWrite:
             self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
         else:
             self._count_failure(node, error)
-            if action is not Action.GIVE_UP:
+            if action is not Action.NONE:
                 self._replace(node, action)
             self._advance()
 
@@ -320,14 +317,19 @@ class SlowPathWrite:
             quorum = QuorumState.SHORT
         else:
             quorum = QuorumState.REACHABLE
+        others = self._tally.good.union(self._tally.awaited).difference(without)
         is_evicting = failure is Failure.EVICTING
         return choose_action(
             failure,
             quorum,
             is_stand_in=self._waiting[node] is not None,
+            is_covered=self._primary_of(node) in map(self._primary_of, others),
             retries=self._no_space_retries if is_evicting else self._overloads.get(node, 0),
             has_time=self._has_time,
         )
+
+    def _primary_of(self, node: NodeId) -> NodeId:
+        return self._waiting[node] or node
 
     @property
     def _has_time(self) -> bool:
@@ -413,7 +415,7 @@ class SlowPathWrite:
 
     def _replace(self, failed: NodeId, action: Action) -> None:
         """Send a failed node's copy of the write to a stand-in, or keep it here as a hint."""
-        me, primary = self._ctx.me, self._waiting[failed] or failed
+        me, primary = self._ctx.me, self._primary_of(failed)
         if action is Action.KEEP_HINT:
             self._tally.record_no_stand_in(primary)
         elif self._ask_stand_in(primary, failed):
@@ -423,17 +425,28 @@ class SlowPathWrite:
         if failed != me or (primary != me and self._hooks.is_collection_root(self._state)):
             self._keep_hint(primary)
 
-    def on_own_disk_late(self) -> None:
-        """Ask a stand-in too, if this node's own commit has not finished yet."""
-        me = self._ctx.me
-        is_awaited = me in self._waiting and me not in self._replies and not self.done.done()
-        if is_awaited and self._ctx.loop.time() <= self._replaces_until_s:
-            self._ask_stand_in(self._waiting[me] or me, me)
-            self._conclude()
+    def hedge(self, detector: StragglerDetector) -> bool:
+        """Ask stand-ins for the stragglers that the quorum needs. Returns whether it is pending."""
+        if self.done.done() or not self._has_time:
+            return False
+        awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
+        stragglers, responsive = detector.find(
+            awaited, self._quorum.required_acks, self._preference, is_write=True
+        )
+        for node in [node for node in self._waiting if node in stragglers]:
+            is_needed = self._choose_action(node, Failure.STRAGGLING, stragglers) is Action.HEDGE
+            if is_needed and self._ask_stand_in(self._primary_of(node), node, responsive):
+                self._ctx.counters.writes_hedged += 1
+                if self._trace_recorder is not None:
+                    self._trace_recorder.record_straggler(node)
+        self._advance()
+        return not self.done.done()
 
-    def _ask_stand_in(self, primary: NodeId, failed: NodeId) -> bool:
+    def _ask_stand_in(
+        self, primary: NodeId, failed: NodeId, among: Set[NodeId] | None = None
+    ) -> bool:
         """Send the write to the next stand-in for `primary`. Returns False if there is none."""
-        node = self._next_stand_in(failed)
+        node = self._next_stand_in(failed, among)
         if node is None:
             self._tally.record_no_stand_in(primary)
             return False
@@ -446,7 +459,7 @@ class SlowPathWrite:
         self._ask(node, primary)
         return True
 
-    def _next_stand_in(self, failed: NodeId) -> NodeId | None:
+    def _next_stand_in(self, failed: NodeId, among: Set[NodeId] | None = None) -> NodeId | None:
         if self._stand_ins_left is None:
             reachable = self._stand_ins(self._key, self._quorum)
             if machines := self._preference.machines:  # a later placement may have more members
@@ -455,7 +468,8 @@ class SlowPathWrite:
         # For each primary, the node that was last asked to store its copy: itself or a stand-in.
         places = {stands_in_for or node: node for node, stands_in_for in self._waiting.items()}
         busy = [node for node in places.values() if node != failed]
-        stand_in = self._preference.best_stand_in(self._stand_ins_left, busy)
+        free = (node for node in self._stand_ins_left if among is None or node in among)
+        stand_in = self._preference.best_stand_in(free, busy)
         if stand_in is not None:
             self._stand_ins_left.remove(stand_in)
         return stand_in
@@ -499,7 +513,7 @@ class SlowPathWrite:
     def reply_trace(self) -> QuorumTrace:
         """What the nodes have answered so far."""
         slots = self._waiting.items()
-        return trace_of_replies(self._ctx.me, self._began_s, slots, self._asked_s, self._replies)
+        return trace_of_replies(self._ctx.me, self.began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """Report a timeout to the client. The write still goes on to the remaining replicas."""

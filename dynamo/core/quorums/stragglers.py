@@ -1,0 +1,117 @@
+"""Decides from probe timings whether a node is a *straggler*, which requests stop waiting for.
+
+A timeout alone cannot distinguish one stalled node from a cluster that is busy everywhere, so the
+evidence is relative. A *witness* against a node has answered a probe that was sent well after the
+probe that the node has yet to answer. A request treats a node as a straggler once there are as many
+witnesses as its quorum needs. If all nodes are equally slow, there are no witnesses.
+
+`node/peers/straggler_detector.py` sends the probes. All times are in seconds on one clock.
+"""
+
+import math
+from collections import deque
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from dynamo.core.ids import NodeId
+
+HEAD_START: Final = 0.4
+"""The least lead of an unanswered probe over a witness's probe, as a share of the hedge delay."""
+
+WITNESS_ROUND_TRIPS: Final = 2
+"""A node must also be overdue by this many of the witness's own recent round trips."""
+
+TIMER_SLACK_S: Final = 0.002
+"""How early a timer may fire."""
+
+_ROUND_TRIPS_KEPT: Final = 3
+_ROUND_TRIP_AGE_S_MAX: Final = 1.0
+
+
+@dataclass(order=True, slots=True)
+class Overdue:
+    """A node's failure to answer a probe so far.
+
+    Attributes:
+        since_s: when a request began to wait for the node.
+        probed_s: when its oldest unanswered probe was sent.
+        failed_s: when its last probe failed, unless another one is in flight.
+    """
+
+    since_s: float
+    probed_s: float
+    failed_s: float = math.inf
+
+    def excuse_until(self, until_s: float) -> None:
+        """Disregard the time before `until_s`, in which no reply could have been received."""
+        self.since_s = max(self.since_s, until_s)
+        self.probed_s = max(self.probed_s, until_s)
+
+    def comparable_from_s(self, delay_s: float) -> float:
+        """The earliest time at which a witness's probe can have been sent."""
+        return max(self.since_s + delay_s, self.probed_s + HEAD_START * delay_s) - TIMER_SLACK_S
+
+
+class _Reply(NamedTuple):
+    sent_s: float
+    received_s: float
+
+
+class ProbeLog:
+    """The recent probes of one kind. Each node has at most one in flight.
+
+    Attributes:
+        overdue: the nodes that have not answered their last probe.
+    """
+
+    def __init__(self) -> None:
+        self.overdue: dict[NodeId, Overdue] = {}
+        self._sent_s: dict[NodeId, float] = {}
+        self._replies: dict[NodeId, deque[_Reply]] = {}
+
+    def may_probe(self, node: NodeId, unless_after_s: float) -> bool:
+        """Whether a node has no probe in flight, and was sent none after the given time."""
+        is_in_flight = node in self.overdue and self.overdue[node].failed_s == math.inf
+        return not is_in_flight and self._sent_s.get(node, -math.inf) <= unless_after_s
+
+    def record_probe(self, node: NodeId, now_s: float) -> Overdue:
+        """Record that a probe was sent."""
+        self._sent_s[node] = now_s
+        overdue = self.overdue.setdefault(node, Overdue(now_s, now_s))
+        overdue.failed_s = math.inf
+        return overdue
+
+    def record_waiting_request(self, node: NodeId, since_s: float) -> None:
+        """Count a probed node as overdue since a request was sent, unless it has replied since."""
+        if overdue := self.overdue.get(node):
+            if replies := self._replies.get(node):
+                since_s = max(since_s, replies[-1].sent_s)
+            overdue.since_s = min(overdue.since_s, since_s)
+
+    def record_reply(self, node: NodeId, now_s: float) -> None:
+        """Record a successful probe, which clears the node of all suspicion."""
+        del self.overdue[node]
+        replies = self._replies.setdefault(node, deque(maxlen=_ROUND_TRIPS_KEPT))
+        while replies and replies[0].received_s < now_s - _ROUND_TRIP_AGE_S_MAX:
+            replies.popleft()
+        replies.append(_Reply(self._sent_s[node], now_s))
+
+    def record_failure(self, node: NodeId, now_s: float) -> None:
+        """Record a failed probe. The node remains overdue, and can be probed again."""
+        self.overdue[node].failed_s = now_s
+        self._replies.pop(node, None)
+
+    def forget_failures(self, before_s: float) -> None:
+        """Clear the nodes whose last probe failed so long ago that they may have recovered."""
+        self.overdue = {node: one for node, one in self.overdue.items() if one.failed_s >= before_s}
+
+    def witnesses_against(self, overdue: Overdue, now_s: float, delay_s: float) -> set[NodeId]:
+        """The nodes whose recent replies show that `overdue` is not a cluster-wide delay."""
+        from_s, witnesses = overdue.comparable_from_s(delay_s), set()
+        for node, replies in self._replies.items():
+            sent_s, received_s = replies[-1]
+            if sent_s >= from_s and received_s > now_s - delay_s:
+                round_trip_s = max(one.received_s - one.sent_s for one in replies)
+                if sent_s - overdue.since_s >= WITNESS_ROUND_TRIPS * round_trip_s:
+                    witnesses.add(node)
+        return witnesses

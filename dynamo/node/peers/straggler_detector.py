@@ -1,0 +1,244 @@
+"""Tells waiting requests which nodes to route around, long before the failure detector can.
+
+After half of the hedge delay, the nodes that a request is waiting for are probed. If a probe is
+still unanswered after the full delay, other nodes are probed for comparison
+(`core/quorums/stragglers.py`). All requests share the probes, so only the first ones to meet a
+straggler wait for the full delay. Nothing is sent while no request is waiting.
+
+If hedging is disabled, the same rules apply with `replica_timeout_s` as the delay. That still
+matters for the local disk, whose operations never time out.
+"""
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Set
+from functools import partial
+from itertools import chain, islice
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.stragglers import HEAD_START, TIMER_SLACK_S, Overdue, ProbeLog
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.heartbeats import Heartbeats
+from dynamo.node.peers.request_watcher import Check, RequestWatcher
+from dynamo.rpc.messages.base import Done, R, Request
+from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.replicas import Probe
+from dynamo.rpc.peers import Peers
+
+LAST_PRIMARY_SILENCE: Final = 1.8
+"""The hedge delays of complete silence after which a key is read without any of its primaries."""
+
+SPARE_WITNESSES: Final = 8
+"""How many more nodes than its quorum needs a request probes for comparison."""
+
+WITNESS_PROBES_MAX: Final = 24
+"""The most comparison probes per check interval, whatever the load and the cluster's size."""
+
+_CHECKS_PER_DELAY: Final = 4
+_BUSY_ROUND_TRIPS: Final = 4
+_SILENT_ROUND_TRIPS: Final = 3
+
+
+class StragglerVerdict(NamedTuple):
+    """The awaited nodes that are stragglers, and responsive nodes that could replace them."""
+
+    stragglers: Set[NodeId]
+    responsive: Set[NodeId]
+
+
+class StragglerDetector:
+    """Probes nodes on behalf of waiting requests. Times are on the stopwatch.
+
+    Attributes:
+        unwatch: stops a check that was passed to `watch`.
+    """
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, send: Send, peers: Peers, heartbeats: Heartbeats
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._send = send
+        self._peers = peers
+        self._heartbeats = heartbeats
+        self._reads, self._writes = ProbeLog(), ProbeLog()
+        self._watcher = RequestWatcher(ctx, self._interval_s, self._on_timer)
+        self.unwatch = self._watcher.remove
+        self._pinged_s: dict[NodeId, float] = {}
+        self._resumed_s = self._alert_until_s = self._budget_until_s = -math.inf
+        self._probes_left = 0
+
+    @property
+    def is_hedging(self) -> bool:
+        """Whether the settings and the feature level allow hedging."""
+        return self._ctx.config.hedge_delay_s > 0 and self._view.level >= Probe.level
+
+    @property
+    def delay_s(self) -> float:
+        """The hedge delay. It grows when even the fastest peer is slow, as under overload."""
+        config = self._ctx.config
+        if not self.is_hedging:
+            return config.replica_timeout_s
+        busy_s = _BUSY_ROUND_TRIPS * self._heartbeats.fastest_peer_s - config.hedge_delay_s
+        return min(max(config.hedge_delay_s, busy_s), config.replica_timeout_s)
+
+    def watch(self, check: Check, since_s: float) -> None:
+        """Call `check` repeatedly, once a request sent at `since_s` may have met a straggler."""
+        share = 0.1 if since_s < self._alert_until_s else 0.5
+        self._watcher.add(check, since_s + share * self.delay_s)
+
+    def find(
+        self,
+        awaited: Mapping[NodeId, float],
+        needed: int,
+        preference: PreferenceList | None = None,
+        *,
+        is_write: bool = False,
+    ) -> StragglerVerdict:
+        """Find the stragglers among the awaited nodes, and send any probes that are due.
+
+        Args:
+            awaited: the nodes that have not replied, with the times at which they were asked.
+            needed: the request's quorum.
+            preference: the key's preference list, whose first nodes are probed for comparison.
+            is_write: a node is only responsive if its disk is.
+        """
+        now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
+        probes = self._writes if is_write else self._reads
+        stragglers, responsive, has_suspect = set[NodeId](), set[NodeId](), False
+        for node, asked_s in sorted(awaited.items()):
+            if now_s - asked_s >= delay_s / 2 - TIMER_SLACK_S:
+                self._probe(probes, node, now_s)
+                probes.record_waiting_request(node, asked_s)
+            overdue = self._overdue(probes, node, now_s)
+            if overdue is None or now_s < overdue.comparable_from_s(delay_s):
+                continue
+            has_suspect = True
+            witnesses = probes.witnesses_against(overdue, now_s, delay_s)
+            if node not in witnesses and len(witnesses) >= needed:
+                stragglers.add(node)
+                responsive |= witnesses
+        if has_suspect:
+            self._probe_witnesses(probes, needed, preference, now_s)
+        if stragglers:
+            self._alert_until_s = now_s + self._ctx.config.replica_timeout_s
+        return StragglerVerdict(stragglers, responsive - stragglers)
+
+    def are_silent(self, stragglers: Iterable[NodeId], delays: float) -> bool:
+        """Whether these nodes have sent nothing at all for this many hedge delays.
+
+        A straggler that is not silent is merely slow, and will probably reply.
+        """
+        verdicts = [self._is_silent(node, delays) for node in sorted(stragglers)]  # pings them all
+        return all(verdicts)
+
+    async def call_responsive(
+        self,
+        requests: Mapping[NodeId, Request[R]],
+        timeout_s: float,
+        is_enough: Callable[[NodeId, R | DynamoError], bool] = lambda _node, _reply: False,
+    ) -> dict[NodeId, R | DynamoError]:
+        """Like `call_all`, but return once only stragglers are left, or `is_enough` is true."""
+        replies: dict[NodeId, R | DynamoError] = {}
+        done, sent_s = self._ctx.loop.create_future(), self._ctx.stopwatch_s()
+        awaited = dict.fromkeys(requests, sent_s)
+
+        def on_reply(node: NodeId, reply: R | DynamoError) -> None:
+            del awaited[node]
+            if not done.done():
+                replies[node] = reply
+                if is_enough(node, reply) or not awaited:
+                    done.set_result(None)
+
+        def check() -> bool:
+            # Two witnesses, because this node alone does not show that the network is working.
+            if not done.done() and self.find(awaited, 2).stragglers == awaited.keys():
+                done.set_result(None)
+            return not done.done()
+
+        for node, request in requests.items():
+            self._send(node, request, timeout_s, on_reply)
+        if awaited:
+            self.watch(check, sent_s)
+            await done
+        return replies
+
+    def _interval_s(self) -> float:
+        return self.delay_s / _CHECKS_PER_DELAY
+
+    def _on_timer(self, late_s: float) -> None:
+        now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
+        if late_s > delay_s / 2:  # this node was stalled, which says nothing about its peers
+            self._resumed_s = now_s - delay_s / 2
+        for probes in (self._reads, self._writes):
+            probes.forget_failures(now_s - delay_s)
+
+    def _overdue(self, probes: ProbeLog, node: NodeId, now_s: float) -> Overdue | None:
+        """The node's oldest relevant probe. One that cannot answer reads cannot store writes."""
+        found = filter(None, (probes.overdue.get(node), self._reads.overdue.get(node)))
+        if overdue := min(found, default=None):
+            receiving_s = now_s - self._peers.activity_of(node).since_bulk_received_s
+            overdue.excuse_until(max(self._resumed_s, receiving_s))
+        return overdue
+
+    def _probe_witnesses(
+        self, probes: ProbeLog, needed: int, preference: PreferenceList | None, now_s: float
+    ) -> None:
+        view, interval_s = self._view, self._interval_s()
+        if now_s >= self._budget_until_s - TIMER_SLACK_S:
+            self._budget_until_s, self._probes_left = now_s + interval_s, WITNESS_PROBES_MAX
+
+        def is_promising(node: NodeId) -> bool:
+            overdue = probes.overdue.get(node)
+            is_late = overdue is not None and overdue.probed_s < now_s - interval_s / 2
+            return node in view.reachable and not is_late
+
+        nodes = chain(preference.primaries, preference.stand_ins) if preference else view.ring.nodes
+        for node in islice(filter(is_promising, nodes), needed + SPARE_WITNESSES):
+            if self._probes_left and self._probe(probes, node, now_s):
+                self._probes_left -= 1
+
+    def _probe(self, probes: ProbeLog, node: NodeId, now_s: float) -> bool:
+        """Probe a node, at most once per check interval. Returns whether a probe was sent."""
+        ctx, view = self._ctx, self._view
+        if not probes.may_probe(node, now_s - 0.9 * self._interval_s()):
+            return False
+        overdue = probes.record_probe(node, now_s)
+        if (sending_s := self._peers.activity_of(node).bulk_sending_s) > 0:
+            overdue.excuse_until(now_s + sending_s)
+        probe: Request[Done] = Probe(view.ring.epoch, flushes=probes is self._writes)
+        if view.level < Probe.level and node != ctx.me:
+            probe = Heartbeat()
+        ctx.counters.straggler_probes += 1
+        self._send(node, probe, ctx.config.replica_timeout_s, partial(self._on_reply, probes))
+        return True
+
+    def _on_reply(self, probes: ProbeLog, node: NodeId, reply: Done | DynamoError) -> None:
+        now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
+        if isinstance(reply, DynamoError):
+            probes.record_failure(node, now_s)
+            return
+        probes.record_reply(node, now_s)
+        overdue = chain(probes.overdue.values(), self._reads.overdue.values())
+        if any(now_s >= one.comparable_from_s(delay_s) for one in overdue):
+            self._watcher.rerun_soon()
+
+    def _is_silent(self, node: NodeId, delays: float) -> bool:
+        ctx, now_s, delay_s = self._ctx, self._ctx.stopwatch_s(), self.delay_s
+        if node == ctx.me or (overdue := self._overdue(self._reads, node, now_s)) is None:
+            return False
+        silent_s = min(now_s - overdue.since_s, self._peers.activity_of(node).since_reply_s)
+        # A probe may be waiting for the node's disk, but a heartbeat is answered immediately.
+        if node not in self._pinged_s and silent_s >= self._interval_s():
+            self._pinged_s[node] = now_s
+            self._send(node, Heartbeat(), ctx.config.replica_timeout_s, self._on_ping_reply)
+        usual_s = _SILENT_ROUND_TRIPS * self._heartbeats.last_round_trip_s(node)
+        is_ping_overdue = now_s - self._pinged_s.get(node, now_s) >= HEAD_START * delay_s
+        return is_ping_overdue and silent_s >= max(delays * delay_s, usual_s)
+
+    def _on_ping_reply(self, node: NodeId, _reply: Done | DynamoError) -> None:
+        del self._pinged_s[node]

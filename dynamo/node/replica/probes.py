@@ -1,0 +1,40 @@
+"""Answers the probes with which coordinators look for stragglers."""
+
+from typing import Final
+
+from dynamo.errors import DynamoError
+from dynamo.node.calls import DONE
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.lag_monitor import DISK_PROBE_BATCH
+from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.rpc.messages.replicas import Probe
+from dynamo.storage.engine import Engine
+
+_NOTICEABLE_READ_DELAY_S: Final = 0.02
+
+
+class ProbeHandler(Part):
+    """Takes about as long to answer a probe as a small read or write would take."""
+
+    def __init__(self, ctx: NodeContext, engine: Engine) -> None:
+        self._loop = ctx.loop
+        self._engine = engine
+
+    def handlers(self) -> Handlers:
+        return {Probe: self._wait_for_reads}
+
+    def _wait_for_reads(self, probe: Probe, asked: IncomingCall) -> None:
+        if (delay_s := self._engine.read_delay_s) < _NOTICEABLE_READ_DELAY_S:
+            self._reply(probe, asked)
+        else:
+            until_s = min(self._loop.time() + delay_s, asked.deadline_s)
+            self._loop.call_at(until_s, self._reply, probe, asked)
+
+    def _reply(self, probe: Probe, asked: IncomingCall) -> None:
+        if not probe.flushes:
+            asked.respond(DONE)
+            return
+        try:
+            self._engine.commit(DISK_PROBE_BATCH, lambda error: asked.respond(error or DONE))
+        except DynamoError as error:
+            asked.respond(error)

@@ -1,0 +1,95 @@
+"""Chooses the nodes without which a read is repeated, when replicas are late or have failed.
+
+Stand-ins hold only recent writes, so on their own they would report most keys as missing. A read
+therefore replaces a key's last primary only if that node has stopped responding altogether.
+"""
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
+from dynamo.errors import Overloaded, UnknownEpoch
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE, StragglerDetector
+from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.reads.slow_read import SlowPathRead
+
+
+class Rerouted(Exception):
+    """A read was waiting only for stragglers, and must be repeated without them."""
+
+
+class ReadRouter:
+    """Chooses the route for each attempt at one read."""
+
+    def __init__(
+        self, view: ClusterView, detector: StragglerDetector, request: AnyKeyRequest
+    ) -> None:
+        self._view = view
+        self._detector = detector
+        self._request = request
+        self._excluded: set[NodeId] = set()
+        self._stragglers: set[NodeId] = set()
+        self._detour: Route | None = None
+
+    def next_route(self) -> Route:
+        """The nodes to ask in the next attempt."""
+        quorum, detour, self._detour = self._request.read, self._detour, None
+        route = self._view.route(self._request.encoded, quorum.n, sloppy=quorum.sloppy)
+        if detour is not None and detour.epoch == route.epoch:
+            return detour
+        return self._view.sloppy_route_without(route, self._excluded) if self._excluded else route
+
+    def reroute_if_stalled(self, read: SlowPathRead) -> bool:
+        """End an attempt with `Rerouted` if possible. Returns whether it is still waiting."""
+        if read.done.done():
+            return False
+        request, quorum, preference = self._request, self._request.read, read.route.preference
+        awaited = read.awaited_nodes()
+        stragglers, responsive = self._detector.find(awaited, request.read_witnesses, preference)
+        self._stragglers |= stragglers
+        if not (stragglers and request.may_bypass_stragglers) or stragglers != awaited.keys():
+            return True
+        if request.is_optional:
+            read.expire()
+            return False
+        usable = read.answered_nodes().union(responsive)
+        usable = usable.difference(stragglers, read.failures(), self._excluded)
+        if not quorum.sloppy:
+            usable.intersection_update(preference.primaries)
+        primaries = {*preference.primaries}.difference(preference.newcomers, self._excluded)
+        if usable.isdisjoint(primaries) and not self._detector.are_silent(
+            primaries & self._view.reachable, LAST_PRIMARY_SILENCE
+        ):
+            return True
+        slots = preference.sloppy_slots_among(usable)
+        tally = ReadTally(quorum, slots, preference.sets, preference.machines)
+        if tally.verdict is QuorumVerdict.LOST:
+            return True
+        if request.trace is not None:
+            request.trace.stragglers |= stragglers
+        self._detour = Route(slots, preference, read.route.epoch)
+        read.done.set_exception(Rerouted())
+        return False
+
+    def exclude_failed_nodes(self, read: SlowPathRead) -> bool:
+        """After an attempt has missed its quorum, return whether stand-ins should be tried.
+
+        An overloaded primary is not replaced, so that a busy cluster returns no stale values.
+        """
+        if not self._request.read.sloppy:
+            return False
+        failures, route = read.failures(), read.route
+        has_primary = any(
+            route.can_coordinate(node) for node, _ in route.slots if node not in failures
+        )
+        replaceable = {
+            node
+            for node, reply in failures.items()
+            if node not in self._view.reachable
+            or node in self._stragglers
+            or type(reply) is UnknownEpoch
+            or (has_primary and type(reply) is not Overloaded)
+        }
+        is_new = not replaceable <= self._excluded
+        self._excluded |= replaceable
+        return is_new

@@ -1,0 +1,160 @@
+"""Chooses the primary that a write is forwarded to.
+
+A forwarded write cannot be retried, because it might then take effect twice. It is therefore sent
+only to a node that has just shown that it is responsive. A probe has no effect, so any number of
+primaries can be tried. Concurrent writes share a probe, and on a busy connection the replies to
+earlier writes make it unnecessary.
+"""
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.ids import NodeId
+from dynamo.core.quorums.stragglers import TIMER_SLACK_S
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.senders import Senders
+from dynamo.node.requests.key_request import AnyWriteRequest
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import Probe
+
+FRESH_S: Final = 0.005
+"""A reply shows that a node is responsive if it answers a message that was sent this recently."""
+
+OnSelected = Callable[[NodeId | None], None]
+"""Receives the node to forward to, or None if the write must do without all candidates."""
+
+_OnProbed = Callable[[NodeId], None]
+
+
+class CoordinatorSelector:
+    """Selects a responsive coordinator for each forwarded write. Times are on the stopwatch."""
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, senders: Senders) -> None:
+        self.ctx = ctx
+        self.view = view
+        self.detector = senders.stragglers
+        self._send = senders.send
+        self._responsive_at_s: dict[NodeId, float] = {}
+        self._last_probes: dict[NodeId, tuple[float, list[_OnProbed]]] = {}
+
+    def select(
+        self, request: AnyWriteRequest, route: Route, nodes: list[NodeId], on_selected: OnSelected
+    ) -> None:
+        """Choose among `nodes`, which are in order of preference. May call back immediately."""
+        now_s = self.ctx.stopwatch_s()
+        is_fresh = now_s - self._responsive_at_s.get(nodes[0], -math.inf) <= FRESH_S
+        if is_fresh or not (self.detector.is_hedging and request.may_bypass_stragglers):
+            on_selected(nodes[0])
+        else:
+            _Selection(self, request, route, nodes, on_selected, now_s).start()
+
+    def record_reply(self, node: NodeId, sent_s: float) -> None:
+        """Record that a node has successfully handled a message that was sent at `sent_s`."""
+        if sent_s > self._responsive_at_s.get(node, -math.inf):
+            self._responsive_at_s[node] = sent_s
+
+    def probe(self, node: NodeId, now_s: float, on_probed: _OnProbed) -> None:
+        """Call `on_probed` when a fresh probe of the node has been answered or has failed."""
+        sent_s, waiters = self._last_probes.get(node, (now_s, []))
+        if not waiters or now_s - sent_s > FRESH_S:
+            waiters = []
+            self._last_probes[node] = now_s, waiters
+            on_reply = partial(self._on_probe_reply, now_s, waiters)
+            probe = Probe(self.view.ring.epoch, flushes=False)
+            self._send(node, probe, self.ctx.config.replica_timeout_s, on_reply)
+        waiters.append(on_probed)
+
+    def _on_probe_reply(
+        self, sent_s: float, waiters: list[_OnProbed], node: NodeId, reply: Done | DynamoError
+    ) -> None:
+        if type(reply) is Done:
+            self.record_reply(node, sent_s)
+        for on_probed in waiters:
+            on_probed(node)
+        waiters.clear()
+
+
+class _Selection:
+    """Probes the first candidate for one write, and the others too if it is late."""
+
+    def __init__(
+        self,
+        selector: CoordinatorSelector,
+        request: AnyWriteRequest,
+        route: Route,
+        nodes: list[NodeId],
+        on_selected: OnSelected,
+        now_s: float,
+    ) -> None:
+        self._selector = selector
+        self._request = request
+        self._route = route
+        self._nodes = nodes
+        self._on_selected: OnSelected | None = on_selected
+        self._began_s = now_s
+        self._awaited = dict.fromkeys(nodes, now_s)
+        self._unprobed = nodes[1:]
+
+    def start(self) -> None:
+        selector = self._selector
+        selector.ctx.deadlines.add(self, self._request.deadline_s)
+        selector.detector.watch(self._check, self._began_s)
+        selector.probe(self._nodes[0], self._began_s, self._on_probed)
+
+    def expire(self) -> None:
+        """Return the write to the forwarder, which reports the timeout without sending it."""
+        self._finish(self._nodes[0])
+
+    def _on_probed(self, node: NodeId) -> None:
+        # After a failed probe, a node that is still connected is offered the write anyway: either
+        # it rejects the write without effect, or it is very slow and no other node was faster.
+        del self._awaited[node]
+        if self._on_selected is None:
+            return
+        is_preferred = node == self._nodes[0] or not self._request.needs_first_primary
+        if is_preferred and node in self._selector.view.reachable:
+            self._finish(node)
+        else:
+            self._check()
+
+    def _check(self) -> bool:
+        selector, detector, awaited = self._selector, self._selector.detector, self._awaited
+        needed, now_s = self._request.write.required_acks, selector.ctx.stopwatch_s()
+        stragglers, _ = detector.find(awaited, needed, self._route.preference)
+        reachable = [node for node in self._nodes if node in selector.view.reachable]
+        left = [node for node in reachable if node not in stragglers]
+        is_late = now_s - self._began_s >= detector.delay_s / 2 - TIMER_SLACK_S
+        if is_late or self._nodes[0] not in left:
+            while self._unprobed:
+                selector.probe(self._unprobed.pop(0), now_s, self._on_probed)
+        if left and left[0] not in awaited:
+            self._finish(left[0])
+        elif not left and (not reachable or self._may_do_without(reachable)):
+            self._finish(None)
+        return self._on_selected is not None
+
+    def _may_do_without(self, stragglers: list[NodeId]) -> bool:
+        request, quorum = self._request, self._request.write
+        is_primary = self._route.can_coordinate(self._selector.ctx.me)
+        if not is_primary and (quorum.pw or not quorum.sloppy):
+            return False
+        delays = request.steps.silence_before_takeover(request, is_primary=is_primary)
+        return not delays or self._selector.detector.are_silent(stragglers, delays)
+
+    def _finish(self, node: NodeId | None) -> None:
+        selector, request, on_selected = self._selector, self._request, self._on_selected
+        assert on_selected is not None, "nothing calls back a finished selection"
+        self._on_selected = None
+        selector.ctx.deadlines.remove(self)
+        selector.detector.unwatch(self._check)
+        if node != self._nodes[0]:
+            selector.ctx.counters.coordinators_bypassed += not request.attempt.has_bypassed_primary
+            request.attempt.has_bypassed_primary = True
+            if request.trace is not None:
+                request.trace.stragglers.update(self._nodes if node is None else self._nodes[:1])
+        on_selected(node)
