@@ -45,7 +45,7 @@ async def traced(
     """Make a request as the HTTP interface would; its receipt, and how it failed."""
 
     async def made(node: Node) -> tuple[Receipt, DynamoError | None]:
-        trace = Trace(world.loop.time)
+        trace = Trace(world.loop.time, node.stragglers)
         until_s = world.loop.time() + within_s
         failure: DynamoError | None = None
         try:

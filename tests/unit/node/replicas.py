@@ -11,10 +11,12 @@ from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, QuorumError
+from dynamo.node.calls import fan_out
 from dynamo.node.deadlines import Deadlines
 from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.senders import Senders
+from dynamo.node.peers.straggler_detector import StragglerVerdict
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.rpc.caller import OnReply
@@ -61,6 +63,28 @@ def quorum_error(what, got, needed):
     assert (caught.value.what, caught.value.got, caught.value.needed) == (what, got, needed)
 
 
+class FixedStragglers:
+    """A straggler detector that sends no probes, and always gives the same verdict."""
+
+    is_hedging = False
+    delay_s = 2.0
+
+    def __init__(self, send=None, stragglers=(), responsive=()):
+        self._send, self._stragglers, self._responsive = send, {*stragglers}, {*responsive}
+
+    def watch(self, check, since_s):
+        pass
+
+    def unwatch(self, check):
+        pass
+
+    def find(self, awaited, *_, **__):
+        return StragglerVerdict(self._stragglers & awaited.keys(), self._responsive)
+
+    async def call_responsive(self, requests, timeout_s, is_enough):
+        await fan_out(self._send, [*requests.items()], timeout_s, is_enough)
+
+
 @dataclass
 class Replicas:
     """Replaces the peers and this node's own replica.
@@ -92,7 +116,7 @@ class Replicas:
 
     @property
     def senders(self):
-        return Senders(self.send, self.send, None)
+        return Senders(self.send, self.send, None, FixedStragglers(self.send))
 
     def read(self, ctx, *arguments, **options):
         """A read that sends its requests here."""

@@ -28,6 +28,7 @@ from tests.unit.core.versioning.model_causality import (
     Shown,
     World,
 )
+from tests.unit.node.replicas import FixedStragglers
 
 KEY = b"k"
 A, B, C = (Actor(name * 8) for name in (b"a", b"b", b"c"))
@@ -59,7 +60,7 @@ class Replicas:
         asyncio.get_running_loop().call_soon(on_reply, node, CopyReply(data))
 
     async def expand(self, heads: ShortContext) -> Context:
-        contexts = ContextExpander(NodeId("n0"), lambda key: self.own, self.send)
+        contexts = ContextExpander(NodeId("n0"), lambda key: self.own, FixedStragglers(self.send))
         slots = [Slot(node, None) for node in (NodeId("n0"), *self.others)]
         return await contexts.expand(KEY, heads, slots, 1.0)
 

@@ -17,7 +17,7 @@ from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyReply
-from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route
+from tests.unit.node.replicas import N1, N2, N3, N4, FixedStragglers, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
 OLD = EMPTY.write(Actor(b"a" * 8), b"old", {}, 0)
@@ -30,7 +30,7 @@ class Traced:
 
     def __init__(self) -> None:
         self.now_s = 100.0
-        self.trace = Trace(lambda: self.now_s)
+        self.trace = Trace(lambda: self.now_s, FixedStragglers())
         self.replicas = Replicas()
 
     def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> SlowPathRead:

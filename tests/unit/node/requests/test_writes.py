@@ -22,7 +22,17 @@ from dynamo.errors import (
 from dynamo.node.requests.writes.slow_write import CheckFreeSpace, SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
-from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
+from tests.unit.node.replicas import (
+    N1,
+    N2,
+    N3,
+    N4,
+    N5,
+    FixedStragglers,
+    Replicas,
+    quorum_error,
+    route,
+)
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
 ME = NodeId("me")
@@ -349,7 +359,7 @@ async def test_a_late_own_disk_gets_a_stand_in_and_still_counts() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,), me=N1, w=2)
     write.start(b"state", stored_by=N1)
-    write.on_own_disk_late()
+    write.hedge(FixedStragglers(stragglers=[N1, N3], responsive=[N2, N4]))
     assert replicas.request_to(N4) == hint_for(N1)
     replicas.answer(N2, Done())
     write.on_reply(N1, Done())
