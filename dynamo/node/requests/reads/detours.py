@@ -76,9 +76,11 @@ class ReadRouter:
 
         An overloaded primary is not replaced, so that a busy cluster returns no stale values.
         """
-        if not self._request.read.sloppy:
-            return False
         failures, route = read.failures(), read.route
+        has_stand_in = any(node in self._view.reachable for node in route.preference.stand_ins)
+        # During a rebalance, a sloppy quorum also shrinks with the number of usable replicas.
+        if not (self._request.read.sloppy and (has_stand_in or route.preference.sets)):
+            return False
         has_primary = any(
             route.can_coordinate(node) for node, _ in route.slots if node not in failures
         )

@@ -35,7 +35,7 @@ def begun(replicas, way, quorum):
     """The future of a key request whose batch has begun to read it; None if the batch falls back at
     once.
     """
-    view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way, lagging=set())
+    view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way, reachable=set())
     nothing = SimpleNamespace(own_copies=lambda *_: [])
     ctx = replicas.context(N5, read_repair=False, stopwatch_s=lambda: 0.0)
     done, tasks = ctx.loop.create_future(), []
@@ -107,7 +107,8 @@ async def test_a_hedged_read_ends_like_a_read_of_all(r, pr, how):
 @pytest.mark.parametrize("r", [1, 2])
 @pytest.mark.parametrize("notfound_ok", [True, False])
 async def test_a_hedged_read_of_a_moving_partition_ends_like_a_read_of_all(r, notfound_ok):
-    quorum = ReadQuorum(n=3, r=r, notfound_ok=notfound_ok)
+    # Strict, because a sloppy read that fails during a rebalance is repeated on fewer nodes.
+    quorum = ReadQuorum(n=3, r=r, notfound_ok=notfound_ok, sloppy=False)
     await check_ends_alike(route((), new=(N1, N2, N4)), quorum)
 
 
