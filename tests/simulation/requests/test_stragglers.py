@@ -1,0 +1,126 @@
+"""Single requests that meet a straggler in an otherwise idle cluster."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import Key
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.requests.tracing import Trace
+from tests.simulation.support.asking import get, put, seen_in
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.scenario import in_world
+
+pytestmark = [pytest.mark.simulation]
+
+OPTIONS = WorldOptions(nodes=5, partitions=8, weather=LatencyProfile(spike_share=0))
+KEY = Key(b"default", b"b", b"k")
+WRITE, READ, READ_ALL = WriteQuorum(n=3, w=2), ReadQuorum(n=3, r=2), ReadQuorum(n=3, r=3, pr=3)
+SLA_S = 0.3
+
+
+async def start(world):
+    """Store "old" on all primaries. Returns them, and a node that is not a primary."""
+    await world.start_all()
+    await put(world, "n1", KEY, "old", WriteQuorum(n=3, w=3))
+    await asyncio.sleep(1)
+    owners = primaries(world.node("n1"), KEY)
+    return owners, next(name for name in world.names if name not in owners)
+
+
+@pytest.mark.parametrize("paused", [1, 2, 3])
+def test_write_bypasses_paused_primaries_and_takes_effect_once(paused):
+    async def scenario(world):
+        owners, other = await start(world)
+        for name in owners[:paused]:
+            world.pause(name)
+        async with asyncio.timeout(SLA_S):
+            await put(world, other, KEY, "new", WRITE)
+        counters = world.sum_counters()
+        assert (counters["coordinators_bypassed"], counters["writes_hedged"]) == (1, paused - 1)
+        for name in owners[:paused]:
+            world.resume(name)
+        await asyncio.sleep(11)
+        state = await get(world, other, KEY, READ_ALL)
+        assert (len(state), seen_in(state).values) == (2, {"old", "new"})
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("hedge_delay_s", [0, 1])
+def test_hedge_delay_setting_postpones_stand_ins(hedge_delay_s):
+    async def scenario(world):
+        (first, *others), _ = await start(world)
+        for name in others:
+            world.machines[name].stall_s = lambda: 100
+        began_s = world.loop.time()
+        await put(world, first, KEY, "new", WRITE)
+        return world.loop.time() - began_s
+
+    options = replace(OPTIONS, settings=replace(OPTIONS.settings, hedge_delay_s=hedge_delay_s))
+    expected_s = hedge_delay_s or options.settings.replica_timeout_s
+    assert expected_s <= in_world(1, options, scenario) <= expected_s + SLA_S
+
+
+def test_write_that_times_out_while_probing_has_no_effect():
+    async def scenario(world):
+        owners, other = await start(world)
+        for name in owners:
+            world.pause(name)
+        with pytest.raises(DeadlineExceeded) as caught:
+            await put(world, other, KEY, "new", replace(WRITE, pw=1), timeout_s=0.5)
+        assert caught.value.definite
+        for name in owners:
+            world.resume(name)
+        await asyncio.sleep(1)
+        assert seen_in(await get(world, other, KEY, READ_ALL)).values == {"old"}
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_only_sloppy_reads_see_a_write_that_is_waiting_for_stalled_disks():
+    async def scenario(world):
+        owners, other = await start(world)
+        for name in owners:
+            world.machines[name].stall_s = lambda: 100
+        await put(world, other, KEY, "new", WRITE)
+        for name, quorum in ((other, READ), (owners[0], READ), (owners[0], replace(READ, r=1))):
+            assert seen_in(await get(world, name, KEY, quorum)).values == {"old", "new"}
+        assert seen_in(await get(world, other, KEY, replace(READ, sloppy=False))).values == {"old"}
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_read_waits_for_primaries_that_are_slow_but_still_responding():
+    async def scenario(world):
+        owners, other = await start(world)
+        for name in owners:
+            world.machines[name].engine.cache.evict_all()
+            world.machines[name].engine.read_s = lambda: 0.4
+        assert seen_in(await get(world, other, KEY, READ)).values == {"old"}
+
+    in_world(1, replace(OPTIONS, read_s=(0.001, 0.005)), scenario)
+
+
+@pytest.mark.parametrize("paused", [1, 2, 3])
+def test_traced_read_lists_stragglers_instead_of_waiting_for_them(paused):
+    async def traced_read(node):
+        trace = Trace(node.stopwatch_s, node.stragglers)
+        await node.coordinator.get(KEY, READ, timeout_s=5, trace=trace)
+        await trace.wait_for_all_answers(node.ctx.clock_s() + 5)
+        return trace.receipt()
+
+    async def scenario(world):
+        owners, other = await start(world)
+        for name in owners[:paused]:
+            world.pause(name)
+        async with asyncio.timeout(SLA_S):
+            receipt = await world.call(other, traced_read)
+        assert {*receipt.stragglers} == {*owners[:paused]}
+        assert world.sum_counters()["reads_rerouted"] == (paused > 1)
+
+    in_world(1, OPTIONS, scenario)

@@ -1,0 +1,43 @@
+"""Every input of the decision table for replica failures."""
+
+from itertools import product
+
+import pytest
+
+from dynamo.core.quorums.replica_failures import Action, Failure, QuorumState, choose_action
+
+RETRY, STAND_IN, HINT, NONE = Action.RETRY, Action.USE_STAND_IN, Action.KEEP_HINT, Action.NONE
+BOTH = (False, True)
+
+# The action once no retry applies, for a quorum that is reachable, short or reported.
+FINAL_ACTIONS = {
+    Failure.INVALID: (NONE, NONE, NONE),
+    Failure.NEWER_PLACEMENT: (Action.RESTART, Action.RESTART, Action.RESEND_UNCOUNTED),
+    Failure.OLDER_PLACEMENT: (HINT, STAND_IN, HINT),
+    Failure.EVICTING: (STAND_IN, STAND_IN, STAND_IN),
+    Failure.CATCHING_UP: (STAND_IN, STAND_IN, STAND_IN),
+    Failure.OVERLOADED: (HINT, STAND_IN, HINT),
+    Failure.STRAGGLING: (NONE, Action.HEDGE, NONE),
+    Failure.OTHER: (STAND_IN, STAND_IN, STAND_IN),
+}
+PENDING = (QuorumState.REACHABLE, QuorumState.SHORT)
+# Failure, quorum state, whether the replica is a stand-in, and earlier retries.
+RETRIED = {
+    *product([Failure.EVICTING], QuorumState, BOTH, range(4)),
+    *product([Failure.CATCHING_UP], PENDING, [False], range(6)),
+    *product([Failure.OVERLOADED], PENDING, [True], range(2)),
+}
+
+
+@pytest.mark.parametrize("failure", Failure)
+def test_choose_action_matches_the_table_for_every_input(failure):
+    final = dict(zip(QuorumState, FINAL_ACTIONS[failure], strict=True))
+    for case in product(QuorumState, BOTH, range(6), BOTH, BOTH):
+        quorum, is_stand_in, retries, is_covered, has_time = case
+        expected = RETRY if (failure, quorum, is_stand_in, retries) in RETRIED else final[quorum]
+        if is_covered and expected in (STAND_IN, HINT, Action.HEDGE):
+            expected = NONE
+        if not has_time and expected is not Action.RESTART:
+            expected = NONE
+        flags = {"is_stand_in": is_stand_in, "is_covered": is_covered, "has_time": has_time}
+        assert choose_action(failure, quorum, retries=retries, **flags) is expected, case

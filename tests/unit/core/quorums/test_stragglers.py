@@ -1,0 +1,57 @@
+"""Which probe timings count as evidence against a node."""
+
+import pytest
+
+from dynamo.core.quorums.stragglers import ProbeLog
+
+DELAY_S = 0.1
+
+
+def log_with(probed_s=0.05, witness_sent_s=0.1, witness_replied_s=0.101):
+    """A request has waited for "slow" since time 0, and "fast" has answered a probe."""
+    log = ProbeLog()
+    log.record_probe("slow", probed_s)
+    log.record_waiting_request("slow", 0.0)
+    log.record_probe("fast", witness_sent_s)
+    log.record_reply("fast", witness_replied_s)
+    return log
+
+
+@pytest.mark.parametrize(
+    ("times_s", "now_s", "witnesses"),
+    [
+        pytest.param((0.05, 0.1, 0.101), 0.101, {"fast"}, id="prompt reply to a later probe"),
+        pytest.param((0.0, 0.09, 0.091), 0.1, set(), id="before the hedge delay"),
+        pytest.param((0.09, 0.1, 0.101), 0.101, set(), id="probed almost simultaneously"),
+        pytest.param((0.05, 0.1, 0.16), 0.16, set(), id="witness is slow too"),
+        pytest.param((0.05, 0.13, 0.19), 0.19, {"fast"}, id="slow witness with a longer lead"),
+        pytest.param((0.05, 0.1, 0.101), 0.21, set(), id="outdated reply"),
+    ],
+)
+def test_witness_needs_a_recent_reply_to_a_much_later_probe(times_s, now_s, witnesses):
+    log = log_with(*times_s)
+    assert log.witnesses_against(log.overdue["slow"], now_s, DELAY_S) == witnesses
+
+
+def test_excused_time_is_not_held_against_a_node():
+    log = log_with()
+    log.overdue["slow"].excuse_until(0.03)
+    assert not log.witnesses_against(log.overdue["slow"], 0.101, DELAY_S)
+
+
+def test_old_request_is_not_held_against_a_node_that_has_answered_a_later_probe():
+    log = log_with()
+    log.record_probe("fast", 0.2)
+    log.record_waiting_request("fast", 0.0)
+    assert log.overdue["fast"].since_s == 0.1
+
+
+def test_failed_probe_keeps_a_node_overdue_until_it_is_forgotten():
+    log = log_with()
+    assert not log.may_probe("slow", 1.0)
+    log.record_failure("slow", 2.0)
+    assert log.may_probe("slow", 2.0)
+    log.forget_failures(1.9)
+    assert log.overdue["slow"].since_s == 0.0
+    log.forget_failures(2.1)
+    assert not log.overdue
