@@ -33,19 +33,27 @@ class Overdue:
     """A node's failure to answer a probe so far.
 
     Attributes:
-        since_s: when a request began to wait for the node.
+        since_s: since when the node is known to have owed a reply.
         probed_s: when its oldest unanswered probe was sent.
+        excused_s: no earlier time is held against it.
         failed_s: when its last probe failed, unless another one is in flight.
     """
 
     since_s: float
     probed_s: float
+    excused_s: float
     failed_s: float = math.inf
+
+    def for_request(self, asked_s: float) -> "Overdue":
+        """The same evidence, for a request that the node has not answered since `asked_s`."""
+        since_s = min(self.since_s, max(asked_s, self.excused_s))
+        return Overdue(since_s, self.probed_s, self.excused_s)
 
     def excuse_until(self, until_s: float) -> None:
         """Disregard the time before `until_s`, in which no reply could have been received."""
         self.since_s = max(self.since_s, until_s)
         self.probed_s = max(self.probed_s, until_s)
+        self.excused_s = max(self.excused_s, until_s)
 
     def comparable_from_s(self, delay_s: float) -> float:
         """The earliest time at which a witness's probe can have been sent."""
@@ -77,16 +85,10 @@ class ProbeLog:
     def record_probe(self, node: NodeId, now_s: float) -> Overdue:
         """Record that a probe was sent."""
         self._sent_s[node] = now_s
-        overdue = self.overdue.setdefault(node, Overdue(now_s, now_s))
+        responsive_s = self._replies[node][-1].sent_s if node in self._replies else -math.inf
+        overdue = self.overdue.setdefault(node, Overdue(now_s, now_s, responsive_s))
         overdue.failed_s = math.inf
         return overdue
-
-    def record_waiting_request(self, node: NodeId, since_s: float) -> None:
-        """Count a probed node as overdue since a request was sent, unless it has replied since."""
-        if overdue := self.overdue.get(node):
-            if replies := self._replies.get(node):
-                since_s = max(since_s, replies[-1].sent_s)
-            overdue.since_s = min(overdue.since_s, since_s)
 
     def record_reply(self, node: NodeId, now_s: float) -> None:
         """Record a successful probe, which clears the node of all suspicion."""

@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from statistics import median_low
 
 from dynamo.core.cluster.facts import Fact
@@ -131,9 +131,9 @@ class Heartbeats(Part):
         now_s = self._clock_s()
         return max(self._round_trips_s[node], now_s - min(self._sent_at_s[node], default=now_s))
 
-    def last_round_trip_s(self, node: NodeId) -> float:
-        """The round trip of the last heartbeat that a peer has answered; 0 if there is none."""
-        return self._answered_in_s.get(node, (0.0,))[-1]
+    def recent_round_trips_s(self, node: NodeId) -> Sequence[float]:
+        """The round trips of the last heartbeats that a peer has answered, newest last; or [0]."""
+        return self._answered_in_s.get(node, (0.0,))
 
     def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""

@@ -86,9 +86,13 @@ class StragglerDetector:
         busy_s = _BUSY_ROUND_TRIPS * self._heartbeats.fastest_peer_s - config.hedge_delay_s
         return min(max(config.hedge_delay_s, busy_s), config.replica_timeout_s)
 
+    def distance_s(self, node: NodeId) -> float:
+        """The shortest recent round trip to a peer."""
+        return min(self._heartbeats.recent_round_trips_s(node))
+
     def watch(self, check: Check, since_s: float) -> None:
         """Call `check` repeatedly, once a request sent at `since_s` may have met a straggler."""
-        share = 0.1 if since_s < self._alert_until_s else 0.5
+        share = 0.1 if since_s < self._alert_until_s else 0.5  # a straggler may be known already
         self._watcher.add(check, since_s + share * self.delay_s)
 
     def find(
@@ -113,13 +117,15 @@ class StragglerDetector:
         for node, asked_s in sorted(awaited.items()):
             if now_s - asked_s >= delay_s / 2 - TIMER_SLACK_S:
                 self._probe(probes, node, now_s)
-                probes.record_waiting_request(node, asked_s)
-            overdue = self._overdue(probes, node, now_s)
-            if overdue is None or now_s < overdue.comparable_from_s(delay_s):
+            if (shared := self._overdue(probes, node, now_s)) is None:
+                continue
+            overdue = shared.for_request(asked_s)
+            if now_s < overdue.comparable_from_s(delay_s):
                 continue
             has_suspect = True
             witnesses = probes.witnesses_against(overdue, now_s, delay_s)
             if node not in witnesses and len(witnesses) >= needed:
+                shared.since_s = overdue.since_s  # later requests need not wait again
                 stragglers.add(node)
                 responsive |= witnesses
         if has_suspect:
@@ -223,8 +229,7 @@ class StragglerDetector:
             probes.record_failure(node, now_s)
             return
         probes.record_reply(node, now_s)
-        overdue = chain(probes.overdue.values(), self._reads.overdue.values())
-        if any(now_s >= one.comparable_from_s(delay_s) for one in overdue):
+        if now_s < self._budget_until_s + delay_s:  # a request may be waiting for witnesses
             self._watcher.rerun_soon()
 
     def _is_silent(self, node: NodeId, delays: float) -> bool:
@@ -236,7 +241,7 @@ class StragglerDetector:
         if node not in self._pinged_s and silent_s >= self._interval_s():
             self._pinged_s[node] = now_s
             self._send(node, Heartbeat(), ctx.config.replica_timeout_s, self._on_ping_reply)
-        usual_s = _SILENT_ROUND_TRIPS * self._heartbeats.last_round_trip_s(node)
+        usual_s = _SILENT_ROUND_TRIPS * self._heartbeats.recent_round_trips_s(node)[-1]
         is_ping_overdue = now_s - self._pinged_s.get(node, now_s) >= HEAD_START * delay_s
         return is_ping_overdue and silent_s >= max(delays * delay_s, usual_s)
 

@@ -25,6 +25,12 @@ from dynamo.rpc.messages.replicas import Probe
 FRESH_S: Final = 0.005
 """A reply shows that a node is responsive if it answers a message that was sent this recently."""
 
+IMPATIENCE: Final = 0.35
+"""The share of the hedge delay by which a nearby primary counts as a straggler sooner than usual.
+
+A forwarded write pays for a slow coordinator three times: probe, forwarding and replication.
+"""
+
 OnSelected = Callable[[NodeId | None], None]
 """Receives the node to forward to, or None if the write must do without all candidates."""
 
@@ -97,13 +103,13 @@ class _Selection:
         self._nodes = nodes
         self._on_selected: OnSelected | None = on_selected
         self._began_s = now_s
-        self._awaited = dict.fromkeys(nodes, now_s)
+        self._awaited = {*nodes}
         self._unprobed = nodes[1:]
 
     def start(self) -> None:
         selector = self._selector
         selector.ctx.deadlines.add(self, self._request.deadline_s)
-        selector.detector.watch(self._check, self._began_s)
+        selector.detector.watch(self._check, self._waiting_since_s(self._nodes[0]))
         selector.probe(self._nodes[0], self._began_s, self._on_probed)
 
     def expire(self) -> None:
@@ -113,7 +119,7 @@ class _Selection:
     def _on_probed(self, node: NodeId) -> None:
         # After a failed probe, a node that is still connected is offered the write anyway: either
         # it rejects the write without effect, or it is very slow and no other node was faster.
-        del self._awaited[node]
+        self._awaited.remove(node)
         if self._on_selected is None:
             return
         is_preferred = node == self._nodes[0] or not self._request.needs_first_primary
@@ -122,8 +128,13 @@ class _Selection:
         else:
             self._check()
 
+    def _waiting_since_s(self, node: NodeId) -> float:
+        sooner_s = IMPATIENCE * self._selector.ctx.config.hedge_delay_s
+        return self._began_s - max(sooner_s - self._selector.detector.distance_s(node), 0.0)
+
     def _check(self) -> bool:
-        selector, detector, awaited = self._selector, self._selector.detector, self._awaited
+        selector, detector = self._selector, self._selector.detector
+        awaited = {node: self._waiting_since_s(node) for node in self._awaited}
         needed, now_s = self._request.write.required_acks, selector.ctx.stopwatch_s()
         stragglers, _ = detector.find(awaited, needed, self._route.preference)
         reachable = [node for node in self._nodes if node in selector.view.reachable]

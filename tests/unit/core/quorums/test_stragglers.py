@@ -8,10 +8,9 @@ DELAY_S = 0.1
 
 
 def log_with(probed_s=0.05, witness_sent_s=0.1, witness_replied_s=0.101):
-    """A request has waited for "slow" since time 0, and "fast" has answered a probe."""
+    """The node "slow" has not answered its probe, and "fast" has."""
     log = ProbeLog()
     log.record_probe("slow", probed_s)
-    log.record_waiting_request("slow", 0.0)
     log.record_probe("fast", witness_sent_s)
     log.record_reply("fast", witness_replied_s)
     return log
@@ -30,20 +29,19 @@ def log_with(probed_s=0.05, witness_sent_s=0.1, witness_replied_s=0.101):
 )
 def test_witness_needs_a_recent_reply_to_a_much_later_probe(times_s, now_s, witnesses):
     log = log_with(*times_s)
-    assert log.witnesses_against(log.overdue["slow"], now_s, DELAY_S) == witnesses
+    assert log.witnesses_against(log.overdue["slow"].for_request(0.0), now_s, DELAY_S) == witnesses
 
 
 def test_excused_time_is_not_held_against_a_node():
     log = log_with()
     log.overdue["slow"].excuse_until(0.03)
-    assert not log.witnesses_against(log.overdue["slow"], 0.101, DELAY_S)
+    assert not log.witnesses_against(log.overdue["slow"].for_request(0.0), 0.101, DELAY_S)
 
 
 def test_old_request_is_not_held_against_a_node_that_has_answered_a_later_probe():
     log = log_with()
     log.record_probe("fast", 0.2)
-    log.record_waiting_request("fast", 0.0)
-    assert log.overdue["fast"].since_s == 0.1
+    assert log.overdue["fast"].for_request(0.0).since_s == 0.1
 
 
 def test_failed_probe_keeps_a_node_overdue_until_it_is_forgotten():
@@ -52,6 +50,6 @@ def test_failed_probe_keeps_a_node_overdue_until_it_is_forgotten():
     log.record_failure("slow", 2.0)
     assert log.may_probe("slow", 2.0)
     log.forget_failures(1.9)
-    assert log.overdue["slow"].since_s == 0.0
+    assert log.overdue["slow"].since_s == 0.05
     log.forget_failures(2.1)
     assert not log.overdue
