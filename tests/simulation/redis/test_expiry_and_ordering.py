@@ -239,6 +239,7 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
 
 
 @at_each_level
+@pytest.mark.usefixtures("without_hedging")
 def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
     @story(level=level)
     async def _(world, first, *others):

@@ -27,6 +27,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 FIVE = WorldOptions(nodes=5)
+UNHEDGED = replace(FIVE, settings=replace(FIVE.settings, hedge_delay_s=0))
 READ_REPAIR_ALONE = WorldOptions(
     nodes=3,
     settings=replace(WorldOptions().settings, hinted_handoff=False, anti_entropy_interval_s=3600.0),
@@ -218,7 +219,7 @@ def test_a_replica_that_is_silent_is_named_and_so_is_who_replaced_it() -> None:
         assert wrote.met_ms < 1000 < stand_in.took_ms, "a request without a receipt does not wait"
         agrees(wrote, world, key)
 
-    in_world(1, FIVE, scenario)
+    in_world(1, UNHEDGED, scenario)
 
 
 def test_where_no_stand_in_is_left_the_coordinators_hint_is_named() -> None:
@@ -297,7 +298,7 @@ def test_a_write_whose_time_runs_out_tells_how_far_it_came() -> None:
             first[2]: Outcome.NO_ANSWER,
         }
 
-    in_world(1, FIVE, scenario)
+    in_world(1, UNHEDGED, scenario)
 
 
 def test_a_receipt_does_not_put_a_forwarded_write_in_doubt() -> None:
@@ -311,7 +312,7 @@ def test_a_receipt_does_not_put_a_forwarded_write_in_doubt() -> None:
         assert wrote.acks == 2
         assert outcomes(wrote)[first[2]] is Outcome.NO_ANSWER
 
-    in_world(1, FIVE, scenario)
+    in_world(1, UNHEDGED, scenario)
 
 
 def test_of_a_write_whose_coordinator_is_lost_that_is_all_there_is_to_tell() -> None:
@@ -325,7 +326,7 @@ def test_of_a_write_whose_coordinator_is_lost_that_is_all_there_is_to_tell() -> 
         assert wrote == QuorumTrace(coordinator=first[0], forwarded_by=others[0])
         assert decode_receipt(failure.receipt).write == wrote
 
-    in_world(1, FIVE, scenario)
+    in_world(1, UNHEDGED, scenario)
 
 
 def test_waiting_for_a_receipt_is_not_taken_for_a_slow_write() -> None:
