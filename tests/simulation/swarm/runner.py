@@ -18,6 +18,9 @@ fires on many nodes (`guards/`); with `--only guards`, every seed does. Another 
 cold stores on slow disks, where no node may wait for a page on its event loop. So has a seventh
 of the worlds of regions, outages, guards, order and conditions, from seed 1000 on.
 
+Without --regions, one seed in sixteen from 1000 on checks availability from the first moment of a
+single fault (`onset/`). With `--only onset`, every seed does.
+
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
 `--only conditions` the same for the keys of consistent buckets (`conditions/`).
@@ -48,13 +51,15 @@ from tests.simulation.swarm.conditions import trial as of_conditions
 from tests.simulation.swarm.features.table import FEATURES
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
+from tests.simulation.swarm.onset import trial as of_onset
+from tests.simulation.swarm.onset.plans import draw as draw_onset
 from tests.simulation.swarm.ordering import trial as of_ordering
 from tests.simulation.swarm.ordering.plans import draw as draw_ordering
 from tests.simulation.swarm.outages import trial as of_outages
 from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.regions import trial as of_regions
 
-ORDER, CONDITIONS, GUARDS = "order", "conditions", "guards"
+ORDER, CONDITIONS, GUARDS, ONSET = "order", "conditions", "guards", "onset"
 
 
 def run(
@@ -89,6 +94,11 @@ def has_guards(seed: int, *, regions: bool = False) -> bool:
     return not regions and seed >= NAMED_SEEDS and seed % 8 == 6
 
 
+def has_onset(seed: int, *, regions: bool = False) -> bool:
+    """Whether a seed checks availability from the first moment of a fault."""
+    return not regions and seed >= NAMED_SEEDS and seed % 32 in (8, 9)
+
+
 def _on_its_disks(seed: int, plan: Plan) -> Plan:
     has_slow_disks = seed >= NAMED_SEEDS and seed % 16 in (4, 10)
     return with_slow_disks(plan) if has_slow_disks else plan
@@ -103,6 +113,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_conditions.follow(seed, of_conditions.draw(seed), **how)
     if only == GUARDS or (not only and has_guards(seed, regions=regions)):
         return of_guards.follow(seed, draw_guards(seed), **how)
+    if only == ONSET or (not only and has_onset(seed, regions=regions)):
+        return of_onset.follow(seed, draw_onset(seed), keep_all=keep_all)
     if only:
         return of_cluster.follow(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
@@ -193,7 +205,7 @@ def main() -> None:
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
         "--only",
-        choices=[ORDER, CONDITIONS, GUARDS, *FEATURES],
+        choices=[ORDER, CONDITIONS, GUARDS, ONSET, *FEATURES],
         help="the clients of this feature alone",
     )
     asked = parser.parse_args()

@@ -1,0 +1,116 @@
+"""Checks availability from the first moment of a fault, and that it costs no safety."""
+
+from collections import Counter
+
+from tests.simulation.support.checks import Violation
+from tests.simulation.swarm.conditions import register
+from tests.simulation.swarm.onset.workloads import Consistent, Session
+
+DEADLINE_S, CONSENSUS_DEADLINE_S = 0.3, 0.5
+MAJORITY = 2
+CALM_HINTS_PER_WRITE_MAX = 0.05
+CLOCK_RESOLUTION_MS = 2
+
+
+class Invariants:
+    """Collects the violations of one simulation, and counts what was checked."""
+
+    def __init__(self, plan, fault):
+        self._plan, self._fault = plan, fault
+        self.violations, self.counts = [], Counter()
+
+    def check_availability(self, workload):
+        """Every request succeeds. Unless all nodes are busy, it also meets its deadline."""
+        kind, histories = type(workload).__name__, workload.histories
+        uses_consensus = workload.needs_majority and workload.has_one_coordinator
+        deadline_s = CONSENSUS_DEADLINE_S if uses_consensus else DEADLINE_S
+        for requests in zip(*(history.requests for history in histories), strict=True):
+            parts = [*zip(histories, requests, strict=True)]
+            exemptions = [self._exemption(workload, *part) for part in parts]
+            # A bulk response waits for its slowest key.
+            has_deadline = not self._plan.is_calm and not any(exemptions)
+            for (history, request), exemption in zip(parts, exemptions, strict=True):
+                self.counts["writes"] += request.verb != "get"
+                self.counts[f"exempt: {exemption}" if exemption else f"guaranteed {kind}"] += 1
+                if not exemption and not request.succeeded:
+                    self._report(f"unavailable {kind}", history, request)
+                elif has_deadline and request.ended_s - request.began_s > deadline_s:
+                    self._report(f"late {kind}", history, request)
+
+    def _exemption(self, workload, history, request):
+        """Why the guarantee does not cover a request, or None if it does."""
+        fault = self._fault
+        responsive = history.primaries & fault.responsive_from(request.node)
+        if request.ended_s < fault.began_s or responsive == history.primaries:
+            return None
+        if workload.needs_majority and len(responsive) < MAJORITY:
+            return "no majority"
+        is_forwarded = request.node not in history.primaries or workload.has_one_coordinator
+        if request.verb != "get" and request.began_s <= fault.began_s and is_forwarded:
+            return "write in flight"
+        if responsive or not (request.verb == "get" or request.is_blind_delete):
+            return None
+        if fault.only_delays_messages:
+            return "read from a slow primary"
+        if isinstance(workload, Session) and history.requests[0].began_s <= fault.began_s:
+            return "session's version is unreachable"
+        return None
+
+    def check_safety(self, workload):
+        """Check every read. Each key's last request must be a read after the cluster recovered."""
+        is_fresh = self._plan.is_calm or workload.needs_majority or isinstance(workload, Session)
+        model = {
+            "merges": workload.merges,
+            "skew_s": (self._plan.skew_ms + CLOCK_RESOLUTION_MS) / 1000,
+            "deletes_see_all": is_fresh,
+        }
+        for history in workload.histories:
+            final = history.requests[-1]
+            if not final.succeeded:
+                self._report("unreadable after recovery", history, final)
+            for read in history.reads:
+                rules = {*history.check_values(read)}
+                if read is final:
+                    rules.update(history.check_freshness(read, **model))
+                elif is_fresh and any(history.check_freshness(read, **model)):
+                    rules.add("stale")
+                for rule in sorted(rules):
+                    self._report(rule, history, read)
+            if isinstance(workload, Consistent):
+                calls = [*map(_as_register_call, history.requests)]
+                for rule, text in register.broken_rules(calls, error_s=0):
+                    self.violations.append(Violation(rule=rule, key=history.name, text=text))
+
+    def check_hints(self, hints):
+        """A cluster that is merely busy sends few writes to stand-ins."""
+        writes = self.counts["writes"]
+        if self._plan.is_calm and hints > writes * CALM_HINTS_PER_WRITE_MAX:
+            text = f"{writes} writes left {hints} hints during {self._plan.fault}"
+            self.violations.append(Violation(rule="hedging storm", key="*", text=text))
+
+    def _report(self, rule, history, request):
+        context = (
+            f"{self._plan.fault} began at {self._fault.began_s:.3f} s;"
+            f" primaries {sorted(history.primaries)},"
+            f" responsive {sorted(self._fault.responsive_from(request.node))}"
+        )
+        text = "\n    ".join(map(str, [request, context, *history.requests]))
+        self.violations.append(Violation(rule=rule, key=history.name, text=text))
+
+
+def _as_register_call(request):
+    shown = register.MISSING
+    if request.values:
+        shown = register.Version(request.values[0], context=request.context)
+    return register.Call(
+        verb=request.verb,
+        how=request.verb,
+        node=request.node,
+        began_s=request.began_s,
+        ended_s=request.applied_by_s,
+        value=request.number if request.verb == "put" else None,
+        expects=request.basis.context if request.basis else None,
+        outcome=request.outcome,
+        status=request.status,
+        shown=shown,
+    )

@@ -1,0 +1,63 @@
+"""Availability from the first moment of each fault, and the checks' ability to detect failures."""
+
+import pytest
+
+from tests.search import SEARCH, sized
+from tests.simulation.support.checks import Outcome
+from tests.simulation.swarm.onset.history import History, Request
+from tests.simulation.swarm.onset.plans import FAULTS, OnsetPlan, draw
+from tests.simulation.swarm.onset.trial import follow
+from tests.simulation.swarm.onset.workloads import WORKLOADS
+from tests.simulation.swarm.runner import has_guards, has_onset, has_outages
+
+pytestmark = pytest.mark.simulation
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("skew_ms", sized([500], thorough=[0, 500]))
+@pytest.mark.parametrize("fault", FAULTS)
+def test_requests_succeed_from_the_first_moment_of_a_fault(fault, skew_ms):
+    victims = ("n1", "n2") if fault == "partition" else ("n3",)
+    result = follow(SEARCH.seed, OnsetPlan(fault=fault, victims=victims, skew_ms=skew_ms))
+    assert not result.violations, str(result)
+    assert all(result.seen[f"guaranteed {kind.__name__}"] for kind in WORKLOADS)
+
+
+@pytest.mark.slow
+def test_disabling_hedging_violates_availability_but_not_safety():
+    result = follow(1, OnsetPlan(fault="pause", hedges=False))
+    rules = {violation.rule for violation in result.violations}
+    assert {rule.split()[-1] for rule in rules} & {"Siblings", "LastWriteWins", "Bulk"}
+    assert all(rule.startswith(("late ", "unavailable ")) for rule in rules), str(result)
+
+
+def test_ordinary_seeds_draw_every_fault_with_and_without_clock_skew():
+    seeds = [*filter(has_onset, range(6000))]
+    assert not any(has_guards(seed) or has_outages(seed) for seed in seeds)
+    assert len({(plan.fault, plan.skew_ms > 0) for plan in map(draw, seeds)}) == 2 * len(FAULTS)
+
+
+@pytest.mark.parametrize(
+    ("verbs", "values", "merges", "expected"),
+    [
+        ("put put", (0, 1), True, set()),
+        ("put put", (1,), True, {"lost"}),
+        ("put put", (1,), False, set()),
+        ("put put", (0,), False, {"lost"}),
+        ("put", (0, 0), True, {"duplicated"}),
+        ("put", (0, 7), True, {"failed write is visible"}),
+        ("put delete", (), True, set()),
+        ("put delete", (0,), True, {"resurrected"}),
+        ("delete put", (), False, {"lost"}),
+    ],
+)
+def test_history_checks_a_read_after_sequential_writes(verbs, values, merges, expected):
+    common = {"node": "n1", "outcome": Outcome.ACKNOWLEDGED}
+    requests = [
+        Request(number=number, verb=verb, began_s=number, ended_s=number + 0.1, **common)
+        for number, verb in enumerate([*verbs.split(), "get"])
+    ]
+    history, read = History("k", frozenset(), requests), requests[-1]
+    read.values = values
+    freshness = history.check_freshness(read, merges=merges, skew_s=0, deletes_see_all=True)
+    assert {*history.check_values(read), *freshness} == expected
