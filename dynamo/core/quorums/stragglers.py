@@ -37,12 +37,14 @@ class Overdue:
         probed_s: when its oldest unanswered probe was sent.
         excused_s: no earlier time is held against it.
         failed_s: when its last probe failed, unless another one is in flight.
+        is_confirmed: a request has found the node to be a straggler.
     """
 
     since_s: float
     probed_s: float
     excused_s: float
     failed_s: float = math.inf
+    is_confirmed: bool = False
 
     def for_request(self, asked_s: float) -> "Overdue":
         """The same evidence, for a request that the node has not answered since `asked_s`."""

@@ -161,6 +161,7 @@ class NodeAssembly(LowerLayers, ABC):
             ctx,
             time,
             stores,
+            is_disk_straggling=self.stragglers.is_own_disk_stalled,
             settled_ms=lambda key: view.regions.expiries_final_until_ms(
                 key, time.lower_bound_if_all_up_ms()
             ),

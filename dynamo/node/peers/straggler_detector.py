@@ -86,6 +86,11 @@ class StragglerDetector:
         busy_s = _BUSY_ROUND_TRIPS * self._heartbeats.fastest_peer_s - config.hedge_delay_s
         return min(max(config.hedge_delay_s, busy_s), config.replica_timeout_s)
 
+    def is_own_disk_stalled(self) -> bool:
+        """Whether a write has found this node to be a straggler, and its disk is still stuck."""
+        overdue = self._writes.overdue.get(self._ctx.me)
+        return overdue is not None and overdue.is_confirmed and overdue.failed_s == math.inf
+
     def distance_s(self, node: NodeId) -> float:
         """The shortest recent round trip to a peer."""
         return min(self._heartbeats.recent_round_trips_s(node))
@@ -125,7 +130,8 @@ class StragglerDetector:
             has_suspect = True
             witnesses = probes.witnesses_against(overdue, now_s, delay_s)
             if node not in witnesses and len(witnesses) >= needed:
-                shared.since_s = overdue.since_s  # later requests need not wait again
+                # Later requests need not wait again.
+                shared.since_s, shared.is_confirmed = overdue.since_s, True
                 stragglers.add(node)
                 responsive |= witnesses
         if has_suspect:

@@ -193,6 +193,7 @@ def test_a_command_that_waits_for_a_hung_disk_is_passed_on(asked):
     async def scenario(world):
         await fall_sick(world, hung_disk, "n1")
         assert await send(world, asked, f"INCR {key_of(world, 'n1')}") == [1]
+        await until(lambda: all(lagging(world)), within_s=5)
         before = world.sum_counters()["coord_redirs"]
         assert await HttpSocket(world, "n1").ask("/PUT", "k", "x") == "OK"
         assert world.sum_counters()["coord_redirs"] == before + 1

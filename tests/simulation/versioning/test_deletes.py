@@ -95,7 +95,7 @@ def test_a_key_deleted_everywhere_is_collected_everywhere_and_its_space_is_free(
             await put_and_delete(world, "n1", key)
         await put(world, "n1", KEY, "kept", ALL)
         assert rows(world, Table.OBJECTS) == 3 * 51
-        assert rows(world, Table.TOMBSTONES) == 3 * 50
+        await until(lambda: rows(world, Table.TOMBSTONES) == 3 * 50, within_s=1)
         await until(lambda: not any(holders(world, key) for key in keys), within_s=COLLECTED_S)
         assert rows(world, Table.OBJECTS) == 3
         assert rows(world, Table.TOMBSTONES, Table.HINTS) == 0

@@ -9,14 +9,14 @@ correctness does not depend on it.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import majority
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.versioning import stamps
 from dynamo.errors import NotReady, StorageError
-from dynamo.node.calls import await_commit
+from dynamo.node.calls import raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.rename_locks import RenameLocks
@@ -115,6 +115,7 @@ class TermRegistry(Part):
         self._stragglers = stragglers
         self._passed_ms = time.majority_lower_bound_ms
         self._clock_s = asyncio.get_running_loop().time
+        self._stopwatch_s = ctx.stopwatch_s
         self._cluster_name = ctx.cluster.name
         self._cluster = b""
         self._process = self._serial = stamps.initial_stamp_serial(objects.dot_generator.actor)
@@ -201,7 +202,7 @@ class TermRegistry(Part):
         """Begin a Paxos term for a key unless this node holds one, and store this node's promise.
 
         Raises:
-            CannotCoordinate: the promise could not be written to disk.
+            CannotCoordinate: the promise could not be written to disk, or the disk has stalled.
             Overloaded: too many writes wait for the disk.
         """
         partition = self._partition_of(key)
@@ -211,22 +212,42 @@ class TermRegistry(Part):
                 # Test the disk with an empty promise first, so that a node that cannot coordinate
                 # does not end another node's term.
                 if self._has_disk_failed:
-                    await self._promise({}, 0)
+                    await self._promise(key, {}, 0)
                 highest, floor_us = await self._end_others(key, partition)
                 term = Term(partition, stamps.next_paxos_term(highest, self._process))
                 self._terms[partition] = term
                 self._terms_begun += 1
             if not self.ballot_for_update(term):
                 floor_us = max(floor_us, self._floor_us())
-                await self._promise({partition: term.name}, floor_us)
+                await self._promise(key, {partition: term.name}, floor_us)
 
-    async def _promise(self, terms: dict[int, bytes], floor_us: int) -> None:
+    async def _promise(self, key: bytes, terms: dict[int, bytes], floor_us: int) -> None:
+        outcomes: asyncio.Queue[StorageError | None] = asyncio.Queue(2)
+        began_s = self._stopwatch_s()
+
+        def give_up_if_stalled() -> bool:
+            if is_stalled := self._is_disk_straggling(key, began_s):
+                outcomes.put_nowait(StorageError("its disk has stalled"))
+            return not is_stalled
+
+        if self._stragglers.is_hedging:
+            self._stragglers.watch(give_up_if_stalled, began_s)
         try:
-            await await_commit(partial(self._promises.promise, terms, floor_us))
+            self._promises.promise(terms, floor_us, outcomes.put_nowait)
+            raise_if_error(await outcomes.get())
         except StorageError as error:
             self._has_disk_failed = True
             raise CannotCoordinate(f"{self._view.me} cannot coordinate: {error}") from error
+        finally:
+            self._stragglers.unwatch(give_up_if_stalled)
         self._has_disk_failed = False
+
+    def _is_disk_straggling(self, key: bytes, since_s: float) -> bool:
+        """Whether a majority of the key's primaries could take over from this node's slow disk."""
+        view, primaries = self._view, self._view.primaries(key)
+        needed, preference = majority(len(primaries)), view.preference_list(key, len(primaries))
+        verdict = self._stragglers.find({view.me: since_s}, needed, preference, is_write=True)
+        return len(verdict.responsive & {*primaries}) >= needed
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
         """Ask the primaries and the last coordinator to end their Paxos terms for a partition.

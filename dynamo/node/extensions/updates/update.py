@@ -39,6 +39,7 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import (
     GroupUpdate,
     ObjectOperation,
+    ReadObject,
     ReplaceObject,
     Restore,
     Result,
@@ -195,6 +196,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if type(operation := request.object_operation) is ReplaceObject:
             return len(operation.value)  # without a copy of what may be 50 MB
         return len(pack(request.change))
+
+    def is_repeatable(self, request: AnyUpdateRequest) -> bool:
+        return all(type(operation) is ReadObject for operation in request.change.operations)
 
     def may_skip_overloaded(self, request: AnyUpdateRequest) -> bool:
         return not request.mode.needs_term and request.object_operation is None

@@ -223,6 +223,8 @@ class WriteForwarder:
         is_lost = isinstance(reply, PeerError)
         if isinstance(reply, UnknownEpoch | NotReady) or (is_lost and reply.definite):
             return False
+        if is_lost and request.steps.is_repeatable(request):
+            return False
         if is_lost and ctx.loop.time() >= request.deadline_s:
             raise DeadlineExceeded
         if is_lost:

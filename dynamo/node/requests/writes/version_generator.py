@@ -106,6 +106,7 @@ class VersionGenerator:
         stores: Stores,
         *,
         settled_ms: Callable[[bytes], int] = lambda _key: 0,
+        is_disk_straggling: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the generator.
 
@@ -115,6 +116,7 @@ class VersionGenerator:
             stores: its copies and hints.
             settled_ms: for an encoded key, the time up to which this node has seen all changes of
                 its expiry.
+            is_disk_straggling: whether writes are being routed around this node's disk.
         """
         self._objects = stores.objects
         self.on_detached: list[Callable[[bytes], None]] = []
@@ -123,6 +125,7 @@ class VersionGenerator:
         self._cluster_ms = time.synchronised_now_ms
         self._engine = stores.engine
         self._commit_s_max = ctx.config.replica_timeout_s
+        self._is_disk_straggling = is_disk_straggling
         self.known = stores.merged_copy_and_hints
         self._is_hinted = stores.hints.has_hint
         self._settled_ms = settled_ms
@@ -196,7 +199,7 @@ class VersionGenerator:
             log.error("own copy cannot be read", extra={"reason": str(error)})
             return []
         except Overloaded:
-            if self._engine.commit_delay_s < self._commit_s_max:
+            if self._engine.commit_delay_s < self._commit_s_max and not self._is_disk_straggling():
                 raise
             return []
         if self._detached_actors:

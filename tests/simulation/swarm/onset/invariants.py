@@ -4,7 +4,7 @@ from collections import Counter
 
 from tests.simulation.support.checks import Violation
 from tests.simulation.swarm.conditions import register
-from tests.simulation.swarm.onset.workloads import Consistent, Session
+from tests.simulation.swarm.onset.workloads import Consistent, HttpSet, RedisString, Session
 
 DEADLINE_S, CONSENSUS_DEADLINE_S = 0.3, 0.5
 MAJORITY = 2
@@ -29,6 +29,7 @@ class Invariants:
             exemptions = [self._exemption(workload, *part) for part in parts]
             # A bulk response waits for its slowest key.
             has_deadline = not self._plan.is_calm and not any(exemptions)
+            has_deadline &= not self._waits_for_slow_primary(workload, *parts[0])
             for (history, request), exemption in zip(parts, exemptions, strict=True):
                 self.counts["writes"] += request.verb != "get"
                 self.counts[f"exempt: {exemption}" if exemption else f"guaranteed {kind}"] += 1
@@ -36,6 +37,17 @@ class Invariants:
                     self._report(f"unavailable {kind}", history, request)
                 elif has_deadline and request.ended_s - request.began_s > deadline_s:
                     self._report(f"late {kind}", history, request)
+
+    def _waits_for_slow_primary(self, workload, history, request):
+        """Whether a request must succeed, but needs a primary that is slow and still responding."""
+        if not self._fault.only_delays_messages:
+            return False
+        if workload.needs_majority and workload.has_one_coordinator:
+            # Any primary may be the Paxos coordinator, or relay the request to it.
+            nodes = history.primaries | {request.node}
+            return any(not nodes <= self._fault.responsive_from(node) for node in nodes)
+        reads_first = isinstance(workload, HttpSet | RedisString)
+        return reads_first and not history.primaries & self._fault.responsive_from(request.node)
 
     def _exemption(self, workload, history, request):
         """Why the guarantee does not cover a request, or None if it does."""
