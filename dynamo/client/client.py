@@ -6,8 +6,8 @@
         print((await users.get("alice")).value)
 
 Any node answers requests for any key (Dynamo 4.3). The client prefers an endpoint that is a primary
-of the key (`network/routing.py`), and otherwise uses them in turn. If one fails, it tries the next,
-unless repeating the request is unsafe.
+of the key (`network/routing.py`), and otherwise uses them in turn. If one fails or is slow, it
+tries the next, unless repeating the request is unsafe (`network/failover.py`).
 """
 
 import json
@@ -30,6 +30,7 @@ from dynamo.client.errors import Unavailable
 from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections, LoopConnections
 from dynamo.client.network.endpoints import EndpointSelector
+from dynamo.client.network.health import HEDGE_S
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, bucket_type_path, name_bytes
 from dynamo.client.regions import RegionAdmin
@@ -64,6 +65,7 @@ class Client:
         *,
         timeout_s: float = 10.0,
         rest_s: float = 2.0,
+        hedge_s: float | None = HEDGE_S,
         direct: bool = True,
         all_members: bool = False,
         user: str | None = None,
@@ -76,7 +78,10 @@ class Client:
         Args:
             endpoints: `http://host:port` or `https://host:port` of one or more nodes.
             timeout_s: the limit for one operation, over all attempts and endpoints.
-            rest_s: pause before an endpoint that failed is pinged again.
+            rest_s: pause before a failed or slow endpoint is checked for recovery.
+            hedge_s: the shortest wait before a read is also sent to another endpoint, and before
+                an endpoint is avoided as slow. The wait grows with the other endpoints' response
+                times. None disables both. Writes are never hedged.
             direct: prefer endpoints that are primaries of a request's key; if False, use all in
                 turn.
             all_members: also send requests to primaries that are not in `endpoints`, at the
@@ -91,15 +96,19 @@ class Client:
             ConfigError: an endpoint is not such a URL, or there is none; `all_members` is
                 combined with `direct=False`; the login or the CA file cannot be used; or the
                 password would go to another machine without TLS.
-            BadRequest: `timeout_s` is not a finite positive number.
+            BadRequest: `timeout_s` or `hedge_s` is not a finite positive number.
         """
+        if hedge_s is not None:
+            checked_timeout_s(hedge_s, "hedge_s (None disables hedging)")
         known = EndpointSelector(endpoints, rest_s=rest_s)
         if all_members and not direct:
             raise ConfigError("all_members needs direct=True")
         credentials = find_credentials(user, password, login_file, ca_file)
         for url in known.urls:
             credentials.require_safe_to_send_to(url)
-        connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
+        connect = partial(
+            Transport, known, credentials, direct=direct, all_members=all_members, hedge_s=hedge_s
+        )
         connections = self._connections_type(connect)
         self._client_parts = SharedClientState(
             connections,

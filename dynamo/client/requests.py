@@ -1,11 +1,14 @@
 """Requests of the client, independent of the endpoint."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dynamo.client.paths import Option
 from dynamo.errors import BadRequest
+
+SMALL_BYTES_MAX = 64 * 1024
+"""The largest request or response body whose transfer time is considered negligible."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +44,16 @@ class ClientRequest:
         """Whether sending it twice is safe."""
         return self.is_read or self.is_idempotent
 
+    @property
+    def is_small(self) -> bool:
+        """Whether a healthy node should respond promptly: one key, a small body and no trace."""
+        return (
+            self.encoded_key is not None
+            and len(self.body or b"") <= SMALL_BYTES_MAX
+            and ("trace", True) not in self.options
+            and not self.path.startswith("/admin/")
+        )
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointAttempt:
@@ -49,11 +62,13 @@ class EndpointAttempt:
     Attributes:
         dial_s: time limit for connecting.
         answer_s: time limit for the whole attempt.
+        on_headers: called when the response headers arrive.
     """
 
     url: str
     dial_s: float
     answer_s: float
+    on_headers: Callable[[], None] | None = None
 
 
 def checked_timeout_s(timeout_s: float, name: str = "timeout_s") -> float:

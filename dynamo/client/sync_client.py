@@ -19,6 +19,7 @@ from dynamo.client.client import Client
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.network.blocking import BlockingConnections, iterate_blocking, run_blocking
+from dynamo.client.network.health import HEDGE_S
 from dynamo.client.paths import Name
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.users import Users
@@ -175,6 +176,7 @@ class SyncClient(_Wrapper[Client]):
         *,
         timeout_s: float = 10.0,
         rest_s: float = 2.0,
+        hedge_s: float | None = HEDGE_S,
         direct: bool = True,
         all_members: bool = False,
         user: str | None = None,
@@ -187,6 +189,7 @@ class SyncClient(_Wrapper[Client]):
             endpoints,
             timeout_s=timeout_s,
             rest_s=rest_s,
+            hedge_s=hedge_s,
             direct=direct,
             all_members=all_members,
             user=user,

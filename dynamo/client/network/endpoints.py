@@ -30,6 +30,7 @@ class EndpointSelector:
 
     Attributes:
         urls: the endpoints, normalized.
+        rest_s: the pause before an endpoint that failed is checked again.
     """
 
     def __init__(self, urls: Sequence[str], *, rest_s: float) -> None:
@@ -38,7 +39,7 @@ class EndpointSelector:
         if not urls:
             raise ConfigError("no endpoint given")
         self.urls = tuple(normalize_origin(url) for url in urls)
-        self._cooldown_s = rest_s
+        self.rest_s = rest_s
         self._observations: dict[str, _Observation] = {}
         self._rotation = 0
 
@@ -60,15 +61,14 @@ class EndpointSelector:
 
     def has_failed(self, url: str) -> bool:
         """Whether an endpoint failed and has not answered since."""
-        return url in self._failed_at_s()
+        seen = self._observations.get(url)
+        return seen is not None and not seen.answered
 
     def urls_due_for_ping(self, now_s: float) -> list[str]:
         """The endpoints that failed at least `rest_s` ago; none if there is only one endpoint."""
         if len(self.urls) == 1 and len(self._observations) <= 1:
             return []
-        return [
-            url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self._cooldown_s
-        ]
+        return [url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self.rest_s]
 
     def answered_recently(self, url: str, now_s: float) -> bool | None:
         """Whether an endpoint answered its last request or ping.

@@ -1,26 +1,28 @@
-"""Failover: tries the endpoints one after the other until one answers, within one deadline.
+"""Failover and hedging: gets a response from one of the endpoints, within one deadline.
 
-After a failure, a request is sent to the next endpoint only if it may be repeated, like a read, or
-if it certainly had no effect. A write of unknown outcome may have been applied, and sending it
-again would create a concurrent write. Nor is a write sent again if the nodes have no free space.
+After a failure, a request goes to the next endpoint only if it may be repeated, like a read, or if
+it certainly had no effect. A write of unknown outcome may have been applied, and sending it again
+would create a concurrent write.
 
-A slow answer looks like a dead endpoint at first, so an endpoint that is silent for `PATIENCE_S` is
-pinged. If it does not answer the ping either, a read goes to the next endpoint. A write cannot fail
-over once it is sent, so it is sent only to an endpoint that has just answered. However many
-endpoints are silent, they delay a request by less than one second.
+A single-key read does not wait for a failure. Once it is late, it is also sent to the next
+endpoint, and the first conclusive response wins. All other requests are in flight at no more than
+one endpoint at a time.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from dataclasses import replace
 from typing import TypeVar
 
-from dynamo.client.errors import Lost, NoAnswer, Unreachable
+from dynamo.client.network.attempts import RequestAttempts, is_conclusive, is_large
 from dynamo.client.network.endpoints import EndpointSelector
+from dynamo.client.network.health import HEDGE_S, EndpointHealth
+from dynamo.client.network.pings import Pinger
 from dynamo.client.requests import ClientRequest, EndpointAttempt
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
+from dynamo.errors import BadRequest, DynamoError
 
-PATIENCE_S = 0.4
-"""How long an endpoint may be silent before it is pinged, and how long a ping may take."""
+_COPIES_MAX = 3
+"""The most endpoints that one read waits for concurrently."""
 
 _T = TypeVar("_T")
 
@@ -28,24 +30,33 @@ _T = TypeVar("_T")
 class Failover:
     """Sends requests to the endpoints of a cluster. Must be created in a running event loop."""
 
-    def __init__(self, endpoints: EndpointSelector, ping: Callable[[str], Awaitable[bool]]) -> None:
+    def __init__(
+        self,
+        endpoints: EndpointSelector,
+        ping: Callable[[str], Awaitable[bool]],
+        hedge_s: float | None = HEDGE_S,
+    ) -> None:
         """Start without requests.
 
         Args:
             endpoints: the endpoints to use.
-            ping: returns whether an endpoint answers a ping.
+            ping: returns whether an endpoint responds to a ping.
+            hedge_s: see `Client`.
         """
+        self.health = EndpointHealth(endpoints, hedge_s)
         self._endpoints = endpoints
-        self._ping = ping
-        self._now_s = asyncio.get_running_loop().time
-        self._pings: dict[str, asyncio.Task[bool]] = {}
+        self._pinger = Pinger(endpoints, ping)
+        self._probes: dict[str, asyncio.Task[object]] = {}
+        self._is_closed = False
 
     async def close(self) -> None:
-        """Cancel all pings."""
-        pings = list(self._pings.values())
-        for ping in pings:
-            ping.cancel()
-        await asyncio.gather(*pings, return_exceptions=True)
+        """Cancel all background work."""
+        self._is_closed = True
+        self.health.close()
+        try:
+            await _cancel_and_wait(list(self._probes.values()))
+        finally:
+            await self._pinger.close()
 
     async def send_with_failover(
         self,
@@ -54,125 +65,121 @@ class Failover:
         ask: Callable[[EndpointAttempt], Coroutine[None, None, _T]],
         preferred: Sequence[str] = (),
     ) -> _T:
-        """The first answer of any endpoint; the `preferred` ones are tried first.
+        """The first response from any endpoint; the `preferred` ones are tried first.
 
         Raises:
             BadRequest: an endpoint rejected the request.
             DynamoError: the most informative failure, with the others as its notes.
         """
-        for url in self._endpoints.urls_due_for_ping(self._now_s()):
-            self._start_ping(url)
-        failures: list[DynamoError] = []
-        untried = self._endpoints.ordered_urls(preferred)
-        while untried:
-            url, *untried = self._endpoints.order_by_failure(untried)
-            try:
-                if not untried and not any(map(_is_from_node, failures)):
-                    left_s = deadline_s - self._now_s()
-                    answer = await ask(EndpointAttempt(url=url, dial_s=left_s, answer_s=left_s))
-                else:
-                    answer = await self._ask_with_pings(request, deadline_s, ask, [url, *untried])
-            except BadRequest:
-                raise  # all endpoints would reject it
-            except DynamoError as error:
-                has_failed = isinstance(error, Unreachable | Lost | DeadlineExceeded)
-                self._endpoints.record_outcome(url, self._now_s(), answered=not has_failed)
-                failures.append(error)
-                may_go_on = error.definite or request.may_be_repeated
-                if not may_go_on or isinstance(error, OutOfSpace) or self._now_s() >= deadline_s:
-                    break
-            else:
-                self._endpoints.record_outcome(url, self._now_s(), answered=True)
-                return answer
-        raise _most_informative(failures)
+        self._pinger.ping_failed_endpoints()
+        urls = self._endpoints.ordered_urls(preferred)
+        attempts = RequestAttempts(
+            request=request,
+            deadline_s=deadline_s,
+            ask=ask,
+            untried=urls,
+            is_timed=len(urls) > 1 and self.health.is_timed(request),
+            endpoints=self._endpoints,
+            health=self.health,
+            pinger=self._pinger,
+        )
+        if attempts.is_timed and request.is_read:
+            return await self._send_hedged(attempts)
+        while attempts.may_continue:
+            if attempts.is_timed and len(attempts.untried) > 1:
+                await attempts.prefer_responsive_endpoints()
+            outcome = await attempts.send_to(attempts.take_endpoint())
+            if isinstance(outcome, BadRequest):
+                raise outcome  # all endpoints would reject it
+            if not isinstance(outcome, DynamoError):
+                return outcome
+        raise attempts.most_informative_failure()
 
-    async def _ask_with_pings(
-        self,
-        request: ClientRequest,
-        deadline_s: float,
-        ask: Callable[[EndpointAttempt], Coroutine[None, None, _T]],
-        urls: Sequence[str],
-    ) -> _T:
-        """Send the request to `urls[0]`, and give up early if that endpoint does not answer pings.
-
-        Raises:
-            Unreachable, NoAnswer: the endpoint does not answer pings.
-        """
-        url = urls[0]
-        left_s = deadline_s - self._now_s()
-        patience_s = min(PATIENCE_S, left_s / 4)
-        if not request.may_be_repeated:
-            if not await self._is_alive(urls, patience_s):
-                raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
-            left_s = deadline_s - self._now_s()
-            return await ask(EndpointAttempt(url=url, dial_s=patience_s, answer_s=left_s))
-        if self._endpoints.has_failed(url) and not await self._is_alive(urls, patience_s):
-            raise NoAnswer(f"no answer from {url}", definite=request.is_read)
-        # Leave half of the time for other endpoints, since this one may answer pings but hang on
-        # requests.
-        attempt = EndpointAttempt(url=url, dial_s=left_s / 2, answer_s=left_s / 2)
-        asking = asyncio.create_task(ask(attempt))
+    async def _send_hedged(self, attempts: RequestAttempts[_T]) -> _T:
+        self.health.record_read()
+        running: dict[str, asyncio.Task[_T | DynamoError]] = {}  # oldest first
+        inconclusive: list[_T] = []
         try:
-            while not (await asyncio.wait({asking}, timeout=patience_s))[0]:
-                if not await self._is_alive(urls, patience_s) and not asking.done():
-                    raise NoAnswer(f"no answer from {url}", definite=request.is_read)
-            return await asking
+            while running or (attempts.may_continue and not inconclusive):
+                wait_s = None if inconclusive else self._time_until_next_copy_s(attempts, running)
+                if wait_s == 0:
+                    url, wait_s = attempts.take_endpoint(), self.health.hedge_s
+                    running[url] = asyncio.create_task(attempts.send_to(url))
+                await asyncio.wait(
+                    running.values(), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
+                )
+                for url in [url for url, task in running.items() if task.done()]:
+                    overtaken = list(running)[: list(running).index(url)]
+                    outcome = running.pop(url).result()
+                    if isinstance(outcome, BadRequest):
+                        raise outcome
+                    if isinstance(outcome, DynamoError):
+                        continue
+                    if is_conclusive(outcome):
+                        if not is_large(outcome):
+                            self._start_probes(attempts, running, overtaken)
+                        return outcome
+                    if not overtaken:
+                        return outcome
+                    inconclusive.append(outcome)  # the original attempt may still do better
         finally:
-            asking.cancel()
-            await asyncio.wait({asking})
+            await _cancel_and_wait(list(running.values()))
+        if inconclusive:
+            return inconclusive[0]
+        raise attempts.most_informative_failure()
 
-    async def _is_alive(self, urls: Sequence[str], patience_s: float) -> bool:
-        """Whether the first of `urls` answers a ping.
+    def _time_until_next_copy_s(
+        self, attempts: RequestAttempts[_T], running: Collection[str]
+    ) -> float | None:
+        """0 to send the read to another endpoint now, None for never, or when to check again."""
+        health, flights = self.health, list(attempts.flights.values())
+        if not running:
+            return 0
+        if len(running) >= _COPIES_MAX or not attempts.may_continue:
+            return None
+        if not flights:  # the attempt is still waiting for a ping
+            return health.hedge_s
+        left_s = health.reads.time_until_late_s(flights[-1])
+        if left_s > 0:
+            return max(left_s, health.tick_s / 4)
+        if any(map(health.is_healthy, attempts.untried)) and health.take_hedge(flights):
+            return 0
+        return max(health.tick_s, -left_s / 2)
 
-        The other URLs are pinged in parallel, so that failing over past several dead endpoints
-        costs only one ping timeout.
+    def _start_probes(
+        self,
+        attempts: RequestAttempts[_T],
+        running: dict[str, asyncio.Task[_T | DynamoError]],
+        overtaken: Sequence[str],
+    ) -> None:
+        """Use a read that has just succeeded to find out when other endpoints recover.
+
+        Overtaken attempts move from `running` to the background, and their endpoints are overdue
+        until they finish. Demoted endpoints whose rest period has ended get a duplicate.
         """
-        now_s = self._now_s()
-        pings = [
-            self._start_ping(url)
-            for url in urls
-            if self._endpoints.answered_recently(url, now_s) is None
-        ]
-        seen = self._endpoints.answered_recently(urls[0], now_s)
-        if seen is None:
-            done, _ = await asyncio.wait({pings[0]}, timeout=patience_s)
-            return any(ping.result() for ping in done if not ping.cancelled())
-        return seen
+        if self._is_closed:
+            return
+        for url in overtaken:
+            if url in attempts.flights and url not in self._probes:
+                attempts.flights[url].is_suspect = True
+                self._watch_probe(url, running.pop(url))
+        for url in self.health.demotions.take_due_probes():
+            if url not in self._probes and not self._endpoints.has_failed(url):
+                duplicate = replace(attempts, untried=[], flights={}, failures={})
+                self._watch_probe(url, asyncio.create_task(duplicate.send_to(url)))
 
-    def _start_ping(self, url: str) -> asyncio.Task[bool]:
-        """Ping an endpoint in the background, or return the ping in progress."""
-        ping = self._pings.get(url)
-        if ping is None:
-            ping = self._pings[url] = asyncio.create_task(self._ping_in_time(url))
-            ping.add_done_callback(lambda _: self._pings.pop(url))
-        return ping
+    def _watch_probe(self, url: str, probe: asyncio.Task[object]) -> None:
+        def finish(_: object) -> None:
+            del self._probes[url]
+            if not probe.cancelled() and isinstance(probe.result(), DynamoError):
+                self.health.demotions.demote(url)
 
-    async def _ping_in_time(self, url: str) -> bool:
-        try:
-            async with asyncio.timeout(PATIENCE_S):
-                answered = await self._ping(url)
-        except TimeoutError:
-            answered = False
-        self._endpoints.record_outcome(url, self._now_s(), answered=answered)
-        return answered
+        self._probes[url] = probe
+        probe.add_done_callback(finish)
 
 
-def _is_from_node(error: DynamoError) -> bool:
-    """Whether a node sent this error, as opposed to a network failure or timeout."""
-    return not isinstance(error, Unreachable | Lost | NoAnswer)
-
-
-def _most_informative(failures: Sequence[DynamoError]) -> DynamoError:
-    """The most informative failure, with the others as its notes.
-
-    A write of unknown outcome comes first, then missed quorums, then other answers of nodes.
-    """
-
-    def telling(error: DynamoError) -> tuple[bool, bool, bool]:
-        return not error.definite, _is_from_node(error), isinstance(error, QuorumError)
-
-    best = max(reversed(failures), key=telling)
-    for error in failures:
-        if error is not best:
-            best.add_note(str(error))
-    return best
+async def _cancel_and_wait(tasks: Sequence[asyncio.Task[object]]) -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks)

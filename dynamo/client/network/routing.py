@@ -10,7 +10,7 @@ match, such as another name for the host or a proxy, is asked which node it is.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from dynamo.client.network.endpoints import EndpointSelector, normalize_origin
@@ -22,10 +22,6 @@ FETCH_PAUSE_S = 1.0
 
 FETCH_RETRY_S = 10.0
 """The pause after a failed fetch of the placement, before the same endpoint is asked again."""
-
-AVOID_S = 5.0
-"""How long an endpoint is not preferred after it failed a request. A primary that is cut off from
-its peers answers pings, and would otherwise fail every request for its keys."""
 
 _EPOCH_DIGITS_MAX = 20
 
@@ -39,6 +35,7 @@ class ClientRouter:
         fetch: Callable[[str], Awaitable[RoutingTable]],
         *,
         may_use: Callable[[str], bool] | None,
+        on_usable: Callable[[Sequence[str]], None],
     ) -> None:
         """Start without a placement.
 
@@ -47,17 +44,18 @@ class ClientRouter:
             fetch: gets the placement from an endpoint, within a time limit.
             may_use: whether an advertised address outside `endpoints` may be used; None allows no
                 such address.
+            on_usable: called with all usable URLs after each fetch.
         """
         self._endpoints = endpoints
         self._fetch = fetch
         self._may_use = may_use
+        self._on_usable = on_usable
         self._scheme = "https" if any(u.startswith("https:") for u in endpoints.urls) else "http"
         self._now_s = asyncio.get_running_loop().time
         self._table: RoutingTable | None = None
         self._node_by_endpoint: dict[str, str] = {}  # endpoint -> the node id that it reported
         self._urls: dict[str, str] = {}  # node id -> URL
         self._unknown_endpoints: set[str] = set()  # endpoints whose node is not known
-        self._avoided_until_s: dict[str, float] = {}
         self._fetches: dict[str, asyncio.Task[None]] = {}
         self._renews_at_s = 0.0
 
@@ -77,16 +75,8 @@ class ClientRouter:
         """The URLs to try first for a key, best first."""
         if self._table is None:
             return []
-        now_s = self._now_s()
-        return [
-            url
-            for url in map(self._urls.get, self._table.replicas_of(encoded_key))
-            if url is not None and self._avoided_until_s.get(url, now_s) <= now_s
-        ]
-
-    def record_failure(self, url: str) -> None:
-        """Avoid this URL for `AVOID_S`, because a request to it failed."""
-        self._avoided_until_s[url] = self._now_s() + AVOID_S
+        urls = map(self._urls.get, self._table.replicas_of(encoded_key))
+        return [url for url in urls if url is not None]
 
     def record_answer(self, url: str, epoch: str) -> None:
         """Fetch the placement if an answer's epoch header ("" if absent) is newer than ours."""
@@ -130,6 +120,4 @@ class ClientRouter:
         usable = [*filter(self._may_use, advertised), *given] if self._may_use else given
         self._urls = {nodes[url]: url for url in usable if url in nodes}
         self._unknown_endpoints = set(given) - nodes.keys()
-        self._endpoints.forget_other_endpoints(usable)
-        for url in self._avoided_until_s.keys() - usable:
-            del self._avoided_until_s[url]
+        self._on_usable(usable)

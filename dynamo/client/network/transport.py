@@ -23,9 +23,9 @@ from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeo
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
-from dynamo.errors import DynamoError
 
-_CONNECTIONS_MAX = 100
+_ENDPOINT_CONNECTIONS_MAX = 100
+_CONNECTIONS_MAX = 2 * _ENDPOINT_CONNECTIONS_MAX  # a stalled endpoint cannot exhaust the pool
 _HEADER_BYTES_MAX = 2**20
 """The longest header line accepted.
 
@@ -60,13 +60,14 @@ class Transport:
         *,
         direct: bool,
         all_members: bool,
+        hedge_s: float | None,
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
         tls = credentials.tls or True
         connector = partial(aiohttp.TCPConnector, ssl=tls, resolver=ThreadedDnsResolver())
         self._session = aiohttp.ClientSession(
-            connector=connector(limit=_CONNECTIONS_MAX),
+            connector=connector(limit=_CONNECTIONS_MAX, limit_per_host=_ENDPOINT_CONNECTIONS_MAX),
             headers=credentials.headers,
             cookie_jar=aiohttp.DummyCookieJar(),
             # The application handles Content-Encoding: values are returned exactly as stored.
@@ -79,9 +80,14 @@ class Transport:
         )
         # Pings have their own unlimited pool, so that they never queue behind stalled requests.
         self._pings = aiohttp.ClientSession(connector=connector(limit=0))
-        self._failover = Failover(endpoints, self._answers_ping)
+        self._failover = Failover(endpoints, self._answers_ping, hedge_s)
         may_use = credentials.is_safe_to_send_to if all_members else None
-        self._router = ClientRouter(endpoints, self._fetch_placement, may_use=may_use)
+        self._router = ClientRouter(
+            endpoints,
+            self._fetch_placement,
+            may_use=may_use,
+            on_usable=self._failover.health.forget_other_endpoints,
+        )
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
     async def close(self) -> None:
@@ -110,14 +116,13 @@ class Transport:
     async def _send_and_read(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
         with _translate_errors(request, attempt.url):
             async with asyncio.timeout(attempt.answer_s):
-                return await _read(await self._open(request, attempt), read=request.is_read)
+                response = await self._open(request, attempt)
+                if attempt.on_headers is not None:
+                    attempt.on_headers()
+                return await _read(response, read=request.is_read)
 
     async def _send_routed(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
-        try:
-            answer = await self._send_and_read(request, attempt)
-        except DynamoError:
-            self._router.record_failure(attempt.url)
-            raise
+        answer = await self._send_and_read(request, attempt)
         self._router.record_answer(attempt.url, answer.headers.get(EPOCH, ""))
         return answer
 

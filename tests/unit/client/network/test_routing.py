@@ -9,7 +9,7 @@ from aiohttp import web
 
 from dynamo import credentials
 from dynamo.client.client import Client
-from dynamo.client.network import failover, routing
+from dynamo.client.network import pings, routing
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError, DynamoError
@@ -65,7 +65,8 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(monkeypatch):
-    monkeypatch.setattr(failover, "PATIENCE_S", 60)  # a late ping would change who is asked
+    monkeypatch.setattr(pings, "PATIENCE_S", 60)  # a late ping would change who is asked
+    monkeypatch.setitem(Client.__init__.__kwdefaults__, "hedge_s", 60)  # so would a late response
     made = Cluster()
     async with AsyncExitStack() as stack:
         for name in "abc":

@@ -1,0 +1,172 @@
+"""The attempts of one request: which endpoints remain, and what each outcome says about them."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+from dynamo.client.answers import HttpAnswer, has_reached_primary, was_carried_out
+from dynamo.client.errors import Lost, NoAnswer, Unreachable
+from dynamo.client.network.endpoints import EndpointSelector
+from dynamo.client.network.health import EndpointHealth
+from dynamo.client.network.latencies import Flight
+from dynamo.client.network.pings import Pinger, patience_within
+from dynamo.client.requests import SMALL_BYTES_MAX, ClientRequest, EndpointAttempt
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True, kw_only=True)
+class RequestAttempts(Generic[_T]):
+    """Sends one request to individual endpoints, and collects the outcomes.
+
+    Attributes:
+        ask: performs one attempt.
+        untried: the remaining endpoints, in order of preference.
+        is_timed: whether response times are recorded.
+        flights: the timed attempts in flight by endpoint, oldest first.
+        has_response: whether any node has responded, even with an error.
+    """
+
+    request: ClientRequest
+    deadline_s: float
+    ask: Callable[[EndpointAttempt], Coroutine[None, None, _T]]
+    untried: list[str]
+    is_timed: bool
+    endpoints: EndpointSelector
+    health: EndpointHealth
+    pinger: Pinger
+    flights: dict[str, Flight] = field(default_factory=dict)
+    failures: dict[str, DynamoError] = field(default_factory=dict)
+    has_response: bool = False
+
+    @property
+    def may_continue(self) -> bool:
+        """Whether another endpoint remains, and sending the request there is safe and useful."""
+        for error in self.failures.values():
+            is_safe = error.definite or self.request.may_be_repeated
+            if not is_safe or isinstance(error, OutOfSpace) or _now_s() >= self.deadline_s:
+                return False
+        return bool(self.untried)
+
+    def take_endpoint(self) -> str:
+        """Remove the best endpoint from `untried`, and return it."""
+        url = self.health.best_of(self.untried)
+        self.untried.remove(url)
+        return url
+
+    async def prefer_responsive_endpoints(self) -> None:
+        """Before a write, wait briefly for a ping, and skip endpoints that are slow to respond."""
+        urls = [self.health.best_of(self.untried), *self.untried]
+        wait_s = min(self.health.hedge_s, patience_within(self.deadline_s - _now_s()))
+        if not await self.pinger.is_alive(urls, wait_s):
+            self.untried.sort(key=lambda url: not self.endpoints.answered_recently(url, _now_s()))
+
+    async def send_to(self, url: str) -> _T | DynamoError:
+        """Make one attempt, and return its response or its error."""
+        try:
+            response = await self._send_if_alive(url)
+        except BadRequest as error:
+            return error
+        except DynamoError as error:
+            has_failed = isinstance(error, Unreachable | Lost | DeadlineExceeded)
+            self.endpoints.record_outcome(url, _now_s(), answered=not has_failed)
+            self.has_response |= _is_from_node(error)
+            self.failures[url] = error
+            if not error.definite:
+                self._demote(url)
+            return error
+        self.endpoints.record_outcome(url, _now_s(), answered=True)
+        self.has_response = True
+        # A definite error counts against an endpoint only now that another one has done better.
+        for failed in self.failures:
+            self._demote(failed)
+        return response
+
+    def most_informative_failure(self) -> DynamoError:
+        """The error to raise, with the other failures as its notes."""
+        return _most_informative(list(self.failures.values()))
+
+    def _demote(self, url: str) -> None:
+        if self.request.encoded_key is not None:
+            self.health.demotions.demote(url)
+
+    async def _send_if_alive(self, url: str) -> _T:
+        """Send the request, and give up early if the endpoint does not respond to pings."""
+        urls, left_s = [url, *self.untried], self.deadline_s - _now_s()
+        patience_s = patience_within(left_s)
+        is_last_hope = not self.untried and not self.has_response
+        if is_last_hope and not self.flights:
+            return await self._send(url, left_s, left_s)
+        if not self.request.may_be_repeated:
+            if not await self.pinger.is_alive(urls, patience_s):
+                raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
+            return await self._send(url, patience_s, self.deadline_s - _now_s())
+        # Leave half of the time for other endpoints, since this one may respond to pings but hang
+        # on requests.
+        limit_s = left_s if is_last_hope else left_s / 2
+        if not self.endpoints.has_failed(url) or await self.pinger.is_alive(urls, patience_s):
+            with suppress(TimeoutError):
+                async with self.pinger.while_alive(
+                    urls, patience_s, lambda: self.has_response or not is_last_hope
+                ):
+                    return await self._send(url, limit_s, limit_s)
+        raise NoAnswer(f"no answer from {url}", definite=self.request.is_read)
+
+    async def _send(self, url: str, dial_s: float, answer_s: float) -> _T:
+        if not self.is_timed:
+            return await self.ask(EndpointAttempt(url=url, dial_s=dial_s, answer_s=answer_s))
+        tracker = self.health.reads if self.request.is_read else self.health.writes
+        is_probe = self.health.demotions.is_demoted(url)
+        flight = self.flights[url] = tracker.begin(url, is_suspect=not self.request.is_read)
+        attempt = EndpointAttempt(
+            url=url, dial_s=dial_s, answer_s=answer_s, on_headers=flight.mark_responding
+        )
+        try:
+            response = await self.ask(attempt)
+        finally:
+            tracker.end(self.flights.pop(url))
+        if is_conclusive(response) and not is_large(response):
+            self.health.record_response(tracker, flight, is_probe=is_probe)
+        return response
+
+
+def is_conclusive(response: object) -> bool:
+    """Whether a response comes from a primary, rather than from stand-ins or a rejection."""
+    return (
+        isinstance(response, HttpAnswer)
+        and was_carried_out(response)
+        and has_reached_primary(response)
+    )
+
+
+def is_large(response: object) -> bool:
+    """Whether the size of a response may explain its delay."""
+    return isinstance(response, HttpAnswer) and len(response.body) > SMALL_BYTES_MAX
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def _is_from_node(error: DynamoError) -> bool:
+    """Whether a node sent this error, as opposed to a network failure or timeout."""
+    return not isinstance(error, Unreachable | Lost | NoAnswer)
+
+
+def _most_informative(failures: Sequence[DynamoError]) -> DynamoError:
+    """The most informative failure, with the others as its notes.
+
+    A write of unknown outcome comes first, then missed quorums, then other answers of nodes.
+    """
+
+    def telling(error: DynamoError) -> tuple[bool, bool, bool]:
+        return not error.definite, _is_from_node(error), isinstance(error, QuorumError)
+
+    best = max(reversed(failures), key=telling)
+    for error in failures:
+        if error is not best:
+            best.add_note(str(error))
+    return best
