@@ -16,6 +16,7 @@ from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
 from dynamo.errors import BadRequest, DynamoError, QuorumError
+from tests.unit.client import scripted
 
 READ = ClientRequest(method="GET", path="/k", encoded_key=b"k")
 WRITE = replace(READ, method="PUT")
@@ -280,3 +281,17 @@ def test_cancelling_a_read_cancels_its_hedges():
 def test_invalid_hedge_s_is_rejected(client_type, hedge_s):
     with pytest.raises(BadRequest, match="hedge_s"):
         client_type(["http://127.0.0.1:14000"], hedge_s=hedge_s)
+
+
+@pytest.mark.slow  # the background thread needs real time
+async def test_sync_client_hedges_over_http_when_a_node_responds_only_to_pings():
+    def read(urls):
+        with SyncClient(urls, hedge_s=0.02, timeout_s=120) as client:
+            return client.bucket("b").get("k").value
+
+    async with (
+        scripted.node(lambda request: scripted.is_silent(request)) as stuck,  # responds to pings
+        scripted.node(scripted.shows()) as healthy,
+        asyncio.timeout(30),  # failover without hedging would take 60 s
+    ):
+        assert await asyncio.to_thread(read, [stuck.url, healthy.url]) == scripted.HELLO
