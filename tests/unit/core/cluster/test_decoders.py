@@ -1,14 +1,17 @@
 """Cluster metadata from peers is validated before it is used."""
 
 import math
+from dataclasses import replace
 
 import pytest
 
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_fact_body, encode_fact_body
 from dynamo.core.cluster.facts import Revision, decode_revision
 from dynamo.core.cluster.levels import decode_level, level_fact
+from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.routing_table import decode_routing_table
 from dynamo.errors import BadRequest, CodecError
+from tests.unit.core.cluster.rings import ring_in_order
 
 
 def test_fact_body_size_limit_is_inclusive():
@@ -51,3 +54,12 @@ def test_malformed_routing_table_is_rejected(change):
     assert list(decode_routing_table(table).replicas_of(b"key")) == ["n1"]
     with pytest.raises(CodecError):
         decode_routing_table(table | change)
+
+
+@pytest.mark.parametrize("change", [{"replicas": [("n1", "n1")]}, {"changed": [9]}])
+def test_inconsistent_placement_is_rejected(change):
+    placement = ring_in_order(["n1", "n2"], 1).placement
+    assert decode_placement(placement.to_fact()).n_min == 2
+    fact = replace(placement, **change).to_fact()
+    with pytest.raises(CodecError, match="contradicts"):
+        decode_placement(fact)

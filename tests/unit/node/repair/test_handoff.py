@@ -347,3 +347,14 @@ async def test_delivered_hint_is_kept_and_reported_if_its_removal_fails(caplog) 
         holder.answer_all(Done())
         assert await holder.held() == {N2: 1}
         assert "could not be dropped" in caplog.text
+
+
+async def test_rejected_hint_is_not_checked_if_it_was_removed_in_the_meantime():
+    async with holding(reachable=[N2]) as holder:
+        await holder.keep(N2, b"1")
+        start(holder)
+        await holder.sent(1)
+        holder.store.remove_delivered(N2, key(b"1"), state(A, b"x"), Told())
+        assert await holder.held() == {}
+        holder.answer_all(BadRequest("no"))
+        assert await holder.sent(0) == []

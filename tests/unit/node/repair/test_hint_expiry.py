@@ -370,3 +370,20 @@ async def test_space_shortage_drops_only_hints_that_the_other_primaries_have():
     assert keeper.store.get(N2, K) is None
     assert keeper.store.get(N2, key(b"only copy")) == VALUE
     assert {kind for _, kind in keeper.asked} == {ReplicaGet}
+
+
+async def test_expiry_does_not_swallow_unexpected_exceptions():
+    keeper = Keeper([N2, N3, N4])
+    await keeper.keep(b"k")
+    keeper.when_asked = lambda: 1 / 0
+    with pytest.raises(ZeroDivisionError):
+        await keeper.expiry.drop_while_space_is_short(lambda: True)
+    assert keeper.store.get(N2, K) == VALUE
+
+
+async def test_hint_removed_after_it_was_listed_is_skipped():
+    keeper = Keeper([N2, N3, N4])
+    await keeper.keep(b"k")
+    keeper.store.remove_delivered(N2, K, VALUE, Told())
+    await keeper.expiry.drop_while_space_is_short(lambda: True)
+    assert (keeper.asked, keeper.store.hint_count) == ([], 0)

@@ -13,6 +13,7 @@ from chaos.simulation.loop import simulate
 from chaos.simulation.world import until
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of
+from dynamo.errors import StorageError
 from dynamo.node.repair import scrubber
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
@@ -317,3 +318,29 @@ def test_index_repair_is_retried_after_a_failed_commit(trigger, caplog) -> None:
 
     in_loop(scenario, limit_s=3 * scrubber.ROUND_S_MIN)
     assert [one.levelname for one in caplog.records if one.name == scrubber.log.name] == ["WARNING"]
+
+
+def test_scrub_fails_instead_of_waiting_for_a_stalled_disk() -> None:
+    async def scenario(kept: Kept) -> None:
+        await kept.merge(KEYS[0], state(A, b"x"))
+        await kept.settled()
+        kept.engine.is_cold, kept.engine.read_s = True, lambda: 2 * scrubber.FETCH_S_MAX
+        kept.engine.cache.load(Table.TREES, [kept.row(Table.TREES, KEYS[0])])
+        with pytest.raises(StorageError):
+            await kept.scrubber.scrub_partition(RING.partition_of(KEYS[0]))
+
+    in_loop(scenario)
+
+
+def test_index_entry_corrected_by_a_concurrent_write_is_not_repaired() -> None:
+    async def scenario(kept: Kept) -> None:
+        await kept.merge(KEYS[0], state(A, b"x"))
+        await kept.settled()
+        kept.disk.apply(DeleteRow(Table.TREES, kept.row(Table.TREES, KEYS[0])))
+        newer = state(A, b"x", b"y")
+        kept.scrubber.on_object.append(lambda name, _: kept.merge(name, newer))
+        await kept.scrubber.scrub_partition(RING.partition_of(KEYS[0]))
+        assert kept.indexed() == {KEYS[0]: digest_of(KEYS[0], clock_of(newer))}
+        assert kept.scrubber.entries_repaired == 0
+
+    in_loop(scenario)

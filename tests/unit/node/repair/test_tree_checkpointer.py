@@ -346,3 +346,35 @@ def test_records_between_includes_start_and_excludes_stop():
         assert [*journal.records_between(start, stop)] == [start]
 
     run(scenario, 2**20)
+
+
+def test_trees_are_reloaded_if_their_rebuild_fails_partway():
+    async def scenario(kept):
+        await kept.filled()
+        with (
+            patch.object(kept.trees, "load_page", side_effect=[True, Overloaded("queue")]),
+            pytest.raises(Overloaded),
+        ):
+            await kept.scrubber.rebuild_and_compare_trees(0)
+        assert kept.trees.unloaded_partitions() == [0]
+        await kept.settled()
+        assert wrong_partitions(kept.engine, kept.trees, PARTITIONS) == []
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("fault", [CommitFault.FULL, CommitFault.FLUSH])
+def test_failed_index_write_on_a_full_disk_does_not_lose_journal_entries(fault):
+    async def scenario(kept):
+        await kept.filled()
+        await kept.checkpointer.close()
+        await kept.merge(KEYS[0], state(A, b"x", b"y"))
+        expected = kept.indexed()
+        kept.disk.bytes_max = kept.disk.held_bytes + 2**16
+        kept.engine.fail_next_commit(fault)
+        kept.checkpointer.wake()
+        await asyncio.sleep(0.5)
+        kept.crash(0)
+        assert (kept.indexed(), kept.wrongs()) == (expected, [])
+
+    run(scenario, 2**20)
