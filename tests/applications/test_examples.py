@@ -56,7 +56,7 @@ def test_the_first_test_of_the_manual_fails_and_its_fix_passes(tmp_path):
     (tmp_path / "test_cart.py").write_text(test)
     fixed = re.sub(r" *carts = .*\n", textwrap.indent(fix, " " * 8), test)
     (tmp_path / "test_fixed.py").write_text(fixed)
-    said = pytest_in(tmp_path, f"--dynamo-seeds={SEEDS}", AMPLE)
+    said = search_example(tmp_path, f"--dynamo-seeds={SEEDS}", faults="split")
     assert "1 failed, 1 passed" in said, said
     assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in said
 

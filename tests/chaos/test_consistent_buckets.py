@@ -111,12 +111,14 @@ async def test_keys_are_linearizable_amid_splits_cuts_kills_pauses_and_wrong_clo
 
 @pytest.mark.timeout(600)
 def test_sixteen_clients_that_update_one_key_all_finish(cluster):
+    updates = sized(15, thorough=50)
+
     def count(number):
         with cluster.sync_client(cluster.nodes[number % 5]) as client:
             bucket = client.bucket("b", bucket_type=CONSISTENT, codec=JSON)
-            for _ in range(50):
+            for _ in range(updates):
                 bucket.update("k", lambda count: (count or 0) + 1)
             return bucket.get("k").value
 
     with ThreadPoolExecutor(16) as pool:
-        assert max(pool.map(count, range(16))) == 800
+        assert max(pool.map(count, range(16))) == 16 * updates

@@ -172,6 +172,17 @@ def _types_verbs(trials: list[Trial]) -> bool:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("trials", _readings().values(), ids=_readings())
 async def test_commands_print_what_the_pages_show(trials: list[Trial], tmp_path: Path) -> None:
+    await _check_on_one_cluster(trials, tmp_path)
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(600)
+async def test_readme_commands_without_the_tutorial(tmp_path: Path) -> None:
+    """The `newest` CI step runs this shorter variant."""
+    await _check_on_one_cluster(_trials(README), tmp_path)
+
+
+async def _check_on_one_cluster(trials: list[Trial], tmp_path: Path) -> None:
     base_port = free_base_port(8) + 1  # the demo's page is below the nodes, the recipes are above
     (tmp_path / "docs").symlink_to(ROOT / "docs")
     async with AsyncExitStack() as stack:

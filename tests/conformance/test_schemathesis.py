@@ -24,7 +24,7 @@ from tests.support.processes import free_base_port
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 
-EXAMPLES = sized(3, thorough=100)
+EXAMPLES = sized(2, thorough=100)
 """For each operation."""
 
 RUN_S_MAX = sized(240, thorough=1200)

@@ -20,11 +20,12 @@ def test_logs_its_span(kind, number):
 
 
 @pytest.mark.slow
-def test_no_test_runs_beside_an_exclusive_one(tmp_path):
+def test_no_test_runs_beside_an_exclusive_one(tmp_path, monkeypatch):
     (file := tmp_path / "test_spans.py").write_text(TESTS)
     (settings := tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = exclusive")
     command = [sys.executable, "-m", "pytest", file, "-c", settings, f"--basetemp={tmp_path}/run"]
-    command += ["-n3", "--dist=worksteal", "-p", "tests.isolation.exclusive"]
+    command += ["-n3", "--dist=worksteal", "-p", "tests.isolation.exclusive", "-p", "xdist.plugin"]
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     subprocess.run(command, cwd=Path(__file__).parents[2], check=True, timeout=200)
     running, events = [], (tmp_path / "spans").read_text().splitlines()
     for edge, kind in map(str.split, events):

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.planted import region_bugs as bugs
+from tests.search import sized
 from tests.simulation.regions import stories
 from tests.simulation.regions.globe import on_globe, options_of
 
@@ -43,7 +44,12 @@ def test_the_story_holds(story):
     tell(story)
 
 
-@pytest.mark.parametrize("bug", FOUND_BY, ids=lambda bug: bug.__name__)
+# This checks the scenarios rather than the product, so the regular tier plants only two bugs.
+@pytest.mark.parametrize(
+    "bug",
+    sized([bugs.local_proof, bugs.queue_alone], thorough=FOUND_BY),
+    ids=lambda bug: bug.__name__,
+)
 def test_the_wrong_rule_is_noticed(bug):
     with bug(), pytest.raises((AssertionError, TimeoutError, pytest.fail.Exception)) as caught:
         tell(FOUND_BY[bug])

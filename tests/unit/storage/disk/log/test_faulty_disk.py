@@ -26,7 +26,7 @@ from tests.search import sized
 
 pytestmark = pytest.mark.linux
 
-SEEDS = sized(4, thorough=300)
+SEEDS = sized(2, thorough=300)
 LIMITS = LogLimits(bytes_max=2**15, rest_s=0)
 TABLES = (Table.META, Table.OBJECTS, Table.TREES)
 KEYS = [b"%03d" % number for number in range(0, 40, 3)]
