@@ -117,6 +117,13 @@ class RequestDiagram(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAM
     highlight: tuple[int, ...] = ()
 
 
+class LatencyTarget(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
+    """A latency limit against which to chart a trial's requests."""
+
+    trial: str
+    limit_ms: float
+
+
 Interval = tuple[float, float]
 """The bounds of a confidence interval, in percent."""
 
@@ -235,6 +242,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     costs: tuple[FaultCost, ...] = ()
     tables: tuple[Table, ...] = ()
     cap_whole_fault: tuple[CapMapPoint, ...] = ()
+    latency_targets: tuple[LatencyTarget, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:

@@ -9,6 +9,7 @@ from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.costs import draw_costs
 from chaos.report.charts.lanes import draw_request_diagram
+from chaos.report.charts.sla import draw_sla
 from chaos.report.charts.staleness import draw_staleness
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import Chart
@@ -39,6 +40,7 @@ def draw_gallery(
     """Draw every chart for which the run has data."""
     found = judgement.findings
     of_run = (
+        draw_sla(found.latency_targets, recording.trials),
         draw_costs(found.costs),
         draw_cap_map(found.cap_whole_fault),
         draw_availability(found.availability),

@@ -33,6 +33,7 @@ from chaos.experiments.catalogue.removed_node import RemovedNode
 from chaos.experiments.catalogue.replaced_node import ReplacedNode
 from chaos.experiments.catalogue.siblings_or_clocks import SiblingsOrClocks
 from chaos.experiments.catalogue.sick_node import SickNode
+from chaos.experiments.catalogue.sla import Sla
 from chaos.experiments.catalogue.slow_replica import SlowReplica
 from chaos.experiments.catalogue.small_disks import SmallDisks
 from chaos.experiments.catalogue.soak import Soak
@@ -104,6 +105,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     TokenBucketCalls(),
     SickNode(),
     _from_file("E47", "consistent"),
+    Sla(),
     Matrix(),
 )
 

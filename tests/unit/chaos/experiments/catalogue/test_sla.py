@@ -1,0 +1,73 @@
+"""The SLA experiment's check, plan and chart."""
+
+from dataclasses import fields, replace
+
+import msgspec
+import pytest
+
+from chaos.checkers.outcomes import Verdict
+from chaos.checkers.recordings.modes import SLOPPY
+from chaos.checkers.recordings.recording import LATE, Action
+from chaos.experiments.catalogue.sla import HEDGED, MEETS_SLA, UNHEDGED, Sla, measure_sla
+from chaos.report.charts.sla import draw_sla
+from dynamo.settings.schema import NodeConfig
+from tests.unit.chaos.experiments.findings import measured, rule
+from tests.unit.chaos.experiments.recordings import Cut
+
+
+def make_trial(action, sent_s, name=HEDGED, **outcome):
+    """The given requests and 999 fast reads. A partition begins at 10 s and is detected at 12 s."""
+    cut = Cut(mode=SLOPPY)
+    cut.asks("A", action, sent_s, **outcome)
+    cut.asks("A", Action.GET, [15] * 999)
+    return cut.trial(name)
+
+
+def verdict_of(trial):
+    return rule(measure_sla([trial]), MEETS_SLA, HEDGED).verdict
+
+
+@pytest.mark.parametrize("outcome", [{"answered": False}, {"took_s": 0.31}])
+@pytest.mark.parametrize("sent_s", [5, 10.1, 21])
+def test_sla_allows_one_miss_per_thousand_in_any_phase(sent_s, outcome):
+    assert verdict_of(make_trial(Action.PUT, [sent_s], **outcome)) is Verdict.PASS
+    assert verdict_of(make_trial(Action.PUT, [sent_s] * 2, **outcome)) is Verdict.FAIL
+
+
+@pytest.mark.parametrize(
+    ("action", "sent_s", "expected"),
+    [
+        (Action.PUT, 9.99, Verdict.PASS),
+        (Action.PUT, 9.5, Verdict.FAIL),
+        (Action.GET, 9.99, Verdict.FAIL),
+    ],
+)
+def test_sla_excludes_only_interrupted_writes_and_still_reports_them(action, sent_s, expected):
+    trial = make_trial(action, [sent_s] * 2, answered=False, took_s=1)
+    assert verdict_of(trial) is expected
+    assert measured(measure_sla([trial]))["failed"] == 2
+
+
+def test_sla_miss_is_invalid_on_a_busy_machine():
+    trial = make_trial(Action.GET, [11, 11], took_s=0.4)
+    head = msgspec.structs.replace(trial.head, figures={LATE: 0.2})
+    assert verdict_of(msgspec.structs.replace(trial, head=head)) is Verdict.INVALID
+
+
+def test_trials_use_default_timing_and_differ_only_in_hedging():
+    off, on = Sla().plan_trials(["drop"], 1)
+    assert on.node == {one.name: one.default for one in fields(NodeConfig) if one.name in on.node}
+    assert off == replace(on, name=UNHEDGED, title=off.title, node={**on.node, "hedge_delay_s": 0})
+
+
+def test_chart_counts_errors_and_uses_the_same_scale_for_both_trials():
+    trials = [
+        make_trial(Action.PUT, [10.1, 10.2, 11], UNHEDGED, answered=False, took_s=1),
+        make_trial(Action.PUT, [11]),
+    ]
+    chart = draw_sla(measure_sla(trials).latency_targets, trials)
+    latency_off, errors_off, latency_on, errors_on = chart.figure.axes
+    assert [bar.get_height() for bar in errors_off.containers[0]] == [2, 1]
+    assert latency_on.get_ylim() == latency_off.get_ylim()
+    assert latency_on.get_ylim()[1] > 1000
+    assert errors_on.get_ylim() == errors_off.get_ylim()
