@@ -21,7 +21,7 @@ class TracedRequests(Registers):
     """Writes each key through one of its primaries, reads each through any node, and repeats."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 40) -> None:
-        """The mode's R and W do not matter, because a traced request waits for all replicas."""
+        """Use a strict mode with R=W=N, so that receipts include the timings of stragglers."""
         super().__init__(mode, keys=keys, name="traced")
         self._primaries: dict[str, tuple[str, ...]] = {}
         self._turns = cycle((key, writes) for writes in (True, False) for key in self.keys)

@@ -134,6 +134,7 @@ def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxip
         "contention",
         "token-bucket",
         "sick-node",
+        "sla",
     ],
 )
 @pytest.mark.exclusive

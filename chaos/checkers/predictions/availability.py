@@ -1,7 +1,7 @@
 """Predicts exactly which requests can be answered under a fault, from each key's preference list.
 
-The prediction holds once every node's failure detector has noticed the fault. Until then, requests
-also fail by timeout, and nothing is predicted. It assumes that the store behaves as follows:
+The prediction holds once every node's failure detector has noticed the fault. Before that, it
+is an upper bound, which hedging usually reaches. It assumes that the store behaves as follows:
 
 * The node that receives a read coordinates it (Dynamo 6.4). It asks the primaries that it reaches.
   A sloppy read replaces each unreachable primary by the next reachable stand-in. R successful

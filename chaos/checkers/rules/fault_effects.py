@@ -58,6 +58,7 @@ _TROUBLE: Final = (
     "exchanges_failed_total",
     "replies_late_total",
 )
+_HEDGING: Final = ("reads_rerouted_total", "writes_hedged_total", "coordinators_bypassed_total")
 _MENDING: Final = (
     "exchange_keys_pulled_total",
     "exchange_keys_pushed_total",
@@ -219,6 +220,11 @@ def _lowest(window: _Window, figure: str) -> tuple[float, str]:
 def _in_trouble(window: _Window) -> Numbers:
     """Requests between nodes failed more often than without faults."""
     return _rose(window.scene, window.span, _TROUBLE, "failed_requests_between_nodes")
+
+
+def _hedged_more(window: _Window) -> Numbers:
+    """More requests were routed around a straggler, which can hide a fault from every client."""
+    return _rose(window.scene, window.span, _HEDGING, "hedged_requests")
 
 
 def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbers:
@@ -436,14 +442,14 @@ _OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "rese
 # Higher latency is no evidence of a cut: a busy machine often causes it without one.
 _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "cut": (_taken_for_down, _disconnected, _lagged, _failed_more, _in_trouble),
-    "latency": (_slower, _in_trouble, _probed),
-    "slow-disk": (_flushed_slower, _slower, _in_trouble),
-    "bandwidth": (_slower, _in_trouble, _failed_more, _probed),
+    "latency": (_slower, _in_trouble, _hedged_more, _probed),
+    "slow-disk": (_flushed_slower, _slower, _in_trouble, _hedged_more),
+    "bandwidth": (_slower, _in_trouble, _hedged_more, _failed_more, _probed),
     "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),
     "reset": (_failed_more, _disconnected, _in_trouble, _probed),
     "kill": (_started_anew, _ended, _taken_for_down),
     # The lab's own record of a pause proves nothing; nodes or clients must have noticed it.
-    "pause": (_taken_for_down, _failed_more, _in_trouble, _kept_waiting),
+    "pause": (_taken_for_down, _failed_more, _in_trouble, _hedged_more, _kept_waiting),
     "wipe": (_refilled, _new_disk_known),
     "full": (_refused,),
     "clock": (_clock_differs, _clock_reported),

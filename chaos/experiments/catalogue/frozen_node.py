@@ -7,8 +7,14 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
+from chaos.checkers.predictions.availability import (
+    READ,
+    WRITE,
+    can_be_answered,
+    reachability_without_nodes,
+)
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
-from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
+from chaos.checkers.recordings.recording import Operation, Outcome, Placement, RecordedFault, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import certain_fault_span
@@ -44,7 +50,7 @@ TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
 def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
     """Measure the share of requests that the other nodes answered in the pause's first second.
 
-    The paused node is not yet suspected then, so only requests that do not need it are answered.
+    The paused node is not yet suspected then, so requests rely on hedging to avoid it.
     """
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
@@ -101,16 +107,7 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
         for op in window.select(trial)
         if op.node != frozen and op.action in availability.ACTIONS[action]
     ]
-    possible = sum(
-        can_write_without_node(
-            frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode], op.node
-        )
-        if op.is_write
-        else can_read_without_node(
-            frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode]
-        )
-        for op in asked
-    )
+    possible = sum(_can_succeed(trial, frozen, op, modes[op.mode]) for op in asked)
     name = f"{action}s_answered_in_the_first_second_percent"
     predicted = percent(possible, len(asked))
     return Measurement(
@@ -118,13 +115,29 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
     )
 
 
+def _can_succeed(trial: Trial, frozen: str, request: Operation, mode: ConsistencyMode) -> bool:
+    where = placements_by_key(trial)[request.bucket_and_key]
+    if _supports_hedging(trial):
+        action, reaches = WRITE if request.is_write else READ, reachability_without_nodes([frozen])
+        return can_be_answered(where, mode, action, request.node, reaches)
+    if request.is_write:
+        return can_write_without_node(frozen, where, mode, request.node)
+    return can_read_without_node(frozen, where, mode)
+
+
+def _supports_hedging(trial: Trial) -> bool:
+    """False for releases up to 0.6.0, as found in old recordings or run with `--node-command`."""
+    metrics = (node for sample in trial.samples for node in sample.nodes.values())
+    return any("writes_hedged_total" in node for node in metrics)
+
+
 def can_read_without_node(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
-    """Whether a read meets R while one node is frozen and not yet suspected."""
+    """Whether an unhedged read meets R while one node is frozen and not yet suspected."""
     return sum(primary != frozen for primary in where.primaries) >= mode.r
 
 
 def can_write_without_node(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
-    """Whether a write through `node` meets W while one node is frozen and not yet suspected.
+    """Whether an unhedged write through `node` meets W while a frozen node is not yet suspected.
 
     With a sloppy quorum, the coordinator replaces the frozen primary by a stand-in.
     """
@@ -140,9 +153,8 @@ class FrozenNode(Experiment):
     id = "E14"
     name = "frozen-node"
     hypothesis = (
-        "A paused node looks like a slow one. Until it is suspected, only requests that need it"
-        " fail. When it resumes, it carries out old requests; each such write becomes a sibling and"
-        " hides nothing."
+        "Requests route around a paused node even before it is suspected. When the node resumes, it"
+        " executes old requests; each such write becomes a sibling and hides nothing."
     )
     faults = "SIGSTOP for one node, its connections open; SIGCONT about seven seconds later."
     must_hold = (
@@ -150,9 +162,8 @@ class FrozenNode(Experiment):
         f" all nodes see each other as up within {TAKEN_IN_S_MAX:g} s."
     )
     predicted = (
-        "In the first second, a request is answered if another node coordinates it and the other"
-        " primaries suffice. Once the node is suspected, the cluster behaves like one of four"
-        " nodes. The paused node answers nothing."
+        "With hedging, the cluster behaves like a four-node cluster from the first second of the"
+        " pause. The paused node does not respond."
     )
     expect = (
         partial(availability.check_predicted_availability, tail_s=PATIENCE_S),

@@ -85,6 +85,7 @@ class StalenessPrediction(Experiment):
         "Nothing is cut. On each of the 20 links between nodes requests take a time of their own,"
         " from 10 to 200 ms, give or take 5; replies take none. Read repair, anti-entropy and"
         " hinted handoff are off, so nothing but the write itself brings a value to a replica."
+        " Hedging is disabled."
     )
     must_hold = (
         "The share of reads that see the write is within 2 points of the prediction at each time"
@@ -110,6 +111,7 @@ class StalenessPrediction(Experiment):
                     "anti_entropy": False,
                     "hinted_handoff": False,
                     "replica_timeout_s": 1.0,
+                    "hedge_delay_s": 0.0,  # the WARS model has no probes or repeated reads
                 },
                 expected_s=CALM_S + DELAYED_S + 14,
             ),

@@ -20,7 +20,7 @@ from chaos.checkers.recordings.recording import LATE, Operation, Trial
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
-from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
+from chaos.experiments.trial.plan import NODES, PARTITIONS, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
@@ -154,7 +154,7 @@ class Sla(Experiment):
             Fault.of("delay", _FAULTY_NODE, delay_ms=_DELAY_MS),
             split_in_halves(preferred_cut(cuts)),
         )
-        [load] = load_per_mode([SLOPPY], Registers, _RATE_HZ)
+        [load] = load_per_mode([SLOPPY], Registers, _RATE_HZ, keys=PARTITIONS)
         hedged = TrialPlan(
             name=HEDGED,
             title="hedging on",

@@ -1,4 +1,4 @@
-"""E20: one node is slow, and only requests for all replicas wait for it."""
+"""E20: one node is slow, and only requests for all primaries wait for it."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -27,7 +27,8 @@ from chaos.workloads.registers import Registers
 
 ONE: Final = SLOPPY_ONE
 TWO: Final = SLOPPY
-ALL: Final = ConsistencyMode(r=3, w=3, sloppy=True)
+ALL: Final = ConsistencyMode(r=3, w=3, sloppy=False)
+"""Strict, because a sloppy quorum would replace the slow primary with a stand-in."""
 
 LATENCY_MS: Final = 200
 JITTER_MS: Final = 100
@@ -64,6 +65,7 @@ class _Sorted:
     def __init__(self, trial: Trial) -> None:
         [fault] = trial.head.faults
         self.trial = trial
+        self.all_primaries = trial.head.modes[-1]  # sloppy in recordings up to 0.6.0
         self.slow = min(set.intersection(*(set(link.split(">")) for link in fault.targets)))
         from_s, until_s = certain_fault_span(fault, trial.head.duration_s)
         self.window = Window(from_s, until_s - TAIL_S)
@@ -105,7 +107,7 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     yield from (_waits(found), _goes_on(found), _alive(trial, window), _table(found))
     for (mode, action), ms in added.items():
         name = f"a_slow_primary_adds_to_the_median_{action}_ms"
-        predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)
+        predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode.r == mode.n else (None, None)
         yield Measurement(name, ms, predicted, tolerance, group=mode.name)
     yield Measurement(
         "hints_stored_while_it_was_slow", counter_increase(trial, HINTS_STORED, *window)
@@ -114,8 +116,8 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
         "With {node} among the primaries, the median write changed by {write_ms:with}, the median"
         " read by {read_ms:with}. The prediction for three is {predicted_ms}.",
         node=found.slow,
-        write_ms={f"W={mode.w}": added[mode, WRITE] for mode in (TWO, ALL)},
-        read_ms={f"R={mode.r}": added[mode, READ] for mode in (TWO, ALL)},
+        write_ms={f"W={mode.w}": added[mode, WRITE] for mode in (TWO, found.all_primaries)},
+        read_ms={f"R={mode.r}": added[mode, READ] for mode in (TWO, found.all_primaries)},
         predicted_ms=predicted_ms,
     )
 
@@ -124,8 +126,8 @@ def _table(found: _Sorted) -> Table:
     return Table(
         "Which requests wait for the slow node",
         "Median / 99th percentile in milliseconds. Only a request for all three primaries waits"
-        " for the slowest. But a node that is no primary forwards a write to the first primary; if"
-        " that is the slow node, the write is slow whatever W is.",
+        " for the slowest. The last column shows writes that would normally be forwarded to the"
+        " slow node. With hedging, another primary coordinates them.",
         [
             {"": f"{mode.name}, {action}s"}
             | {
@@ -148,7 +150,7 @@ def _waits(found: _Sorted) -> RuleOutcome:
     took_ms = {
         op: 1000 * (op.returned_s - op.invoked_s)
         for action in ACTIONS
-        for op in found.select(_PRIMARY, ALL, action)
+        for op in found.select(_PRIMARY, found.all_primaries, action)
     }
     early = {op: ms for op, ms in took_ms.items() if ms < LEAST_MS}
     breaches = [
@@ -193,7 +195,8 @@ class SlowReplica(Experiment):
     name = "slow-replica"
     hypothesis = (
         "A write takes as long as its W-th fastest replica, a read as long as its R-th. So one slow"
-        " primary of three delays only requests for all three. A slow node is not suspected."
+        " primary of three delays only strict requests for all three. A slow node is not"
+        " suspected."
     )
     faults = (
         f"All that one node sends to others, requests and replies, comes"

@@ -272,7 +272,7 @@ class LabClient:
         """Read a key, with the quorum and the bucket type of the target's mode.
 
         `intended_s` is when the request was due; None for now. With `on_receipt` the request waits
-        for all replicas, and reports what each did.
+        for all replicas except stragglers, and reports what each did.
         """
         asked = self.history.invoke(self, Action.GET, target, intended_s, note=note)
         door, options = self._bucket(target, on_receipt), _read_options(target.mode)

@@ -50,6 +50,16 @@ def test_a_slow_disk_that_a_quorum_hides_shows_in_its_flushes() -> None:
     assert _check(told).numbers == {"rise_of_flush_time_at_n1_ms": 50}
 
 
+@pytest.mark.parametrize(("kind", "target"), [("latency", "n1>n2"), ("pause", "n1")])
+def test_fault_hidden_from_clients_is_confirmed_by_hedging_metrics(kind: str, target: str) -> None:
+    history = _hit(kind, target)
+    history.samples = [
+        sample(at_s, coordinators_bypassed_total=5 if at_s > 11 else 0) for at_s in range(60)
+    ]
+    outcome = _check(history)
+    assert (outcome.verdict, [*outcome.numbers]) == (Verdict.PASS, ["hedged_requests"])
+
+
 def test_a_trial_without_faults_has_nothing_to_feel() -> None:
     assert (_check(Told()).verdict, _check(Told()).checked) == (Verdict.PASS, 0)
 

@@ -20,7 +20,9 @@ FROZEN = PRIMARIES[0]
 STRICT, _, ALL = MODES
 
 
-def concluded(*, told: Told | None = None, back_at_s: float | None = 11.0) -> Findings:
+def concluded(
+    *, told: Told | None = None, back_at_s: float | None = 11.0, **metrics: float
+) -> Findings:
     """n1 stands still from 2 to 10 s; from `back_at_s` on all take it for up."""
     told = told or Told(mode=STRICT)
     told.head = {
@@ -29,7 +31,7 @@ def concluded(*, told: Told | None = None, back_at_s: float | None = 11.0) -> Fi
         "marks": marks(warm=0.5, settled=4.0, healed=10.0, quiet=30.0),
     }
     doubt = {node: {"up": 4.0} for node in ("n2", "n3", "n4", "n5")}
-    told.samples = [looked(1.0), looked(5.0, **doubt)]
+    told.samples = [looked(1.0, n2=metrics), looked(5.0, **doubt)]
     for at_s in (10.5, 11.0, 25.0):
         is_back = back_at_s is not None and at_s >= back_at_s
         told.samples.append(looked(at_s) if is_back else looked(at_s, **doubt))
@@ -65,6 +67,15 @@ def test_a_write_that_is_answered_though_it_needs_who_stands_still_is_not_as_pre
     told.write("x", node="n4", at=(2.1, 2.2))
     figures = concluded(told=told).measurements
     assert not all(figure.is_as_predicted for figure in figures)
+
+
+def test_hedged_requests_are_predicted_to_succeed_in_the_first_second() -> None:
+    told = Told(mode=ALL)
+    told.write("forwarded", node="n4", at=(2.1, 3.1), outcome=INFO)
+    told.read(node="n2", at=(2.2, 2.4))
+    reads, writes, *_ = concluded(told=told, writes_hedged_total=0).measurements
+    assert (reads.predicted, writes.predicted) == (100, 100)
+    assert not writes.is_as_predicted
 
 
 def test_writes_that_are_first_seen_when_it_goes_on_came_late() -> None:

@@ -56,6 +56,7 @@ def test_sla_miss_is_invalid_on_a_busy_machine():
 
 def test_trials_use_default_timing_and_differ_only_in_hedging():
     off, on = Sla().plan_trials(["drop"], 1)
+    assert on.load[0].make_workload().keys == off.load[0].make_workload().keys
     assert on.node == {one.name: one.default for one in fields(NodeConfig) if one.name in on.node}
     assert off == replace(on, name=UNHEDGED, title=off.title, node={**on.node, "hedge_delay_s": 0})
 
