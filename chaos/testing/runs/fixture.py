@@ -2,10 +2,10 @@
 
 import inspect
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import count
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
@@ -54,6 +54,8 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     the block exits. In an async test, await the methods that change faults.
     """
 
+    _client_options: ClassVar[Mapping[str, Any]] = NO_LOGIN
+
     def __init__(self, nodes: Sequence[str]) -> None:
         self.nodes: list[str] = list(nodes)
         self._next_key = count(1).__next__
@@ -72,12 +74,16 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
 
     def client(self, *nodes: str) -> Client:
         """An asyncio client that knows only these nodes; by default all."""
-        return Client([self.url(node) for node in self._parse_nodes(*nodes)], **NO_LOGIN)
+        return Client(
+            [self.url(node) for node in self._parse_nodes(*nodes)], **self._client_options
+        )
 
     def sync_client(self, *nodes: str) -> SyncClient:
         """A blocking client that knows only these nodes; by default all."""
         self.require_blocking("a blocking client")
-        return SyncClient([self.url(node) for node in self._parse_nodes(*nodes)], **NO_LOGIN)
+        return SyncClient(
+            [self.url(node) for node in self._parse_nodes(*nodes)], **self._client_options
+        )
 
     @abstractmethod
     def beside(self, node: str) -> AbstractContextManager[None]:

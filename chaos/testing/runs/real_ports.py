@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from multiprocessing.connection import Connection
+from types import MappingProxyType
 from typing import Any
 
 from chaos.errors import ClusterError
@@ -30,6 +31,9 @@ class RealPortsFixture(SimulationFixture):
 
     Its methods block until the `RealPortServer` has run them.
     """
+
+    # Hedging on real time would make the number of requests depend on the machine's load.
+    _client_options = MappingProxyType({**SimulationFixture._client_options, "hedge_s": None})
 
     def __init__(self, ports: NodePorts, orders: Connection, callers: RealCallers) -> None:
         super().__init__([*ports.http])
