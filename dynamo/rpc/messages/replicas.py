@@ -60,7 +60,7 @@ class LargeCopyReply(Reply):
     or_else=LargeCopyReply,
     added=2,
 )
-class ReplicaGet(Request[CopyReply], omit_defaults=True):
+class ReplicaGet(Request[CopyReply]):
     """Reads the peer's copy of `key`. A large copy is answered with `LargeCopyReply`.
 
     Attributes:
@@ -120,7 +120,7 @@ class CopiesReply(Reply):
 @request(
     41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=2
 )
-class ReplicaGets(Request[CopiesReply], omit_defaults=True):
+class ReplicaGets(Request[CopiesReply]):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
     `ballots` is empty if no key has one. With `skips_stalled` (feature level 7), keys with a write

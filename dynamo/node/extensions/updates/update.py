@@ -198,7 +198,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         return len(pack(request.change))
 
     def is_repeatable(self, request: AnyUpdateRequest) -> bool:
-        return all(type(operation) is ReadObject for operation in request.change.operations)
+        return type(request.object_operation) is ReadObject
 
     def may_skip_overloaded(self, request: AnyUpdateRequest) -> bool:
         return not request.mode.needs_term and request.object_operation is None

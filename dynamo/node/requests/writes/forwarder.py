@@ -24,10 +24,12 @@ from dynamo.errors import (
     OutOfSpace,
     Overloaded,
     PeerError,
+    PeerLost,
     QuorumError,
     StaleEpoch,
     UnknownEpoch,
 )
+from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
@@ -35,6 +37,7 @@ from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyWriteRequest, FallBack
 from dynamo.node.requests.phases import QUEUED, ForwardedPhase
 from dynamo.node.requests.writes.coordinator_selector import CoordinatorSelector
+from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 
@@ -76,7 +79,37 @@ class WriteForwarder:
             self._fall_back(request, FallbackReason.FAILED)
             return
         on_answer = partial(self._on_answer, request, route, ctx.stopwatch_s())
-        self._senders.send(node, message, remaining_s, on_answer)
+        if request.steps.is_repeatable(request):
+            self._send_repeatable(request, node, message, remaining_s, on_answer)
+        else:
+            self._senders.send(node, message, remaining_s, on_answer)
+
+    def _send_repeatable(
+        self,
+        request: AnyWriteRequest,
+        node: NodeId,
+        message: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+    ) -> None:
+        """Forward a request without effect, and treat it as lost if its coordinator goes silent."""
+        detector, awaited = self._senders.stragglers, {node: self._ctx.stopwatch_s()}
+
+        def reply_once(node: NodeId, reply: WriteDone | DynamoError) -> None:
+            if awaited.pop(node, None) is not None:
+                detector.unwatch(give_up_if_silent)
+                on_reply(node, reply)
+
+        def give_up_if_silent() -> bool:
+            stragglers, _ = detector.find(awaited, request.write.required_acks)
+            delays = request.steps.silence_before_takeover(request, is_primary=True)
+            if stragglers and detector.are_silent(stragglers, delays):
+                request.attempt.has_bypassed_primary = True
+                reply_once(node, PeerLost(f"{node} has stopped responding"))
+            return bool(awaited)
+
+        detector.watch(give_up_if_silent, awaited[node])
+        self._senders.send(node, message, timeout_s, reply_once)
 
     def _on_answer(
         self,
@@ -209,7 +242,11 @@ class WriteForwarder:
                 raise DeadlineExceeded(definite=True)
             message: Request[Any] = self._build_message(request, node, epoch, to_message)
             try:
-                reply = await self._senders.epochs.call(node, message, remaining_s)
+                if request.steps.is_repeatable(request):
+                    send = partial(self._send_repeatable, request)
+                    reply = await call(send, node, message, remaining_s)
+                else:
+                    reply = await self._senders.epochs.call(node, message, remaining_s)
             except DynamoError as error:
                 reply = error.with_traceback(None)
             if request.trace is not None:

@@ -31,6 +31,12 @@ def test_disabling_hedging_violates_availability_but_not_safety():
     assert all(rule.startswith(("late ", "unavailable ")) for rule in rules), str(result)
 
 
+@pytest.mark.slow
+def test_consistent_read_in_flight_at_a_cut_off_coordinator_is_repeated():
+    result = follow(61000, draw(61000))
+    assert not result.violations, str(result)
+
+
 def test_ordinary_seeds_draw_every_fault_with_and_without_clock_skew():
     seeds = [*filter(has_onset, range(6000))]
     assert not any(has_guards(seed) or has_outages(seed) for seed in seeds)
