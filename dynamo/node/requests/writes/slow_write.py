@@ -47,6 +47,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.messages.base import Done
@@ -430,8 +431,9 @@ class SlowPathWrite:
         if self.done.done() or not self._has_time:
             return False
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
+        probes_disks = not detector.is_hedging or self._may_bypass_disks()
         stragglers, responsive = detector.find(
-            awaited, self._quorum.required_acks, self._preference, is_write=True
+            awaited, self._quorum.required_acks, self._preference, is_write=probes_disks
         )
         for node in [node for node in self._waiting if node in stragglers]:
             is_needed = self._choose_action(node, Failure.STRAGGLING, stragglers) is Action.HEDGE
@@ -441,6 +443,13 @@ class SlowPathWrite:
                     self._trace_recorder.record_straggler(node)
         self._advance()
         return not self.done.done()
+
+    def _may_bypass_disks(self) -> bool:
+        """Primaries cannot serve a large write until it is durable, so it waits longer for them."""
+        config = self._ctx.config
+        is_small = len(self._state) <= min(LARGE_BYTES, config.siblings_bytes_max)
+        is_late = self._ctx.stopwatch_s() - self.began_s >= config.replica_timeout_s
+        return is_small or is_late
 
     def _ask_stand_in(
         self, primary: NodeId, failed: NodeId, among: Set[NodeId] | None = None
