@@ -3,7 +3,7 @@
 Beside the rules of `register.py`:
 
 intact    an answer has one value, with the body and the index entry that it was written with;
-          a missing key has no ETag and no context
+          a missing key has no ETag and no context, and is not dumped
 indexed   in the calm, a query finds the key under the term of its value, and under no other
 """
 
@@ -150,6 +150,9 @@ class ConsistentKey:
             return
         (origin, page), began_s = self._rng.choice(self._dumps), self._world.loop.time()
         [(_, value)] = visible_values(decode_siblings(page.states[0]), Conflicts.LATEST)
+        if value.deleted:
+            self._report("intact", "the newest value in a dump is a tombstone")
+            return
         replaces = self._rng.random() < 0.4
         one = self._begin("restore", "restore", node, value=int(value.body), replaces=replaces)
         given = RestorePageRequest(origin, page.keys, page.states, True, page.pieces, replaces)

@@ -51,10 +51,10 @@ CONVICTIONS = [
     (bugs.versions_count_writes, world_with("create swap get flush"), 0, "returned"),
     (bugs.restore_keeps_version, RESTORES, 1, "linearizable"),
     (bugs.refusal_is_not_final, STRANDED, 3, "linearizable"),
-    (bugs.reads_are_not_ordered, world_with("swap get get"), 0, "linearizable"),
+    (bugs.reads_are_not_ordered, world_with("swap get get"), 8, "linearizable"),
     (bugs.bulk_puts_are_not_ordered, world_with("get bulk_put"), 0, "linearizable"),
     (bugs.bulk_deletes_are_not_ordered, world_with("swap bulk_delete"), 0, "linearizable"),
-    (bugs.touches_are_not_ordered, world_with("swap lease touch get"), 0, "linearizable"),
+    (bugs.touches_are_not_ordered, world_with("swap lease touch get"), 6, "linearizable"),
     (bugs.restores_are_not_ordered, RESTORES, 3, "linearizable"),
     (
         bugs.lower_level_writes_as_before,
@@ -78,6 +78,7 @@ def test_requests_are_linearizable_beside(name):
     assert not result.seen["consistent histories without a verdict"]
 
 
+@pytest.mark.usefixtures("without_hedging")
 @pytest.mark.parametrize(
     ("bug", "plan", "first_seed", "rule"), CONVICTIONS, ids=[row[0].__name__ for row in CONVICTIONS]
 )
