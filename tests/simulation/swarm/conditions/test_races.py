@@ -153,9 +153,10 @@ def test_a_strict_write_meets_a_former_winner_although_searches_time_out(monkeyp
     assert [204, 204] not in statuses
 
 
+@pytest.mark.usefixtures("without_hedging")
 @pytest.mark.parametrize(
     ("bug", "first_seed"),
-    [(bugs.former_coordinator_is_not_asked, 4), (bugs.former_coordinator_still_decides, 2)],
+    [(bugs.former_coordinator_is_not_asked, 4), (bugs.former_coordinator_still_decides, 4)],
 )
 def test_half_a_handover_is_convicted(monkeypatch, bug, first_seed):
     # Claims would mask these bugs, but release 0.6.0 sends none, so the handover must work alone.

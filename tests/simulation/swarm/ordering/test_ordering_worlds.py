@@ -67,6 +67,7 @@ def test_a_wrong_rule_for_groups_is_caught(bug):
     assert not follow(seed, plan).violations
 
 
+@pytest.mark.usefixtures("without_hedging")
 def test_a_set_that_a_jump_of_most_clocks_overtakes_is_told_the_cause():
     seed = 1798451619009
     result = follow(seed, draw(seed), keep_all=True)

@@ -58,6 +58,9 @@ FOUND_BY = {
     ),
 }
 
+FIRST_SEEDS = {never_frees_space: 3, datatype_bugs.overlap_is_one_life: 1}
+"""Where the search starts for the bugs that seed 0 does not reveal."""
+
 
 def test_seeds_draw_every_kind_of_world():
     plans = [draw(seed, regions=True) for seed in range(200)]
@@ -81,7 +84,8 @@ def test_the_promises_hold_in_every_kind_of_outage():
 @pytest.mark.parametrize("bug", FOUND_BY, ids=lambda bug: bug.__name__)
 def test_a_planted_bug_breaks_the_rule_that_is_there_for_it(bug):
     rule, plan = FOUND_BY[bug]
-    for seed in range(SEEDS_MAX):
+    first_seed = FIRST_SEEDS.get(bug, 0)
+    for seed in range(first_seed, first_seed + SEEDS_MAX):
         with bug():
             violations = follow(seed, plan).violations
         if any(violation.rule == rule for violation in violations):
