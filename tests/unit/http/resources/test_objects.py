@@ -652,7 +652,7 @@ async def test_a_request_that_was_not_tried_has_no_receipt(talk):
 
 async def test_waiting_for_a_receipt_ends_with_the_requests_time(talk, monkeypatch):
     monkeypatch.setattr(
-        Trace, "record_answer", lambda self: None
+        Trace, "record_answer", lambda self, node: None
     )  # so an answer is awaited for ever
     async with asyncio.timeout(10):
         told = await talk.put(f"{K}?trace=true&timeout=20")

@@ -10,6 +10,7 @@ from dynamo.node.part import IncomingCall
 from dynamo.node.requests.writes import forwarded_writes
 from dynamo.rpc.messages.replicas import ForwardPut
 from tests.unit.node.contexts import node_context
+from tests.unit.node.replicas import FixedStragglers
 from tests.unit.storage.samples import key
 
 
@@ -21,7 +22,7 @@ class Primary:
     def __init__(self, *, is_serving=True):
         self.quorums, self.replies, self._callbacks = [], [], []
         self.handler = forwarded_writes.ForwardedWriteHandler(
-            node_context(), [self], lambda: is_serving
+            node_context(), FixedStragglers(), [self], lambda: is_serving
         )
 
     def from_message(self, message, key, quorum, asked):
