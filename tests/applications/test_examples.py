@@ -84,6 +84,8 @@ def test_the_javascript_example_fails_until_it_is_fixed(variant, status):
     [line] = re.findall(r"^dynamo chaos search .*", MANUAL, re.M)
     words = shlex.split(line.replace("mistaken", variant))
     options = [f"--pairs={sized(1, thorough=5)}", f"--seeds={SEEDS}", "--budget=9000"]
+    if variant == "fixed":
+        options += sized(["--fault=lose-replies"], thorough=[])
     done = subprocess.run(
         [sys.executable, "-m", *words[:3], *options, *words[3:]],
         cwd=ROOT / "docs/examples/javascript_orders",

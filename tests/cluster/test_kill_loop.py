@@ -102,10 +102,15 @@ async def test_every_acknowledged_write_survives_every_kill(node: NodeProcess) -
 
 
 async def _write_until_killed(node: NodeProcess, writers: list[Writer], *, after_s: float) -> None:
-    killed = asyncio.Event()
+    killed, before = asyncio.Event(), sum(writer.acknowledged for writer in writers)
     async with Client([node.url]) as client, asyncio.TaskGroup() as group:
         for writer in writers:
             group.create_task(writer.write_until(killed, client.bucket("b")))
+        async with asyncio.timeout(RESTART_S_MAX):  # a busy machine takes longer to get going
+            while True:
+                await asyncio.sleep(0.005)
+                if sum(writer.acknowledged for writer in writers) > before + 10:
+                    break
         await asyncio.sleep(after_s)
         killed.set()
         await node.kill()

@@ -92,7 +92,7 @@ async def test_traffic_names_the_hot_key_and_the_replica_that_was_slow(tab, clus
         await bucket.get("front-page")
     cluster.nodes["n3"].pause()
     asyncio.get_running_loop().call_later(0.4, cluster.nodes["n3"].resume)
-    await bucket.put(key, b"x", w=3)
+    await bucket.put(key, b"x", pw=3)
     tab.url = cluster.urls[1]
     await tab.open("traffic")
     await tab.shows("busy/front-page", ".hot tbody tr:first-child")

@@ -40,9 +40,10 @@ def built(release, home):
     root, archive = Path(__file__).parents[2], home / "dynamo-kv.tar.gz"
     pack = ["git", "archive", "--prefix=s/", "-o", archive, release.commit]
     subprocess.run(pack, cwd=root, check=True)
-    subprocess.run([sys.executable, "-m", "venv", home], check=True)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", home], check=True)
     python = (home / "bin/python", "-I", "-m")
-    subprocess.run([*python, "pip", "install", "-q", archive], check=True)
+    pip = (sys.executable, "-m", "pip", "--python", python[0])
+    subprocess.run([*pip, "install", "-q", "--no-compile", archive], check=True)
     return (*python, "dynamo")
 
 
