@@ -428,7 +428,8 @@ class SlowPathWrite:
 
     def hedge(self, detector: StragglerDetector) -> bool:
         """Ask stand-ins for the stragglers that the quorum needs. Returns whether it is pending."""
-        if self.done.done() or not self._has_time:
+        needs_only_primaries = self._quorum.pw >= self._quorum.required_acks
+        if self.done.done() or needs_only_primaries or not self._has_time:
             return False
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
         probes_disks = not detector.is_hedging or self._may_bypass_disks()
