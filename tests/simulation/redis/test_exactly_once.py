@@ -54,7 +54,8 @@ def test_a_pipeline_that_runs_out_of_time_loses_no_job():
         assert popped + await say(world, second, "LRANGE k 0 -1") == JOBS
 
 
-@pytest.mark.parametrize(("through", "round_trips"), [(0, 2), (1, 3)], ids=["direct", "forwarded"])
+# Forwarding takes two round trips: the probe and the command.
+@pytest.mark.parametrize(("through", "round_trips"), [(0, 2), (1, 4)], ids=["direct", "forwarded"])
 @pytest.mark.parametrize("spare_s", [-0.05, 0.05])
 def test_a_pop_is_stored_only_if_its_answer_can_come_in_time(through, round_trips, spare_s):
     async def pop(api):
