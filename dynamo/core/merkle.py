@@ -1,4 +1,4 @@
-"""Hash trees: finding the keys in which two replicas differ with few hashes (Dynamo 4.7).
+"""Merkle trees, which find the keys that differ between two replicas cheaply (Dynamo 4.7).
 
 A key has a position (32 bits of its hash) and a digest (64 bits of a hash of its name and clock).
 Equal clocks mean equal states, so equal digests mean equal copies. Each partition has a tree, and
@@ -12,17 +12,18 @@ the trees of all partitions that two replicas share are compared as one:
     2**18 ...           2**19 - 1   a leaf; 10 levels below a partition, which has 1024 of them
     keys                            the keys of a leaf are listed with their digests
 
-The digest of a node is the XOR of the digests of all keys below it. So a write updates only one
-leaf and the root, by XOR with the key's old and new digest. The nodes between are computed when
-asked for. A comparison sends one of two children, and the other is its XOR with the parent. Ten
-differing keys among 100,000 cost about 150 hashes.
+The digest of a node is the XOR of the digests of all keys below it. A write therefore updates only
+one leaf and the root, by XOR with the key's old and new digest. Inner nodes are computed on demand.
+A comparison sends only one of the two children, because the other is the XOR of that child and the
+parent. Ten differing keys among 100,000 cost about 150 hashes.
 
-Two different sets of keys have equal digests by accident once in 2**64 cases. A client could build
-such sets on purpose, but would only hide differences between keys that it may write anyway.
+Two different sets of keys collide by accident with a probability of 2**-64. A client could
+construct a collision deliberately, but could only hide differences between keys that it is allowed
+to write anyway.
 
-Writes go on while the tree's levels are read one after the other. A level that no longer matches
-the one above may lead to keys that do not differ, which their comparison shows, or miss one that
-does, which the next comparison finds.
+Writes continue while the levels of the tree are read one by one, so a level may no longer match the
+one above it. The descent may then reach keys that do not differ, which comparing them reveals, or
+miss a key that does, which the next comparison finds.
 """
 
 import sys
@@ -39,8 +40,8 @@ POSITION_BITS = 32
 LEAVES_IN_ALL = 2**18
 """The number of hash tree leaves in all partitions together. Each takes 8 bytes.
 
-With 100,000 keys, every third leaf has a key. More keys only lengthen the key list that is sent for
-a differing leaf.
+With 100,000 keys, about one leaf in three is occupied. Additional keys only lengthen the key list
+that is sent for a differing leaf.
 """
 
 _LEAVES_MIN = 4
@@ -58,7 +59,7 @@ def key_position_in_tree(key: bytes) -> int:
 
 def digest_of(key: bytes, clock: bytes) -> int:
     """The digest of an encoded key with this clock; never 0, which means "no key"."""
-    # The length as seed marks where the key ends and the clock begins.
+    # Seeding with the key's length keeps the boundary between key and clock unambiguous.
     return hash_halves(key + clock, len(key))[1] or 1
 
 
@@ -77,7 +78,7 @@ class HashTree:
     __slots__ = ("_leaves", "_shift", "root")
 
     def __init__(self, leaves: int) -> None:
-        """A tree without keys; `leaves` is a power of two."""
+        """Create an empty tree. `leaves` must be a power of two."""
         self.root = 0
         self._leaves = array("Q", bytes(leaves * _DIGEST_BYTES))
         self._shift = POSITION_BITS + 1 - leaves.bit_length()
@@ -134,11 +135,11 @@ class CombinedHashTree:
     Node 1 is the root; node i has the children 2i and 2i + 1.
 
     Attributes:
-        nodes: all node numbers are below this. The upper half are leaves.
+        nodes: the exclusive upper bound of the node numbers. The upper half of them are leaves.
     """
 
     def __init__(self, trees: Sequence[HashTree | None], leaves: int) -> None:
-        """Combine these trees of `leaves` leaves each; None is a tree without keys."""
+        """Combine trees that each have `leaves` leaves. None stands for an empty tree."""
         self._trees = trees
         self._leaves = leaves
         self._width = 1 << max(len(trees) - 1, 0).bit_length()
@@ -197,7 +198,8 @@ class TreeDescent:
 
         Args:
             nodes: `CombinedHashTree.nodes`.
-            breadth_max: most nodes to descend into on one level; the others are skipped.
+            breadth_max: the maximum number of nodes to descend into per level; the rest are
+                skipped.
             turn: any number; it selects which nodes are skipped when `breadth_max` is exceeded.
         """
         self.asked: list[int] = [ROOT]

@@ -1,12 +1,13 @@
-"""Decides whether the backups of single nodes are close enough in time to restore a cluster.
+"""Decides whether per-node backups are close enough in time to restore a cluster from them.
 
-Between the backups of two nodes, a key may move from the node that is backed up later to the other,
-or be deleted and its tombstone collected. Restored together, they would lose the key or bring it
-back. So a node keeps what it has handed over, copies and tombstones, for `backup_window_s` at
-least. Backups belong together if none contains a change made more than `backup_window_s` after
-another began.
+Between the backups of two nodes, a key may move from the node that is backed up later to the other
+one, or it may be deleted and its tombstone collected. Restoring both backups would then lose or
+resurrect the key. A node therefore retains the copies and tombstones that it has handed off for at
+least `backup_window_s`. A set of backups is compatible if none of them contains a change made more
+than `backup_window_s` after another one began.
 
-Each restored node gossips when the data of its backup last changed. The latest instant wins.
+Each restored node gossips the time at which the data in its backup last changed. The latest time
+wins.
 """
 
 from typing import Annotated, Final
@@ -16,7 +17,7 @@ import msgspec
 from dynamo.core.cluster.facts import BACKUP, Fact
 
 NAME: Final = BACKUP + b"ackup"
-"""The name of the gossiped fact that tells when the newest restored backup's data last changed."""
+"""The name of the gossiped fact that records the last write in the newest restored backup."""
 
 _Instant = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 _INSTANT_BYTES: Final = 8

@@ -1,11 +1,11 @@
 """The cluster time: a node's own wall clock, unless a majority of the clocks contradicts it.
 
-By its own clock alone, a node that is 30 s ahead would never show a value with a TTL of 10 s. So
-each node keeps the offsets of the wall clocks from its own monotonic clock, which does not jump.
-Each machine that holds data has one vote. An offset is known only to within the round trip that
-measured it. If more than half of the votes are surely later than the own clock, or surely earlier,
-the time is the nearest one at which this no longer holds. With three exact clocks, that is their
-median.
+A node whose clock is 30 s fast would never return a value with a TTL of 10 s if it trusted that
+clock alone. Each node therefore tracks the offset of every wall clock from its own monotonic clock,
+which does not jump. Each machine that holds data has one vote, and an offset is only accurate to
+within the round trip that measured it. If more than half of the votes are certainly ahead of the
+local clock, or certainly behind it, the cluster time is the nearest time for which that is no
+longer true. With three exact clocks, this is their median.
 """
 
 import math
@@ -36,14 +36,14 @@ class ClockOffset(NamedTuple):
 class ClockAgreement(NamedTuple):
     """What the machines' clocks agree on, with one vote each.
 
-    The defaults are for a node that knows no other clock.
+    The defaults apply to a node that has not measured any other clock.
 
     Attributes:
         offset: the range of wall-clock offsets (`ClockOffset`) that no majority of the votes
             contradicts.
-        tie_ms: if the votes split in two halves, the least gap between their clocks; else 0.
-        passed_ms: an offset that the clocks of a majority have surely reached. The majority is of
-            all machines, including those that did not vote.
+        tie_ms: if the votes are split evenly, the smallest gap between the two halves; otherwise 0.
+        passed_ms: an offset that the clocks of a majority have certainly reached. The majority is
+            of all machines, including those that did not vote.
     """
 
     offset: ClockOffset = ClockOffset(-math.inf, math.inf)

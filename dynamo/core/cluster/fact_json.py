@@ -1,4 +1,4 @@
-"""JSON in gossiped facts: limited in size, and parsed strictly, so that all nodes read the same."""
+"""JSON in gossiped facts, size-limited and strictly parsed so that all nodes decode it alike."""
 
 import json
 import math
@@ -11,7 +11,7 @@ BODY_BYTES_MAX = 64 * 1024
 
 
 def to_json_text(json_value: object) -> bytes:
-    """A value as JSON text.
+    """Serialize a value as JSON.
 
     Raises:
         BadRequest: the value cannot be written as JSON.
@@ -23,7 +23,7 @@ def to_json_text(json_value: object) -> bytes:
 
 
 def encode_fact_body(document: Mapping[str, object], what: str) -> bytes:
-    """An object as JSON bytes. `what` names it in the error.
+    """Encode a JSON object as a fact body. `what` is the object's name in error messages.
 
     Raises:
         BadRequest: it is too large, or cannot be written as JSON.

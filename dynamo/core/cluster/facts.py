@@ -1,13 +1,13 @@
 """Facts, the named and versioned records that gossip spreads, and a node's registry of them.
 
-Two facts of one name are merged (*joined*). The one with the higher version replaces the other,
-unless their kind has a merge function of its own. So nodes that exchange facts in any order, any
-number of times, end up with equal registries (Dynamo 4.8.1: "an eventually consistent view of
-membership"). The registry does not interpret facts: member records, bucket types and bucket
-properties define their names, versions and bodies.
+Two facts with the same name are merged (*joined*). The one with the higher version replaces the
+other, unless their kind defines its own merge function. Registries therefore converge, regardless
+of the order and number of exchanges (Dynamo 4.8.1: "an eventually consistent view of membership").
+The registry does not interpret facts: member records, bucket types and bucket properties define
+their names, versions and bodies.
 
-Facts come from peers, so each is decoded against a declared type. Without one, a decoder allocates
-memory for every list that the bytes announce, however deeply they are nested.
+Facts come from peers, so each is decoded against a declared type. An untyped decoder would allocate
+memory for every list that the input declares, however deeply they are nested.
 """
 
 import hashlib
@@ -29,12 +29,12 @@ FACT_BYTES_MAX = 256 * 1024
 PLACEMENT_BYTES_MAX = 8 * 2**20
 """The size limit of the placement, the only fact that may exceed `FACT_BYTES_MAX`.
 
-It takes up to 25 bytes per partition with N=3.
+The placement needs up to 25 bytes per partition with N=3.
 """
 
 PIECE_BYTES_MAX = 512 * 1024
 PIECE_FACTS_MAX = 256
-"""The most facts in one gossip message.
+"""The maximum number of facts in one gossip message.
 
 Processing that many blocks the event loop for 10 to 20 ms, and for 80 ms if they are bucket
 properties with long lists of small values.
@@ -46,7 +46,7 @@ class Fact(NamedTuple):
 
     Attributes:
         name: the first byte is the kind (such as `MEMBER`), the rest names the subject.
-        version: compared as bytes; higher is newer.
+        version: compared bytewise; higher is newer.
         body: the content, in the encoding of its kind. Between equal versions, which only a lost
             disk can cause, the greater body wins, so that all nodes choose the same.
     """
@@ -74,21 +74,20 @@ TYPE = b"t"
 USER = b"u"
 
 _COUNTER_BYTES = 6
-_COUNTER_MAX = 2**47  # the most accepted from peers, so that a revision can still be raised
+_COUNTER_MAX = 2**47  # limit for revisions from peers; leaves room to increment them
 
 
 class Revision(NamedTuple):
     """The version of a fact that any node may change: the number of changes, and who made the last.
 
-    Two nodes that change a fact at the same time create different revisions, so the same one wins
-    on all nodes.
+    Concurrent changes on two nodes produce different revisions, so all nodes pick the same winner.
     """
 
     number: int
     by: NodeId
 
     def encode(self) -> bytes:
-        """The revision as bytes, which have the same order as revisions."""
+        """Encode the revision as bytes that sort in the same order as revisions."""
         return self.number.to_bytes(_COUNTER_BYTES, "big") + self.by.encode()
 
 
@@ -106,7 +105,7 @@ def decode_revision(version: bytes) -> Revision:
 
 
 def encode_fact(fact: Fact) -> bytes:
-    """A fact as bytes."""
+    """Encode a fact as msgpack."""
     encoded: bytes = msgpack.packb(fact)
     return encoded
 
@@ -134,7 +133,7 @@ def _is_placement(encoded: bytes) -> bool:
 
 
 def encode_one_gossip_batch(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
-    """Encode as many of the first facts as fit into one gossip message, but at least one."""
+    """Encode the longest prefix of `facts` that fits into one gossip message (at least one)."""
     piece: list[bytes] = []
     room_bytes = bytes_max
     for fact in islice(facts, PIECE_FACTS_MAX):
@@ -154,7 +153,7 @@ def fits_one_gossip_batch(encoded: list[bytes]) -> bool:
 
 
 def newer_fact(one: Fact, other: Fact) -> Fact:
-    """The fact with the higher version. This is the default way to merge two of one name."""
+    """Return the fact with the higher version. This is the default merge function."""
     return max(one, other)
 
 
@@ -162,13 +161,13 @@ class FactRegistry:
     """All gossiped cluster metadata (facts) that a node knows, one fact for each name.
 
     Attributes:
-        size_bytes: the size of all facts.
+        size_bytes: the total size of all facts.
     """
 
     def __init__(
         self, facts: Iterable[Fact] = (), *, joins: Mapping[bytes, Join] | None = None
     ) -> None:
-        """Start with these facts.
+        """Initialize the registry with `facts`.
 
         `joins` maps a kind of fact to its merge function. Other kinds use `newer_fact`.
         """
@@ -191,7 +190,7 @@ class FactRegistry:
         return self._facts.get(name)
 
     def join_with_known(self, fact: Fact) -> Fact:
-        """The result of merging `fact` with the known fact of its name. Does not store it.
+        """Return the result of merging `fact` with its known version, without storing it.
 
         Raises:
             CodecError: they cannot be joined.
@@ -214,7 +213,7 @@ class FactRegistry:
         return True
 
     def replace(self, fact: Fact) -> None:
-        """Replace the known fact of this name by `fact`, a result of `join_with_known`."""
+        """Store `fact`, a result of `join_with_known`, in place of its known version."""
         self.size_bytes += self.growth_bytes(fact)
         self._facts[fact.name] = fact
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
@@ -228,7 +227,7 @@ class FactRegistry:
 
     @property
     def hash(self) -> bytes:
-        """A hash of all facts, 16 bytes."""
+        """A 16-byte hash of all facts."""
         if self._hash is None:
             digests = self._digests
             joined = b"".join([digests[name] for name in sorted(digests)])
@@ -236,7 +235,7 @@ class FactRegistry:
         return self._hash
 
     def fingerprint(self, name: bytes) -> bytes | None:
-        """A hash of the fact with this name, 8 bytes; None if there is none."""
+        """An 8-byte hash of the named fact, or None if the fact is unknown."""
         digest = self._digests.get(name)
         return None if digest is None else digest[:8]
 
@@ -249,8 +248,8 @@ class FactRegistry:
 class FactExchange:
     """One side of a gossip exchange that reconciles two nodes' facts, in several messages.
 
-    Member records go first. A node that gets only part of the facts then knows other nodes to ask
-    for the rest.
+    Member records are sent first, so that a node that receives only some of the facts knows which
+    other nodes to ask for the rest.
     """
 
     def __init__(
@@ -262,8 +261,8 @@ class FactExchange:
     ) -> None:
         """Start from the names and fingerprints of the peer's facts (`FactRegistry.digest`).
 
-        If the facts of one name differ, both sides send theirs, because a fingerprint does not tell
-        which is newer.
+        If the two sides have different versions of a fact, both send theirs, because a fingerprint
+        does not show which is newer.
         """
         self._registry = registry
         self._bytes_max = bytes_max
@@ -284,7 +283,7 @@ class FactExchange:
     def next_batch(self) -> tuple[list[bytes], list[bytes]]:
         """The next encoded facts to send and the names to ask for; both empty at the end.
 
-        Leaves out names whose facts have arrived from other nodes meanwhile.
+        Skips facts that have since been received from other nodes.
         """
         self._asked_names = list(islice(self._missing_names(), PIECE_FACTS_MAX))
         rest = (self._registry.get(name) for name in self._offered_names[self._sent_count :])
@@ -299,10 +298,10 @@ class FactExchange:
         return (name for name, theirs in self._wanted_facts.items() if fingerprint(name) != theirs)
 
     def record_received(self, names: Iterable[bytes]) -> None:
-        """Record that the peer has sent the facts with these names, so they are not asked again.
+        """Record that the peer has sent these facts, so that they are not requested again.
 
         Raises:
-            ProtocolError: it sent none of the facts that it had announced and was asked for.
+            ProtocolError: the peer sent none of the requested facts, although it announced them.
         """
         given = set(names)
         if self._asked_names and given.isdisjoint(self._asked_names):

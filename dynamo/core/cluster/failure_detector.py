@@ -1,13 +1,13 @@
-"""A phi-accrual failure detector: one node's opinion of which peers it can reach.
+"""A phi-accrual failure detector, which tracks the peers that this node can reach.
 
 After Hayashibara et al., "The phi accrual failure detector" (SRDS 2004). Instead of a fixed
-timeout, it compares the time since the last sign of life with the intervals seen so far. phi grows
-with the improbability of the silence: phi = 8 means one wrong suspicion in 10^8, if intervals are
-normally distributed. A fixed allowance (`pause_s`) keeps garbage collection or a busy machine from
-looking like a failure.
+timeout, it compares the time since the last sign of life with the intervals seen so far. The less
+likely the silence, the higher phi: at phi = 8, one suspicion in 10^8 is a false positive if
+intervals are normally distributed. A fixed allowance (`pause_s`) keeps garbage collection or a busy
+machine from looking like a failure.
 
-Opinions are local and do not change the membership of the cluster (Dynamo 4.8: a transient outage
-is not a departure).
+A peer's status is local to this node and never changes cluster membership (Dynamo 4.8: a transient
+outage is not a departure).
 """
 
 import enum
@@ -36,7 +36,7 @@ class PeerStatus(enum.StrEnum):
 
 
 class _PeerHistory:
-    """The signs of life of one peer.
+    """The heartbeat history of one peer.
 
     Keeps running sums for mean and deviation, because phi is read far more often than heartbeats
     arrive.
@@ -81,8 +81,8 @@ class FailureDetector:
 
     Attributes:
         expected_s: the interval at which heartbeats are sent.
-        suspect_phi: peers are suspected from this phi on.
-        pause_s: how much longer than usual a peer may be silent before that counts against it.
+        suspect_phi: the phi at or above which a peer is suspected.
+        pause_s: how much longer than usual a peer may be silent before the silence raises phi.
         down_after_s: a peer suspected for this long is reported as `DOWN` instead of `SUSPECT`. The
             store treats both alike.
     """
@@ -120,10 +120,10 @@ class FailureDetector:
         heard.suspected_since_s = None
 
     def on_connection_lost(self, node: NodeId, now_s: float) -> None:
-        """The connection broke. The peer is suspected until its next sign of life."""
+        """Record a lost connection. The peer is suspected until its next sign of life."""
         heard = self._histories[node]
         heard.last_s = None
-        heard.last_heartbeat_s = None  # the absence must not count as an interval
+        heard.last_heartbeat_s = None  # do not record the outage as an interval
         if heard.suspected_since_s is None:
             heard.suspected_since_s = now_s
 
@@ -137,7 +137,7 @@ class FailureDetector:
     def phi(self, node: NodeId, now_s: float) -> float:
         """The suspicion level of a peer: -log10 of the chance that a live one is silent this long.
 
-        It is 200 if the peer's connection was lost, or the peer was never heard.
+        Returns 200 if the connection to the peer was lost, or the peer has never responded.
         """
         heard = self._histories.get(node)
         if heard is None or heard.last_s is None:

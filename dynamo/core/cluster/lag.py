@@ -1,11 +1,12 @@
-"""Decides whether a node lags: it answers heartbeats, but its disk or network does not keep up.
+"""Detects a lagging node: one that responds to heartbeats while its disk or network is too slow.
 
 A node's *delay* is its round-trip time to a majority plus the duration of its commits, or of its
-reads if they take longer. The wait for space to store a placement counts as a delay too.
+reads if they take longer. Time spent waiting for disk space to store a placement also counts as
+delay.
 
-The node lags if its delay is long, and also several times the median delay of the storing nodes
-that it reaches, itself included. So if all nodes are slow, none lags.
-The lower median is used, because a node on a bad network may reach only one of its two peers.
+A node is lagging if its delay is both long and several times the median delay of the reachable
+storage nodes, including itself. If all nodes are slow, none is considered to be lagging. The lower
+median is used because a node on a bad network may reach only one of its two peers.
 """
 
 import math
@@ -24,17 +25,18 @@ A command can take five times the node's delay, and must end within its timeout 
 DELAY_RATIO_MAX: Final = 4
 
 SLOW_CHECKS_MIN: Final = 3
-"""How many checks in a row must be slow before a node counts as lagging.
+"""The number of consecutive slow checks after which a node is considered to be lagging.
 
-So one slow disk flush or lost packet is not enough.
+A single slow disk flush or lost packet is not enough.
 """
 
 PROBATION_S_MIN: Final = 5.0
 PROBATION_S_MAX: Final = 160.0
-"""The bounds of the probation: the time for which a lagging node must keep up to recover.
+"""The bounds of the probation period, for which a lagging node must keep up in order to recover.
 
-Each relapse doubles the probation, so that the node's state does not flap. The shortest one applies
-while most nodes lag: nodes that stall in turn would otherwise all be on probation together.
+Each relapse doubles the probation, so that the node's state does not flap. The minimum applies
+while most nodes are lagging, because nodes that stall in turn would otherwise all be on probation
+together.
 """
 
 RELAPSE_S_MAX: Final = 600.0
@@ -44,11 +46,11 @@ If it lags again sooner, the time that it needs to recover (the probation) doubl
 """
 
 EVIDENT_ROUND_TRIP_S: Final = 1.5
-"""Over a slower link, a node's comparison and its verdict would take about 5 s to reach a peer."""
+"""The round-trip time above which a node would need about 5 s to detect and report its lag."""
 
 
 def is_lag_evident(round_trip_s: float, own_delay_s: float) -> bool:
-    """Whether a peer that calls itself slow counts as lagging before its own verdict arrives."""
+    """Whether to treat a peer that reports being slow as lagging before it has confirmed that."""
     return round_trip_s > max(EVIDENT_ROUND_TRIP_S, DELAY_RATIO_MAX * own_delay_s)
 
 
@@ -57,7 +59,7 @@ class LagDetector:
 
     Attributes:
         is_slow: the last check found the node far slower than its peers.
-        is_lagging: it is slow, or on probation since it was.
+        is_lagging: the node is slow, or is still on probation after having been slow.
     """
 
     def __init__(self) -> None:

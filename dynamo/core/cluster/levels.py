@@ -1,7 +1,8 @@
 """The feature level of a cluster: which messages its nodes may send, and what they may store.
 
-Release 0.N.0 knows the levels up to N. A node sends and stores only what its cluster's
-level allows, so nodes are upgraded one by one. `node/membership/upgrade.py` raises the level.
+Release 0.N.0 supports feature levels up to N. A node only sends and stores what the cluster's
+feature level allows, which makes rolling upgrades possible. `node/membership/upgrade.py` raises the
+feature level.
 """
 
 from collections.abc import Mapping
@@ -25,12 +26,12 @@ _Name = TypeVar("_Name", bound=str)
 class ReleaseInfo(NamedTuple):
     """A node's release and feature levels, as announced in the handshake.
 
-    The defaults describe release 0.1.0, which announces none.
+    The defaults describe release 0.1.0, which does not announce this information.
 
     Attributes:
         version: the release's version.
         can: the highest feature level that the release supports.
-        at: the feature level that the node is prepared to use. The node refuses peers whose `can`
+        at: the feature level that the node is prepared to use. The node rejects peers whose `can`
             is lower.
     """
 
@@ -64,7 +65,7 @@ def decode_level(fact: Fact) -> int:
     """The inverse of `level_fact`.
 
     Raises:
-        CodecError: it names no level.
+        CodecError: the fact does not contain a valid feature level.
     """
     if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
         raise CodecError("a level is a number from 1 to 255")
@@ -72,7 +73,7 @@ def decode_level(fact: Fact) -> int:
 
 
 def describe_node_problems(reasons: Mapping[_Name, str]) -> str:
-    """Nodes with what is wrong with each, such as "n2 is down, n3 runs version 0.1.0"."""
+    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.1.0"."""
     named = [f"{node} {reason}" for node, reason in reasons.items()]
     more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
     return ", ".join(named[:_NAMED_MAX]) + more

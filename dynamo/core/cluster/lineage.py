@@ -2,31 +2,34 @@
 
 The rule
 ========
-A directory records a series of *points*: a random number for each start, and within a start a count
-that rises about once a second while the node stores anything. Other nodes remember the last point,
-and name it in each handshake. A node that is told a point that its directory lacks runs on an older
-state or on a clone. It notes that in the directory and stops (`node/membership/gate.py`).
+A directory records a series of *points*. A point consists of a random number for each process
+start, and a count that increases about once a second while the node stores data. Other nodes
+remember the last point, and send it back in each handshake. A node that receives a point that its
+directory does not contain is running on an older state or on a clone. It records this in the
+directory and stops (`node/membership/gate.py`).
 
-1. An up-to-date directory is never refused. A point is durable before anybody hears of it, in a
-   file of its own that is always flushed. A point that cannot be stored is not shown. Release 0.1.0
-   keeps the starts and drops the counts, and a start without a count matches any count.
-2. An older state does not catch up. A restored snapshot runs under a new start number, so the count
-   of the start during which it was taken never rises again.
+1. An up-to-date directory is never rejected. A point is made durable, in a separate file that is
+   always flushed, before any peer learns of it. A point that cannot be stored is not announced.
+   Release 0.1.0 keeps the starts but drops the counts, and a start without a count matches any
+   count.
+2. An older state cannot catch up. A restored snapshot runs under a new start number, so the count
+   of the start during which it was taken never increases again.
 3. Deleted values stay deleted. A tombstone is collected only after all nodes were up and had stored
-   it for many seconds. By then each remembers a later point of every node that held the value.
+   it for many seconds. By then, every node remembers a later point of every node that held the
+   value.
 
-A node that was down may remember only old points, and miss a rollback;
-`node/membership/rollback_check.py` says what a node puts off until enough peers have checked it. An
-empty directory has another id and passes this check: the placement says which of two disks is the
-current one (`peer_admission.py`).
+A node that was down may remember only old points, and so miss a rollback.
+`node/membership/rollback_check.py` describes what a node defers until enough peers have checked it.
+An empty directory has a different id and passes this check; in that case the placement determines
+which of the two disks is current (`peer_admission.py`).
 
 Detached clones
 ===============
-`dynamo detach` gives a directory a new id, and keeps the ids of its originals. Its node forgets the
-points of all others, so that any set of detached directories is accepted as one cluster. It does
-not talk to nodes that remember its node id with an original's directory id. Originals refuse it
-too, and every node that has heard of them only through it. Nor does it enter a cluster in which its
-node has run on another copy.
+`dynamo detach` gives a directory a new id, and records the ids of its originals. The node forgets
+the points of all other nodes, so that any set of detached directories is accepted as one cluster.
+It does not communicate with nodes that associate its node id with an original's directory id. It is
+in turn rejected by the originals, and by every node that knows of the originals only through it. It
+also does not join a cluster in which its node id has run on a different copy.
 """
 
 from collections.abc import Collection, Mapping
@@ -44,13 +47,14 @@ _FORGOTTEN: Final = bytes(ID_BYTES)
 """The placeholder for another node's start number, after `dynamo detach` has erased it."""
 
 STARTS_MAX: Final = 4096
-"""The most process starts that a data directory records.
+"""The maximum number of process starts that a data directory records.
 
-Then it takes a new id and begins a new list. What other nodes remember of the old id is ignored.
+At this limit, the directory takes a new id and begins a new list. Points that other nodes remember
+for the old id are ignored.
 """
 
 ORIGINALS_MAX: Final = 16
-"""The most source directories that a detached clone remembers.
+"""The maximum number of source directories that a detached clone records.
 
 A clone of a clone has two. The oldest are dropped.
 """
@@ -70,18 +74,18 @@ class LineagePoint(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lineage:
-    """The start history of one data directory, by which rollbacks and clones are detected.
+    """The start history of one data directory, used to detect rollbacks and clones.
 
     Attributes:
-        directory: its id.
+        directory: the directory's id.
         originals: ids of the directories of which it is a copy, recorded by `dynamo detach`.
         starts: the random number of each process start under this id.
         ticks: for each start, the last value of its counter (`LineagePoint.ticks`), if known.
         seen: the last `LineagePoint` that each other node has reported.
         knows_originals: `dynamo detach` has run, but the store still has the start numbers of the
             original cluster's nodes.
-        shut_out: why no node may start on this directory before `dynamo detach` is run; "" if one
-            may.
+        shut_out: the reason why the directory cannot be used until `dynamo detach` is run; "" if it
+            can be used.
     """
 
     directory: bytes

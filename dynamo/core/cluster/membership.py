@@ -1,14 +1,16 @@
-"""The members of the cluster: one record per node, and the rule for which of two records wins.
+"""Cluster membership: one record per node, and the rule that decides between two versions.
 
-A node writes its own record and raises the incarnation with every change. The exception is a
-removal: an operator makes it through any node, and it wins over all other records of the removed
-node, older or newer. So a removed node that was away cannot return by itself. Being unreachable
-changes no record (Dynamo 4.8.1: joining and leaving are explicit).
+A node writes its own record and increments the incarnation with every change. The exception is
+removal, which an operator can request through any node. A removal takes precedence over all other
+records of the removed node, older or newer, so a node that was removed while offline cannot rejoin
+automatically. Becoming unreachable does not change a record (Dynamo 4.8.1: joining and leaving are
+explicit).
 
     JOINING --(taken in)--> MEMBER --(operator)--> LEAVING --(data moved)--> REMOVED
 
-State, weight and zone repeat what the placement says (`placement.py`); only that places keys.
-Records must be readable at feature level 1, so they name no machine, and a gateway's has weight 1.
+State, weight and zone mirror the placement (`placement.py`), which alone determines where keys are
+stored. Records must be readable at feature level 1, so they omit the machine, and a gateway's
+record has weight 1.
 """
 
 import enum
@@ -27,9 +29,9 @@ TOKENS_MAX = 65536
 INCARNATION_MAX = 2**48 - 1
 
 INCARNATION_HEARD_MAX = 2**47
-"""The limit on the incarnation (version number) of a member record that another node passes on.
+"""The highest incarnation (version number) accepted in a member record relayed by another node.
 
-It leaves the record's own node room to publish a higher one.
+This leaves room for the record's owner to publish a higher incarnation.
 """
 
 
@@ -40,13 +42,13 @@ class MemberState(enum.IntEnum):
     """Known, but without partitions yet."""
 
     MEMBER = 2
-    """Has a share of the partitions."""
+    """Holds a share of the partitions."""
 
     LEAVING = 3
-    """Still holds its partitions while it hands them over."""
+    """Still holds its partitions while it transfers them to other nodes."""
 
     REMOVED = 4
-    """Gone; other nodes send it nothing."""
+    """No longer a member; other nodes do not contact it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,11 +56,12 @@ class MemberRecord:
     """The record of one node, known to all nodes.
 
     Attributes:
-        incarnation: rises with every change and every start.
-        rpc: where peers connect, unless their `peer_addresses` say otherwise.
-        http: where clients connect.
+        incarnation: incremented on every change and every start.
+        rpc: the address that peers connect to, unless their `peer_addresses` override it.
+        http: the address that clients connect to.
         weight: its share of the load, relative to other nodes.
-        zone: nodes of one zone may fail together, so replicas are spread over zones. "" if unset.
+        zone: nodes in the same zone may fail together, so replicas are spread over zones. "" if
+            unset.
         tokens: its positions on the ring, if it joined in data format 4 or earlier
             (`token_ring.py`).
         start: identifies the last process start on its data directory (`core/cluster/lineage.py`);
@@ -151,7 +154,7 @@ class Membership:
     """The records of all nodes that this node knows.
 
     Attributes:
-        removed: the nodes that are removed. Each request of a peer looks its sender up here.
+        removed: the removed nodes. The sender of every peer request is checked against this set.
     """
 
     def __init__(self) -> None:

@@ -1,33 +1,35 @@
-"""Whether two nodes belong together, decided from what each says in the handshake.
+"""Decides from the handshake whether two nodes belong to the same cluster and may communicate.
 
-All that nodes exchange passes a handshake, so one refusal there covers data, gossip and votes. Both
-ends see the same two statements and reach the same verdict.
+Every connection between nodes starts with a handshake, so rejecting a peer there blocks data,
+gossip and votes alike. Both ends see the same two statements and reach the same decision.
 
 Strangers
 =========
-A cluster is identified by its first placement: the instant of its founding, and the random ids of
-its disks. Every later placement carries these on, so clusters of earlier releases have an identity
-too. Two nodes are strangers if the instants differ, or if each lists another disk for the other.
-The latter cannot happen between the current disks of one cluster: the later of the two placements
-follows from the earlier, and lists both. The disks tell clusters apart that have no founding time
-(`token_ring.py`), or the same one.
+A cluster is identified by its first placement: its founding time and the random ids of its disks.
+Every later placement carries these forward, so clusters from earlier releases have an identity too.
+Two nodes are *strangers* if their founding times differ, or if each lists a different disk for the
+other. The second case cannot occur between the current disks of one cluster, because the later of
+the two placements derives from the earlier one and lists both disks. The disk ids distinguish
+clusters that have the same founding time, or none (`token_ring.py`).
 
-A node that holds nothing has no identity yet. It may join any cluster whose feature level is at
-least its own (`levels.py`).
+A node without any data has no identity yet. It may join any cluster whose feature level is at least
+its own (`levels.py`).
 
 A replaced disk
 ===============
-A node that was listed with its disk in one epoch, and is listed with another in a later one, has
+If a node is listed with one disk in one epoch and with a different disk in a later epoch, it has
 run on an empty directory in between. Tombstones may have been collected without the first disk, so
-it must not return. A new disk was never listed, and is never taken for a replaced one.
+that disk must not return. A new disk has never been listed, so it is never mistaken for a replaced
+one.
 
 Removed nodes
 =============
-A node does not talk to a node that it has removed. The removed node accepts this, and stops. But if
-each of two sides has removed a node that still runs on the other side, they are *rivals*. To merge
-their removals would stop nodes on both sides, and with them perhaps all replicas of a key. So
-neither takes anything from the other. The smaller side stops, and keeps its data. Only removed
-nodes with partitions count: of two nodes that leave at once, a peer may have heard of only one.
+A node does not communicate with a node that it has removed. The removed node accepts this and
+stops. However, if each of two sides has removed a node that is still running on the other side, the
+sides are *rivals*. Merging their removals would stop nodes on both sides, possibly including all
+replicas of a key, so neither side accepts anything from the other. The smaller side stops and keeps
+its data. Only removed nodes that hold partitions count, because when two nodes leave concurrently,
+a peer may know about only one of them.
 """
 
 import enum
@@ -42,31 +44,32 @@ from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.ids import NodeId
 
 NAMES_MAX: Final = 256
-"""The most node ids in one set of the handshake, which keeps the handshake below 4 KiB."""
+"""The maximum number of node ids per set, which keeps the handshake below 4 KiB."""
 
 _HASH_BYTES: Final = 4
 
 Names = Annotated[bytes, msgspec.Meta(max_length=NAMES_MAX * _HASH_BYTES)]
-"""A set of node ids, as their hashes one after the other."""
+"""A set of node ids, encoded as their concatenated hashes."""
 
 
 class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a node states in the handshake about itself, and about its peer.
 
     Attributes:
-        born_ms: when its cluster was founded; None while it may still join any.
+        born_ms: when the sender's cluster was founded; None while it may still join any cluster.
         level: the feature level that its data directory is prepared for.
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed.
-        reached: the nodes with partitions that it reaches, beginning with itself if it has any.
-            Left empty if it knows of no removed node.
-        side_size: the number of nodes that it reaches, which are its side of a network split.
+        reached: the reachable nodes that hold partitions, starting with the sender if it holds any.
+            Empty if the sender does not know of any removed node.
+        side_size: the number of reachable nodes, that is, the size of the sender's side of a
+            network partition.
         side_lowest: the lowest node id on that side.
         your_disk: the id of the peer's disk in the sender's placement.
         your_marks: the points that the sender remembers in the history of the peer's data directory
             (`lineage.py`): the one in the peer's member record, and the last that the peer
-            reported. The peer detects its own rollback by them.
+            reported. The peer uses them to detect that it was rolled back.
         you_are_removed: the sender knows that the peer was removed.
     """
 
@@ -84,10 +87,11 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
 
 
 class PeerRelation(enum.Enum):
-    """How this node and a peer are related, by their statements in the handshake.
+    """The relationship between this node and a peer, derived from their handshake statements.
 
-    `STRANGERS` cannot be in one cluster. `RIVALS` are on two sides of a split that have removed
-    each other's nodes. `REMOVED`: the peer's side has removed this node. `REMOVER`: the reverse.
+    `STRANGERS` belong to different clusters. `RIVALS` are on opposite sides of a network partition,
+    and each side has removed nodes of the other. `REMOVED` means that the peer's side has removed
+    this node, and `REMOVER` is the reverse.
     """
 
     PEERS = enum.auto()
@@ -132,9 +136,9 @@ def is_own_disk_replaced(mine: MembershipStatement, theirs: MembershipStatement)
 
 
 def must_stop_after_split(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
-    """Whether this node must stop, after two sides of a split have removed each other's nodes.
+    """Whether this node must stop after both sides of a network partition removed each other.
 
-    The smaller side stops. In a tie, the side with the lowest node id goes on.
+    The smaller side stops. In a tie, the side with the lowest node id keeps running.
     """
     return (-theirs.side_size, theirs.side_lowest) < (-mine.side_size, mine.side_lowest)
 

@@ -1,4 +1,4 @@
-"""The placement: which nodes hold each partition, and how that changes without a wrong answer.
+"""The placement: which nodes hold each partition, and how it changes without losing consistency.
 
 For example, with N=3 and R=W=2, a partition moves from node C to node D:
 
@@ -6,35 +6,39 @@ For example, with N=3 and R=W=2, a partition moves from node C to node D:
     epoch 2   A B C -> A B D    two of A B C and two of A B D, while D copies
     epoch 3   A B D             two of A B D; C drops its copy
 
-A partition has one *replica set*, or while it moves two: the old one O, which serves, and the new
-one M, which copies. Placements are numbered *epochs*. A majority of the nodes that serve in one
-epoch decides the next (`core/rebalancing/paxos.py`), so there is one history, and no master.
-A partition that is queued for a later wave (`core/rebalancing/waves.py`) has only O until then.
+A partition normally has one *replica set*. While it moves, it has two: the old set O, which serves
+requests, and the new set M, which copies the data. Successive placements are numbered by *epoch*. A
+majority of the nodes that serve in one epoch decides the next (`core/rebalancing/paxos.py`), which
+gives a single history without a master. A partition that is queued for a later wave
+(`core/rebalancing/waves.py`) has only O until that wave begins.
 
 The rule
 ========
-1. Joint quorum. While a partition moves, a write needs W replicas of O and W of M, and a read R of
-   O and R of M (`core/quorums/requirements.py`).
-2. Same epoch. Every request names the epoch that its coordinator knows. A replica that knows a
-   later one, in which the sets of the partition changed, refuses. A replica that is behind learns
-   the epoch first, on its disk. A refused request asks all nodes anew (`node/peers/epochs.py`).
-3. Compare, then switch. M serves alone only after each of its nodes was compared with each of O,
-   both knowing of the move, and has what it lacked (`node/streaming/new_replicas.py`).
+1. Joint quorum. While a partition moves, a write needs W replicas of O and W of M, and a read needs
+   R of O and R of M (`core/quorums/requirements.py`).
+2. Same epoch. Every request carries the coordinator's epoch. A replica rejects the request if it
+   knows a later epoch in which the partition's replica sets changed. A replica that is behind first
+   learns the epoch and stores it on disk. A rejected request is sent to all nodes again
+   (`node/peers/epochs.py`).
+3. Compare, then switch. M serves alone only after each of its nodes has been compared with each
+   node of O, with both aware of the move, and has received the data that it lacked
+   (`node/streaming/new_replicas.py`).
 
 Why no read misses an acknowledged write, if R + W > N
 ======================================================
-The sets of a partition follow each other as {O}, {O, M}, {M}, {M, M'}, ... Neighbours share a set.
-Let a write be acknowledged at stage a, and a read begin afterwards and end at stage b.
+A partition's replica sets pass through the stages {O}, {O, M}, {M}, {M, M'}, ..., and adjacent
+stages share a set. Suppose that a write is acknowledged at stage a, and that a read begins
+afterwards and ends at stage b.
 
-* a and b are equal or neighbours: both had a quorum of the shared set, so one replica stored the
-  write before it answered the read. A replica that has dropped its copy knows a later epoch, and
-  refuses.
-* b is later, and O was dropped in between: before M was decided, every node of O knew of the move
-  and refused writes at stage {O} from then on. So it had taken the write before. It lists its keys
-  for M only after all earlier commits (`node/streaming/partition_inventory.py`), so all of M have
-  the write.
+* a and b are equal or adjacent: both requests had a quorum of the shared set, so some replica
+  stored the write before it replied to the read. A replica that has dropped its copy knows a later
+  epoch, and rejects the read.
+* b is later, and O was dropped in between: before M was decided, every node of O knew of the move,
+  and from then on rejected writes at stage {O}. The write was therefore accepted earlier. A node
+  lists its keys for M only after all earlier commits (`node/streaming/partition_inventory.py`), so
+  every node of M has the write.
 * a is later, and O was dropped in between: every node of O knew of the move before the read began,
-  and refuses reads at stage {O}. So the read cannot end at b.
+  and rejects reads at stage {O}, so the read cannot end at b.
 """
 
 import enum
@@ -80,13 +84,13 @@ class PlacementRole(enum.IntEnum):
     """The member holds, or will get, its share of the partitions."""
 
     WAITS = 2
-    """The member gets no partitions until an operator says so."""
+    """The member is not assigned partitions until an operator admits it."""
 
     LEAVES = 3
     """The member is handing over its partitions."""
 
     GONE = 4
-    """The member is dead or has left. Nothing waits for it."""
+    """The member is dead or has left. No operation waits for it."""
 
 
 class PlacementMember(NamedTuple):
@@ -94,11 +98,11 @@ class PlacementMember(NamedTuple):
 
     Attributes:
         weight: its share of the load relative to others; 0 for a gateway, which holds nothing.
-        zone: nodes of one zone may fail together.
+        zone: nodes in the same zone may fail together.
         voter: identifies the disk that holds its Paxos votes (`node/placement/voter.py`); b"" if
             unknown.
         state: whether the member stays, waits, leaves or is gone.
-        machine: nodes of one machine fail together (`zones.py`).
+        machine: nodes on the same machine fail together (`zones.py`).
     """
 
     weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] = 1
@@ -118,7 +122,7 @@ class PlacementMember(NamedTuple):
         return Feature.MACHINES.level if self.machine or not self.weight else 1
 
     def msgpack_fields(self) -> tuple[object, ...]:
-        """The fields for msgpack. An empty `machine` is omitted, as release 0.1.0 refuses it."""
+        """The fields for msgpack. An empty `machine` is omitted, as release 0.1.0 rejects it."""
         return self if self.machine else self[:-1]
 
 
@@ -126,17 +130,17 @@ class PlacementMember(NamedTuple):
 class Placement:
     """Which nodes hold each partition in one epoch.
 
-    `core/rebalancing/transitions.py` makes the next.
+    `core/rebalancing/transitions.py` derives the next placement.
 
     Attributes:
-        epoch: its number, from 1 on.
-        members: by id; all nodes named below are among them.
+        epoch: the placement's sequence number, starting at 1.
+        members: the members by id, including every node that the other fields refer to.
         replicas: for each partition the nodes that serve it. A bucket with n replicas uses the
             first n of them.
         targets: for each partition that moves, the nodes that will serve it.
         queued: the moving partitions that wait for a later wave (`rebalancing/waves.py`).
         changed: for each partition, the epoch in which its replica sets last changed.
-        counts: the numbers of replicas of the buckets.
+        counts: the replica counts of the buckets.
         resizing: the moving partitions whose old replica sets still use the former `n_val`s.
         copies_done: how many new partition replicas of the current move are already serving.
         born_ms: when the cluster was founded; 0 if it began as a legacy token ring
@@ -168,12 +172,12 @@ class Placement:
 
     @cached_property
     def replica_nodes(self) -> frozenset[NodeId]:
-        """The members that serve a partition, or are to copy one."""
+        """The members that serve a partition or are assigned to copy one."""
         return self.voters.union(*self.targets.values())
 
     @cached_property
     def joining_members(self) -> frozenset[NodeId]:
-        """The members that are to copy partitions, and serve none yet."""
+        """The members that are assigned to copy partitions but do not serve any yet."""
         return (self.replica_nodes - self.voters) & self.staying_members
 
     @cached_property
@@ -217,13 +221,13 @@ class Placement:
 
     @cached_property
     def n_vals_in_use(self) -> Sequence[int]:
-        """The distinct replication factors that keys have now, lowest first."""
+        """The distinct replication factors currently in use, in ascending order."""
         counts = self.counts.values()
         return sorted({min(one) if self.resizing else one.n for one in counts}) or [self.n_max]
 
     @property
     def n_min(self) -> int:
-        """The lowest number of replicas that any key has now."""
+        """The lowest replication factor currently in use."""
         return self.n_vals_in_use[0]
 
     @property
@@ -238,7 +242,7 @@ class Placement:
     def remembers_votes(self, node: NodeId, voter: bytes) -> bool:
         """Whether a member still has the disk with its Paxos votes.
 
-        `voter` is the id of its present disk. Any id matches if the placement lists none.
+        `voter` is the id of its current disk. Any id matches if the placement does not list one.
         """
         return self.members[node].voter in (voter, b"")
 
@@ -250,9 +254,9 @@ class Placement:
     def to_fact(self) -> Fact:
         """The placement as a fact for gossip.
 
-        A founder that lost its disk and reaches nobody founds a second cluster. The fact's version
-        lets the real cluster win when they meet: one that has ever had a second member wins, and
-        otherwise the older one.
+        A founding node that has lost its disk and cannot reach any peer founds a second cluster.
+        The fact's version ensures that the real cluster wins when the two meet: a cluster that has
+        ever had a second member takes precedence, and otherwise the older one does.
         """
         return self._fact
 

@@ -1,8 +1,9 @@
-"""The number of replicas with which the keys of each bucket are placed.
+"""The replication factor that the placement uses for each bucket.
 
-A bucket's `n_val` is a property: any node changes it, and the others hear of it sooner or later. If
-requests used it directly, a raised `n_val` would make empty nodes replicas. So the placement has
-its own replica counts, and an ordinary move of partitions brings them to a changed `n_val`.
+A bucket's `n_val` is an eventually consistent property: any node can change it, and gossip spreads
+the change. If requests used it directly, raising `n_val` would turn nodes without the data into
+replicas. The placement therefore has its own replica counts, and an ordinary partition move brings
+them in line with a changed `n_val`.
 """
 
 from collections.abc import Mapping
@@ -17,7 +18,7 @@ class ReplicaCount(NamedTuple):
     """How many nodes hold a key.
 
     Attributes:
-        n: the number from now on.
+        n: the current number of replicas.
         former: the number before the last change. Partitions use both until they have moved.
     """
 
@@ -72,7 +73,7 @@ class ReplicaCountOverrides:
     """Overrides the N of a request until the placement has caught up with a changed `n_val`.
 
     Attributes:
-        is_changing: some bucket does not have the number of replicas of its `n_val` yet.
+        is_changing: the replica count of some bucket does not match its `n_val` yet.
     """
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:

@@ -1,7 +1,8 @@
-"""The ring, which finds the nodes of a key: its partition, its primaries, and their stand-ins.
+"""The consistent-hashing ring, which maps a key to its partition, primaries and stand-ins.
 
 The key space is a circle of Q equal partitions, the unit of placement, transfer and comparison
-(Dynamo 6.2, strategy 3). Who holds them is agreed upon (`placement.py`); a ring looks it up.
+(Dynamo 6.2, strategy 3). The cluster agrees on which nodes hold each partition (`placement.py`),
+and a ring provides lookups in that placement.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence, Set
@@ -20,7 +21,7 @@ from dynamo.core.ids import TAG_BYTE, NodeId, without_generation_tag
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
-"""The most partitions. Each costs every node a table entry, a hash tree and a range on disk."""
+"""The maximum partition count. Each costs every node a table entry, hash tree and disk range."""
 
 _HASH_BITS = 64
 
@@ -41,11 +42,12 @@ class Slot(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreferenceList:
-    """All nodes of the ring in the order in which one partition prefers them.
+    """All nodes of the ring, in order of preference for one partition.
 
     Attributes:
         primaries: the nodes that hold the partition, newcomers last. The first one owns it.
-        newcomers: the primaries that are still copying it. They coordinate no writes.
+        newcomers: the primaries that are still copying the partition. They do not coordinate
+            writes.
         sets: while the partition moves, its old and new replicas (`core/quorums/requirements.py`).
         stand_ins: the other nodes, best first.
         slots: one `Slot` for each primary: the nodes to ask if all primaries are reachable.
@@ -67,8 +69,8 @@ class PreferenceList:
     def sloppy_slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
         """The nodes to ask for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
 
-        The best reachable stand-in replaces each unreachable primary. If none is left, the primary
-        has no slot.
+        The best reachable stand-in replaces each unreachable primary. If no stand-in is left, that
+        primary's slot is omitted.
         """
         busy = [node for node in self.primaries if node in reachable]
         slots: list[Slot] = []
@@ -114,7 +116,7 @@ class Route(Struct, frozen=True, gc=False):  # a Struct is cheap to create for e
     epoch: int
 
     def can_coordinate(self, node: NodeId) -> bool:
-        """Whether a node can coordinate a write: it is an asked primary, and not still copying."""
+        """Whether a node can coordinate a write: it is a primary in `slots`, and done copying."""
         return (node, None) in self.slots and node not in self.preference.newcomers
 
 
@@ -126,12 +128,12 @@ class Ring:
     Attributes:
         partitions: the number of partitions (Q in the paper).
         placement: the assignment of partitions to nodes; None before the cluster has one.
-        epoch: its number; 0 without one.
+        epoch: the placement's epoch; 0 without a placement.
         nodes: the nodes that hold partitions or will, sorted by id.
     """
 
     def __init__(self, partitions: int, placement: Placement | None = None) -> None:
-        """The ring of a placement.
+        """Create the ring for a placement.
 
         Raises:
             ConfigError: `partitions` is not a power of two up to `PARTITIONS_MAX`.
@@ -280,7 +282,7 @@ def hash_of(encoded_key: bytes) -> int:
 
 
 def check_partitions(partitions: int) -> None:
-    """Check a number of partitions.
+    """Validate a partition count.
 
     Raises:
         ConfigError: not a power of two up to `PARTITIONS_MAX`.

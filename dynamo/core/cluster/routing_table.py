@@ -1,6 +1,7 @@
-"""The placement as clients get it from `/admin/placement`: which nodes to ask for a key.
+"""The routing table that clients fetch from `/admin/placement` to choose a node for each key.
 
-It is advice. Any node answers for any key, so an old table costs a forwarded request and no more.
+The table is only advisory. Any node can serve any key, so a stale table merely costs a forwarded
+request.
 """
 
 from collections.abc import Mapping, Sequence
@@ -35,7 +36,7 @@ class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def decode_routing_table(document: object) -> RoutingTable:
-    """The table in a JSON document.
+    """Parse a routing table from a JSON document.
 
     Raises:
         CodecError: it is malformed.

@@ -1,9 +1,9 @@
 """The ring of data formats up to 4, whose member records hold tokens.
 
-A token is a partition that a member took when it joined. The replicas of a partition are the nodes
-of the tokens that a clockwise walk from it meets, nearest first, with as many zones as possible
-among the first ones. Clusters that have such records begin with the placement that follows from
-them, so that no key moves.
+A token is a partition that a member claimed when it joined. A partition's replicas are the owners
+of the tokens found by walking clockwise from it, nearest first, reordered so that the first
+replicas span as many zones as possible. A cluster with such records derives its first placement
+from them, so that no keys move.
 """
 
 from collections.abc import Iterable
@@ -18,7 +18,7 @@ from dynamo.core.quorums.quorum import N_MAX
 def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Placement | None:
     """The first placement of a cluster whose members have tokens; None if none has any.
 
-    It lists all replicas that a bucket can have.
+    The placement lists as many replicas as any bucket can have.
     """
     members = sorted((one for one in records if one.tokens), key=lambda one: one.node_id)
     owners: dict[int, NodeId] = {}

@@ -1,8 +1,8 @@
-"""Failure domains: the nodes of a machine fail together, and the machines of a zone may.
+"""Failure domains: nodes on one machine fail together, and machines in one zone may do so.
 
 One rule spreads the replicas of a key over both. Nodes are picked in *rounds*, and each round picks
 one from every domain that has one left. The rule is applied to machines first, and then to the
-zones within each round. So no machine gets a second replica while another has none.
+zones within each round. As a result, no machine gets a second replica while another has none.
 """
 
 from collections import Counter
@@ -22,7 +22,7 @@ class FailureDomains(NamedTuple):
 
 
 class LocatedMember(Protocol):
-    """A member with the zone and the machine that it names; either may be empty."""
+    """A member with its configured zone and machine, either of which may be empty."""
 
     @property
     def zone(self) -> str: ...
@@ -34,8 +34,8 @@ class LocatedMember(Protocol):
 def failure_domains_of(members: Mapping[NodeId, LocatedMember]) -> dict[NodeId, FailureDomains]:
     """The zone and machine of each member, in the order of their ids.
 
-    A node that names no machine is on the one with its own name. A machine is in the zone of its
-    node with the lowest id.
+    A node without a configured machine is treated as being on a machine named after the node. A
+    machine's zone is that of its node with the lowest id.
     """
     sites: dict[NodeId, FailureDomains] = {}
     by_machine: dict[str, FailureDomains] = {}
@@ -67,7 +67,7 @@ class ReplicasPerDomain(NamedTuple):
     """How a partition's replicas are divided among failure domains (machines, or zones).
 
     Attributes:
-        most: the most copies in one domain.
+        most: the maximum number of copies in one domain.
         last: how many domains may hold `most` copies. The others hold at most `most - 1`.
     """
 
@@ -85,7 +85,7 @@ class ReplicasPerDomain(NamedTuple):
         return cls(most, copies)
 
     def copy_bounds(self, size: int) -> tuple[int, int]:
-        """The fewest and the most copies in a domain of this capacity."""
+        """The minimum and maximum number of copies in a domain of this capacity."""
         return min(size, self.most - 1), min(size, self.most)
 
     def has_capacity(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:

@@ -1,1 +1,1 @@
-"""Quorums: what a request asks for, and when its replies are enough."""
+"""Quorums: how many replies a request needs, and whether it has received them."""

@@ -1,4 +1,4 @@
-"""Quorums: what a read or write asks for (Dynamo 4.5, 4.6). `tally.py` counts the replies."""
+"""The quorum parameters of reads and writes (Dynamo 4.5, 4.6). `tally.py` counts the replies."""
 
 from dataclasses import dataclass
 from functools import cached_property
@@ -6,12 +6,12 @@ from functools import cached_property
 from dynamo.core.values import Conflicts as Conflicts
 
 N_MAX = 64
-"""The highest N that a bucket can have; clusters use 3 to 5."""
+"""The highest N that a bucket can have. Typical values are 3 to 5."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class WriteQuorum:
-    """What a write needs before it is acknowledged.
+    """The quorum that a write must reach before it is acknowledged.
 
     Attributes:
         n: replicas of the key.
@@ -39,18 +39,18 @@ class WriteQuorum:
 
 @dataclass(frozen=True, kw_only=True)
 class ReadQuorum:
-    """What a read needs before it is answered.
+    """The quorum that a read must reach before it returns.
 
     Attributes:
         n: replicas of the key.
-        r: nodes that must answer.
-        pr: primaries among them.
-        node_confirms: distinct machines that must answer.
+        r: nodes that must reply.
+        pr: primaries that must reply.
+        node_confirms: distinct machines that must reply.
         basic_quorum: with `notfound_ok` off, fail once a majority of replicas lacks the key.
-        notfound_ok: "not found" counts as an answer.
+        notfound_ok: a "not found" reply counts towards the quorum.
         sloppy: stand-ins may replace unreachable primaries.
-        counts_refilling: if the quorum would be missed otherwise, the answers of primaries that may
-            have lost data count like those of stand-ins.
+        counts_refilling: if the quorum cannot be met otherwise, count replies from primaries that
+            may have lost data as if they came from stand-ins.
     """
 
     n: int
@@ -64,7 +64,7 @@ class ReadQuorum:
 
     @cached_property
     def required_acks(self) -> int:
-        """Answers needed from any nodes."""
+        """Replies needed from any nodes, at least one."""
         return max(self.r, self.node_confirms, 1)
 
 

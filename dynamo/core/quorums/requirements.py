@@ -1,23 +1,25 @@
-"""A quorum as a list of requirements: so many answers from certain nodes or machines.
+"""Expresses a quorum as requirements, each a number of replies from certain nodes or machines.
 
-`QuorumRequirement.count_acks` is where answers are counted: for requests (`tally.py`), lists,
-queries and regions.
+All replies are counted by `QuorumRequirement.count_acks`, whether for key requests (`tally.py`),
+listings, queries or regions.
 
-While a partition moves from one replica set to another, a request needs its quorum in both. So it
-has a replica in common with every request that knows only one of the sets, and none of them can
-miss a write of the other (`core/cluster/placement.py` has the proof).
+While a partition moves from one replica set to another, a request needs its quorum in both. It
+therefore shares a replica with every request that knows only one of the sets, and neither request
+can miss the other's write (see the proof in `core/cluster/placement.py`).
 
     old A B C, new A B D, W=2        enough: A B, or A C D, or B C D
 
-A node in both sets counts in both. A stand-in counts where the node that it replaces does. If there
-are too few stand-ins for a set, a sloppy quorum needs only as many answers as the set has reachable
-nodes and stand-ins, and W nodes in all. So any W nodes take a sloppy write, as when nothing moves.
-A replica that fails, and has no stand-in, counts as unreachable (`Tally.record_no_stand_in`).
+A node that is in both sets counts in both. A stand-in counts in the sets of the node that it
+replaces. If a set has too few stand-ins, a sloppy quorum needs only as many replies from it as it
+has reachable nodes and stand-ins, plus W nodes in total. Any W nodes can thus accept a sloppy
+write, just as when the partition is not moving. A replica that fails and has no stand-in is treated
+as unreachable (`Tally.record_no_stand_in`).
 
-The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
-of s nodes needs the same fraction of them, R * s / N rounded up. Since R + W > N, two such quorums
-still have a node in common. A bare majority stays one, since it meets any half of the set: rounded
-up, 3 of 4 would become 3 of 3, and spare no node. All of N stays all, also where N is 1 or 2.
+The sets differ in size when the cluster or the bucket's `n_val` grows or shrinks. A set of s nodes
+then needs the same fraction of its nodes: R * s / N, rounded up. Since R + W > N, two such quorums
+still intersect. A bare majority scales to a bare majority, which intersects any half of the set;
+rounding up would turn 3 of 4 into 3 of 3, which tolerates no failure. A quorum of all N replicas
+scales to the whole set, even when N is 1 or 2.
 
 Where nodes share machines, `node_confirms` also counts machines, over both sets together.
 """
@@ -33,7 +35,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
 
 Sets = Sequence[Set[NodeId]]
-"""The replica sets of a partition that moves, the old one first."""
+"""The replica sets of a moving partition, with the old set first."""
 
 Slots = Iterable[tuple[NodeId, NodeId | None]]
 """Nodes, each with the primary that it stands in for, or None."""
@@ -48,8 +50,8 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
     """One requirement of a quorum, such as R or PW.
 
     Attributes:
-        what: its name in an error.
-        count: how many must answer.
+        what: the requirement's name in error messages.
+        count: the number of replies required.
         of_primaries: stand-ins do not count.
         among: only these primaries and their stand-ins count; None if all do.
         machines: the machine of each node, if distinct machines are counted.
@@ -62,7 +64,7 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
     machines: Mapping[NodeId, str] | None = None
 
     def count_acks(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
-        """How many answers from `nodes` count towards this requirement."""
+        """How many replies from `nodes` count towards this requirement."""
         if self.among is not None:
             nodes = {node for node in nodes if (stands_in_for.get(node) or node) in self.among}
         if self.of_primaries:
@@ -71,7 +73,7 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
 
 
 class Shortfall(NamedTuple):
-    """The requirement that a quorum missed, for the error."""
+    """The requirement that a request failed to meet, for use in the error message."""
 
     what: str
     needed: int
@@ -79,7 +81,7 @@ class Shortfall(NamedTuple):
 
 
 class MinAcks(Struct, frozen=True):
-    """A quorum reduced to one rule: any `count` primaries among `required_nodes` must answer.
+    """A quorum reduced to one rule: any `count` primaries among `required_nodes` must reply.
 
     If `required_nodes` is None, every primary counts.
     """
@@ -93,7 +95,7 @@ def first_unmet_requirement(
     nodes: Set[NodeId],
     stands_in_for: StandIns = _NO_STAND_INS,
 ) -> Shortfall | None:
-    """The first requirement that answers from `nodes` do not meet; None if they are a quorum."""
+    """The first requirement that replies from `nodes` do not meet; None if they form a quorum."""
     for requirement in requirements:
         if (got := requirement.count_acks(nodes, stands_in_for)) < requirement.count:
             return Shortfall(requirement.what, requirement.count, got)
@@ -142,7 +144,7 @@ def require_in_each_replica_set(
 ) -> list[QuorumRequirement]:
     """Scale requirements that are given for `n` replicas to each replica set.
 
-    For a sloppy quorum, a set needs no more answers than it has nodes or stand-ins in
+    For a sloppy quorum, a set needs no more replies than it has nodes or stand-ins in
     `sloppy_slots`.
     """
     if not sets:
@@ -165,7 +167,7 @@ def majority_requirements(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequ
 
 
 def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
-    """Reduce the requirements to one count of answers, for the fast path of batched requests.
+    """Reduce the requirements to a single reply count, for the fast path of batched requests.
 
     Returns None if distinct machines are required, which only a `Tally` can count.
     """
@@ -183,9 +185,9 @@ def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
 def min_acks_outside_move(
     quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool
 ) -> int | None:
-    """How many primaries must answer to meet a quorum, for a partition that is not moving.
+    """How many primaries must reply to meet a quorum, for a partition that is not moving.
 
-    Returns None if the answers must come from distinct machines.
+    Returns None if the replies must come from distinct machines.
     """
     if nodes_share_machines and quorum.node_confirms > 1:
         return None
@@ -222,7 +224,7 @@ def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, 
 
 
 def _counted(sets: Sets, sloppy_slots: Slots) -> list[tuple[Set[NodeId], int]]:
-    """The replica sets that need a quorum, each with the most answers that it can supply."""
+    """The replica sets that need a quorum, each with the maximum number of replies it can give."""
     filled = {stands_in_for or node for node, stands_in_for in sloppy_slots}
     if not filled:
         return [(nodes, len(nodes)) for nodes in sets]

@@ -1,7 +1,7 @@
 """Counts the replies to a request against its quorum requirements (`requirements.py`).
 
-A verdict is *pending*, *met* or *lost*. A request is lost as soon as success from every silent node
-would still be too few, so it fails at once and not at its deadline.
+A quorum is *pending*, *met* or *lost*. It is lost as soon as it could not be met even if every
+outstanding node succeeded, so the request fails immediately rather than at its deadline.
 """
 
 import enum
@@ -74,7 +74,7 @@ class Tally:
         self.good.add(node)
 
     def record_failure(self, node: NodeId) -> None:
-        """Record that a node refused, disconnected or timed out. It cancels an earlier success."""
+        """Record a rejection, disconnect or timeout. This cancels the node's earlier success."""
         self._waiting.discard(node)
         self.good.discard(node)
 
@@ -85,7 +85,7 @@ class Tally:
 
     @property
     def all_replied(self) -> bool:
-        """Whether every node that was asked has answered."""
+        """Whether every node that was asked has replied."""
         return not self._waiting
 
     @property
@@ -100,7 +100,7 @@ class Tally:
         )
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
-        """The requirement to name in the error: the first unmet one of the failed replica set.
+        """The requirement to report in the error: the first unmet one in the failed replica set.
 
         Args:
             before_sending: nothing was sent yet, so count the nodes that could be asked.
@@ -139,11 +139,11 @@ class Tally:
         return min(requirement.count_acks(nodes, self._stands_in_for), len(primaries))
 
     def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
-        """The nodes whose answers may count towards a requirement."""
+        """The nodes whose replies may count towards a requirement."""
         return self.good
 
     def _counted_nodes(self, _requirement: QuorumRequirement) -> Set[NodeId]:
-        """The nodes whose answers already count, whatever the others will reply."""
+        """The nodes whose replies already count, regardless of how the others reply."""
         return self.good
 
     def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
@@ -151,7 +151,7 @@ class Tally:
         return self._waiting | self._answered(requirement)
 
     def _in(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
-        """Those `nodes` that are in the replica set `among`, or stand in for one of it."""
+        """The subset of `nodes` that are in the replica set `among`, or stand in for a member."""
         if among is None:
             return nodes
         return {node for node in nodes if (self._stands_in_for[node] or node) in among}
@@ -161,15 +161,16 @@ class Tally:
 
 
 class ReadTally(Tally):
-    """The tally of a read, which also decides when "not found" counts as an answer.
+    """The tally of a read, which also decides when "not found" counts towards the quorum.
 
-    While a primary is awaited, a stand-in's "not found" does not count, and its value counts only
-    together with a primary's reply. Otherwise two fast stand-ins could outvote the one slow primary
-    that has the newest value.
+    While a primary's reply is outstanding, a stand-in's "not found" does not count, and its value
+    counts only together with a primary's reply. Otherwise two fast stand-ins could outvote the one
+    slow primary that has the newest value.
 
-    Without `notfound_ok`, "not found" does not count from the *judges*: all replicas, or during a
-    move the old set. New replicas are still copying, so a key missing there means nothing. But the
-    judges alone cannot declare a key missing: the new set may have writes that they lack.
+    With `notfound_ok` off, "not found" does not count if it comes from one of the *judges*. These
+    are normally all replicas, but during a move only the old set: the new replicas are still
+    copying, so a key that is missing there proves nothing. Even so, the judges alone cannot declare
+    a key missing, because the new set may have writes that they lack.
     """
 
     def __init__(
@@ -192,7 +193,7 @@ class ReadTally(Tally):
         self._failed: set[NodeId] = set()
 
     def record_not_found(self, node: NodeId) -> None:
-        """Record that a node answered "not found"."""
+        """Record that a node replied "not found"."""
         self._waiting.discard(node)
         self._missing.add(node)
 
@@ -201,9 +202,9 @@ class ReadTally(Tally):
         self._failed.add(node)
 
     def count_as_stand_in(self, node: NodeId, *, has_key: bool) -> None:
-        """Count the answer of a primary that has lost its disk as if it came from a stand-in.
+        """Count the reply of a primary that has lost its disk as if it came from a stand-in.
 
-        The answer was first recorded as a failure, which this takes back.
+        The reply was initially recorded as a failure, which this reverts.
         """
         self._failed.discard(node)
         self._stands_in_for[node] = node
@@ -225,7 +226,7 @@ class ReadTally(Tally):
 
     @property
     def may_answer_not_found(self) -> bool:
-        """Whether a read that missed its quorum may answer "not found" instead of an error.
+        """Whether a read that missed its quorum may return "not found" instead of an error.
 
         The caller must still check that the nodes with the key hold only tombstones.
         """
@@ -233,11 +234,11 @@ class ReadTally(Tally):
 
     @property
     def failed_only_by_not_found(self) -> bool:
-        """Whether the read missed its quorum only because no node that answered has the key."""
+        """Whether the read missed its quorum only because no node that replied has the key."""
         return not self.good and self.may_answer_not_found
 
     def _not_found(self) -> Set[NodeId]:
-        """The replicas whose "not found" does not count as an answer, as `notfound_ok` is off."""
+        """The replicas whose "not found" reply does not count, because `notfound_ok` is off."""
         return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
 
     def _has_uncounted_not_found(self) -> bool:
@@ -261,7 +262,7 @@ class ReadTally(Tally):
 
     def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
         judges, nodes = self._judges, super()._possible(requirement)
-        # Wait for the last answer, to distinguish a missing key from one on too few nodes.
+        # Wait for the last reply, to distinguish a missing key from one on too few nodes.
         is_open = self._has_uncounted_not_found() and not self._in(judges, self.good)
         if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:
             return nodes | self._missing

@@ -1,21 +1,22 @@
-"""Assigns partitions to nodes after any change of the members.
+"""Assigns partitions to nodes after a membership change.
 
-Every partition has an explicit list of replicas. A change of members moves few copies besides those
-that must move. The result depends only on the arguments, so a plan is committed as it was shown.
+Every partition has an explicit list of replicas. A membership change moves few copies beyond those
+that have to move. The result depends only on the arguments, so a plan is committed exactly as it
+was previewed.
 
-1. Each node has a fair share of the copies. Its load may be the whole number below or above.
+1. Each node has a fair share of the copies. Its load may be that share rounded up or down.
 2. A copy on a node that left, or that breaks the spread over machines and zones, leaves an empty
    slot.
 3. Nodes with too few copies take empty slots first, then slots of nodes with too many.
 4. Where no single transfer of a slot helps, a chain of them may: A takes a slot from B, which takes
-   one from C. Breadth-first search finds the shortest chain, or that there is none.
+   one from C. Breadth-first search finds the shortest chain, or shows that there is none.
 5. The same search reorders the lists until the first k slots are shared fairly too, for each k.
 
-Each transfer and each chain brings a load closer to its bounds and none further away, so they end.
-The result is stable: in a second run, all loads are within their bounds or beyond the reach of any
-chain.
+Each transfer and each chain brings a load closer to its bounds and none further away, so the
+algorithm terminates. The result is stable: in a second run, all loads are within their bounds or
+beyond the reach of any chain.
 
-The work grows with the number of partitions. So if there are far more partitions than the members
+The work grows with the number of partitions. If there are far more partitions than the members
 need, only the first ones are assigned, and the others repeat that pattern.
 """
 
@@ -42,7 +43,7 @@ _OWNED_MIN = 32
 """The minimum size of an assignment that is repeated to cover a ring with many partitions.
 
 It has at least `_PERIOD_MIN` partitions, and the node with the lowest weight owns at least
-`_OWNED_MIN` of them. That node's load is then within 1 % of its share with three replicas.
+`_OWNED_MIN` of them. That node's load is then within 1% of its share with three replicas.
 """
 
 _ReplicaSlot = tuple[int, int]
@@ -54,8 +55,8 @@ class MemberWeightAndDomains(NamedTuple):
 
     Attributes:
         weight: relative to other members, at least 1.
-        zone: nodes of one zone may fail together.
-        machine: nodes of one machine always fail together.
+        zone: nodes in the same zone may fail together.
+        machine: nodes on the same machine always fail together.
     """
 
     weight: int = 1
@@ -66,13 +67,14 @@ class MemberWeightAndDomains(NamedTuple):
 def assign_partitions(
     now: Sequence[Replicas], members: Mapping[NodeId, MemberWeightAndDomains], copies: int
 ) -> list[Replicas]:
-    """Who should hold each partition, given who holds it now.
+    """Compute the replicas of each partition, starting from the current assignment.
 
     Every partition gets `copies` members, or all if there are fewer. They are on as many machines
     and zones as possible, and so are the first k of them, for each k.
 
     Args:
-        now: the replicas of each partition. They may be too few, too many, or members no more.
+        now: the current replicas of each partition. A list may be too short or too long, or include
+            former members.
         members: the nodes that may hold partitions.
         copies: the number of replicas of each partition, at least 1.
     """
@@ -109,7 +111,7 @@ def _repeating_period(now: Sequence[Replicas], length_min: int) -> Sequence[Repl
 def _vacate_slots(rows: list[list[int]], table: ReplicaSlotTable) -> None:
     """Give each partition k replica slots, and empty the slots of nodes that may not stay.
 
-    Where one of several nodes has to go, it is the most loaded one.
+    If one of several nodes must give up its slot, the most loaded node does.
     """
     for row in rows:
         slots = (row + [table.nobody] * table.k)[: table.k]

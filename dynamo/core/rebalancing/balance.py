@@ -1,6 +1,6 @@
 """Computes each node's fair load, and moves replica slots between nodes to reach it.
 
-Nodes are numbers here. A row is the list of nodes that hold one partition.
+In this module, nodes are identified by number. A row is the list of nodes that hold one partition.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -57,10 +57,10 @@ class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -> Placement:
-    """The next placement, in which these changes begin.
+    """Compute the next placement, which starts to apply these changes.
 
     Raises:
-        BadRequest: they cannot be done, or would cost data.
+        BadRequest: the changes are invalid, or would lose data.
     """
     placement = survey.placement
     _check_names(changes, survey)
@@ -85,10 +85,10 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
 
 
 def check_voter_quorum(survey: ClusterMoveProgress) -> None:
-    """Check that enough voters answer to agree on the next placement now.
+    """Check that enough voters are reachable to agree on the next placement.
 
     Raises:
-        BadRequest: too few answer, or the first placement is not agreed yet.
+        BadRequest: too few voters replied, or the first placement has not been agreed yet.
     """
     voters = survey.placement.voters
     if not survey.has_voter_quorum:

@@ -58,10 +58,10 @@ class MoveProgress:
         failing: the members that it cannot reach, or from which its last attempt to copy failed.
         is_empty: it is leaving the cluster, holds no data, and accepts no more.
         is_undecided: it has accepted a proposed placement, and has not heard whether it was chosen.
-        refills: it lost its disk, and may not have all its data back.
+        refills: it lost its disk, and may not have recovered all of its data.
         facts: the hash of all gossiped cluster metadata that it knows.
         held_bytes: the size of its data.
-        room_bytes: how much more fits on its disk.
+        room_bytes: the free space on its disk.
     """
 
     epoch: int
@@ -83,7 +83,7 @@ class MoveProgress:
 
 
 def encode_progress(progress: MoveProgress) -> bytes:
-    """A node's progress in msgpack."""
+    """Encode a node's progress as msgpack."""
     told = {field.name: getattr(progress, field.name) for field in fields(progress)}
     told |= {"seat": progress.seat.msgpack_fields(), "failing": sorted(progress.failing)}
     return msgspec.msgpack.encode(told)
@@ -223,7 +223,7 @@ class ClusterMoveProgress:
 
     @property
     def remembers_votes(self) -> dict[NodeId, bool]:
-        """For each Paxos voter that has answered, whether it still has the disk with its votes."""
+        """For each Paxos voter that has replied, whether it still has the disk with its votes."""
         return {
             node: self.placement.remembers_votes(node, self.progress_by_node[node].seat.voter)
             for node in self.placement.voters & self.progress_by_node.keys()
@@ -231,7 +231,7 @@ class ClusterMoveProgress:
 
     @property
     def has_voter_quorum(self) -> bool:
-        """Whether enough voters have answered to decide the next placement."""
+        """Whether enough voters have replied to decide the next placement."""
         return is_quorum(self.remembers_votes, self.placement.voters, self.removed)
 
     def incomplete_replicas(self, partition: int) -> list[NodeId]:

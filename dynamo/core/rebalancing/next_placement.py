@@ -1,4 +1,4 @@
-"""The next placement that a cluster needs without an operator asking for it."""
+"""Computes the placement changes that a cluster makes automatically, without an operator."""
 
 from collections.abc import Collection, Iterable, Mapping
 
@@ -24,13 +24,13 @@ def next_automatic_placement(
 
     Args:
         survey: the current placement, and the nodes' progress reports.
-        n_vals: the numbers of replicas that the properties ask for.
+        n_vals: the replication factors configured in the bucket properties.
         may_admit: whether to admit new nodes now, rather than wait for more to arrive.
         may_switch_some: whether to switch the copied partitions to their new replicas, in a new
             epoch, while others are still being copied.
         overdue: joining nodes that have been unreachable for too long. They are set to wait, and
             get no partitions.
-        wave_bytes_max: the most data that one node has to copy in one wave.
+        wave_bytes_max: the maximum amount of data that one node copies in one wave.
     """
     placement = survey.placement
     after = _next_placement(
@@ -134,8 +134,8 @@ def has_avoidable_shared_machine(
 def _is_misassigned(placement: Placement, members: dict[NodeId, PlacementMember]) -> bool:
     """Whether a rebalance is needed.
 
-    That is so if a partition is assigned to a node that should hold none, or to too few nodes or
-    machines.
+    This is the case if a partition is assigned to a node that should hold none, or to too few nodes
+    or machines.
     """
     staying = _staying_nodes(members)
     copies = min(placement.n_max, len(staying))

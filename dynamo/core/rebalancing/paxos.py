@@ -1,31 +1,30 @@
-"""Agreement: a majority of voters decides one value per epoch (Lamport, Paxos Made Simple).
+"""Consensus: a majority of voters decides one value per epoch (Lamport, Paxos Made Simple).
 
 A proposer asks all voters twice, under one ballot: to promise that ballot, then to accept a value.
-A voter that has promised a ballot refuses all lower ones. If a promise comes with a value that was
+A voter that has promised a ballot rejects all lower ones. If a promise comes with a value that was
 accepted before, the proposer must propose that value instead of its own. Any node may propose, and
-several at once do no harm: at worst they outbid each other and must try again.
+concurrent proposers are safe: at worst they outbid each other and have to retry.
 
 Why two different values are never decided:
 
 1. Let v be decided: a majority has accepted it under ballot b. Suppose that other values were
    proposed under ballots above b, and let c be the lowest of these ballots.
 2. A majority promised c before its value was proposed. The two majorities share a voter. It
-   accepted v before it promised c, because afterwards it would have refused b.
+   accepted v before it promised c, because afterwards it would have rejected b.
 3. So the proposer of c heard of a value accepted under b or above. Only v was proposed from b up to
    c, so the value with the highest ballot was v, and c proposed v. This contradicts 1.
 
-The proof needs three things from the caller:
+The proof relies on three guarantees from the caller:
 
 * A voter's `AcceptorState` is on disk before its vote is sent.
-* A ballot has one proposal. A node takes its ballots from `AcceptorState.next_ballot` and, before
-  it asks others, votes on its own request and has that on disk, even if it is not one of the
-  voters.
-* All proposers of an epoch know the same voters: those in the placement of the epoch before.
+* A ballot is used for only one proposal. A node takes its ballots from `AcceptorState.next_ballot`.
+  Before asking other nodes, it votes on its own request and stores that vote on disk, even if it is
+  not one of the voters.
+* All proposers of an epoch know the same voters: those in the placement of the previous epoch.
 
-A voter that lost its disk does not count towards a majority. So that a cluster outlives the loss of
-half its machines, the votes of all voters that are not removed, taken together, are a quorum too.
-They share a voter with every majority, unless all of that majority were removed or have lost their
-disks.
+A voter that has lost its disk does not count towards a majority. To let a cluster survive the loss
+of half its machines, the set of all voters that have not been removed also forms a quorum. This set
+intersects every majority, unless all voters in that majority were removed or have lost their disks.
 """
 
 from collections.abc import Collection, Mapping, Set
@@ -37,7 +36,7 @@ from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import CodecError
 
 NUMBER_MAX: Final = 2**48
-"""The highest epoch, and the highest number of a ballot."""
+"""The maximum epoch and ballot number."""
 
 
 class Ballot(NamedTuple):
@@ -53,16 +52,16 @@ class Ballot(NamedTuple):
 
 
 NO_BALLOT: Final = Ballot(0, NodeId(""))
-"""Below all valid ballots."""
+"""A sentinel that sorts below all valid ballots."""
 
 
 class VoteRequest(NamedTuple):
-    """What a proposer asks of every voter.
+    """The request that a proposer sends to every voter.
 
     Attributes:
         epoch: the epoch to decide.
         ballot: the proposal's ballot.
-        value: None asks for a promise, a value asks to accept it.
+        value: None to request a promise (phase 1), or the value to accept (phase 2).
     """
 
     epoch: int
@@ -71,11 +70,11 @@ class VoteRequest(NamedTuple):
 
 
 class Vote(NamedTuple):
-    """A voter's answer.
+    """A voter's reply.
 
     Attributes:
-        promised: the highest ballot that it has promised. The answer is yes if this is the ballot
-            of the request, and no if it is higher.
+        promised: the highest ballot that the voter has promised. The vote is in favour if this is
+            the request's ballot, and against if it is higher.
         accepted: the ballot of the value that it accepted last; `NO_BALLOT` if none.
         value: that value; b"" if none.
     """
@@ -103,7 +102,7 @@ class AcceptorState(NamedTuple):
     def vote(self, request: VoteRequest) -> tuple["AcceptorState", Vote]:
         """Returns the new state to store, and the vote to send once that state is on disk.
 
-        Asked again, a voter gives the same answer, unless it has promised a higher ballot since.
+        A repeated request gets the same vote, unless a higher ballot was promised in between.
 
         Raises:
             ValueError: the ballot is invalid, or the request is for an earlier epoch. Such a
@@ -139,7 +138,7 @@ def decode_acceptor_state(data: bytes) -> AcceptorState:
     """The inverse of `encode_acceptor_state`.
 
     Raises:
-        CodecError: no voter can have made these promises.
+        CodecError: the data is not a valid acceptor state.
     """
     try:
         epoch, promised, accepted, value = msgpack.unpackb(data)
@@ -166,9 +165,9 @@ def _is_ballot_or_none(ballot: Ballot) -> bool:
 
 
 def is_quorum(answered: Mapping[NodeId, bool], voters: Set[NodeId], removed: Set[NodeId]) -> bool:
-    """Whether the voters that answered form a quorum.
+    """Whether the voters that replied form a quorum.
 
-    `answered` maps each to False if it has lost its disk, and with it its earlier votes.
+    `answered` maps a voter to False if it has lost its disk, and with it its earlier votes.
     """
     if 2 * sum(answered.values()) > len(voters):
         return True
@@ -178,15 +177,15 @@ def is_quorum(answered: Mapping[NodeId, bool], voters: Set[NodeId], removed: Set
 class Proposal:
     """One Paxos round, which tries to decide the placement of an epoch.
 
-    The caller sends `request` to all voters, and again to those that do not answer. It gives each
-    answer to `count_vote`, its own vote included, until `decided` is set or it gives up.
+    The caller sends `request` to all voters, and resends it to those that do not reply. It passes
+    each reply, including its own vote, to `count_vote` until `decided` is set or it gives up.
 
     Attributes:
-        request: what to ask now. It changes once, when a majority has promised.
-        decided: the value that a majority has accepted, which may be another than the proposed one;
-            None while there is none.
-        outbid: the highest competing ballot that made a voter refuse; None if none has refused.
-            This proposal may still succeed. A further proposal needs a ballot above that one.
+        request: the request to send. It changes once, when a majority has promised.
+        decided: the value that a majority has accepted, which may differ from the proposed value;
+            None until then.
+        outbid: the highest competing ballot that caused a rejection, or None. This proposal may
+            still succeed, but a retry needs a higher ballot.
     """
 
     def __init__(
@@ -208,15 +207,15 @@ class Proposal:
 
     @property
     def yes_vote_count(self) -> int:
-        """How many voters have said yes to `request`."""
+        """How many voters have voted in favour of `request`."""
         return len(self._votes)
 
     def count_vote(
         self, voter: NodeId, request: VoteRequest, vote: Vote, *, remembers: bool = True
     ) -> None:
-        """Count a voter's answer to `request`. `remembers` is False if it has lost its disk.
+        """Count a voter's reply to `request`. `remembers` is False if it has lost its disk.
 
-        Answers to an earlier request, repeated answers and answers of non-voters are ignored.
+        Replies to an earlier request, duplicate replies and replies from non-voters are ignored.
         """
         if request != self.request or voter not in self._voters:
             return

@@ -1,7 +1,7 @@
-"""What a change would do and how far a move is, for an operator to read.
+"""Reports for operators: the preview of a membership change, and the progress of a move.
 
 A *copy* is one replica of one partition: 256 partitions with N=3 are 768 copies. Sizes are
-estimates that assume all copies to be equally large.
+estimates that assume that all copies are the same size.
 """
 
 from collections import Counter
@@ -141,7 +141,7 @@ class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
-    """How far the current move is."""
+    """Summarize the progress of the current move."""
     placement, told = survey.placement, survey.progress_by_node
     behind = {
         partition: survey.incomplete_replicas(partition) for partition in sorted(placement.targets)
@@ -239,7 +239,7 @@ def partitions_without_live_copy(placement: Placement, told: Mapping[NodeId, Mov
 def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
     """For each partition, the nodes that hold its keys with the lowest `n_val`.
 
-    Nodes that are refilling a lost disk are omitted. If none is left, the next `n_val` is used.
+    Nodes that are rebuilding a lost disk are omitted. If none is left, the next `n_val` is used.
     """
     refilling = {node for node, progress in told.items() if progress.refills}
     return [
@@ -302,7 +302,7 @@ def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> l
 def _obstacles(
     survey: ClusterMoveProgress, partition: int, behind: list[NodeId]
 ) -> dict[NodeId, str]:
-    """The nodes that hold up a partition, each with its reason."""
+    """The nodes that block a partition's move, each with the reason."""
     told, old = (
         survey.progress_by_node,
         {*copy_sources_of(survey.placement, partition)} - survey.removed,

@@ -1,4 +1,4 @@
-"""The steps from one placement to the next.
+"""The transitions from one placement to the next.
 
     partition    settled {O} --> moving {O, M} --> settled {M}       switched
                                       |----------> settled {O}       given up
@@ -6,7 +6,7 @@
 
 O is a partition's old replica set, and M its new one. A partition that is queued for its move
 (`waves.py`) is still {O}. Every step keeps one of the sets of each partition, which the proof in
-`core/cluster/placement.py` needs. Any other order of a partition's nodes is a move too, since
+`core/cluster/placement.py` needs. Reordering a partition's nodes also counts as a move, since
 buckets with fewer replicas use only the first ones.
 """
 
@@ -31,7 +31,7 @@ Members = Mapping[NodeId, PlacementMember]
 def founding_placement(
     members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int
 ) -> Placement:
-    """The first placement of a new cluster, whose buckets have these numbers of replicas."""
+    """The first placement of a new cluster, with the replication factors in `ns`."""
     replicas = assign_partitions([()] * partitions, _member_loads(members), max(ns.values()))
     return replace(
         first_placement(members, replicas, born_ms=born_ms), counts=unchanging_replica_counts(ns)
@@ -91,14 +91,14 @@ def begin_rebalance(
 def replicas_after_replacement(
     replicas: Sequence[Replicas], successors: Mapping[NodeId, NodeId]
 ) -> list[Replicas]:
-    """Who holds each partition if some nodes replace others."""
+    """The replicas of each partition after substituting each replaced node's successor."""
     return [tuple(successors.get(node, node) for node in nodes) for nodes in replicas]
 
 
 def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
     """The next placement, in which partitions start moving to their `wanted` replicas.
 
-    All start at once, unless `split_into_waves` then queues some.
+    All moves start together, unless `split_into_waves` later queues some of them.
     """
     after = with_members(placement, members)
     targets = {

@@ -1,10 +1,10 @@
 """Splits a rebalancing into waves, so that only a few partitions are copied at a time.
 
 While a partition is copied it is *joint*: it has an old and a new replica set. Each request to a
-joint partition needs a further replica and a second quorum, for as long as the copying takes. Its
-deleted keys are not collected, and a new replica that is down causes hints. So a partition is joint
-only while it is being copied, or will be soon. The others are *queued*: their new replicas are
-decided, but the old ones serve alone.
+joint partition needs an extra replica and a second quorum, for as long as the copying takes. Its
+deleted keys are not collected, and a new replica that is down causes hints. A partition is
+therefore joint only while it is being copied, or will be soon. The others are *queued*: their new
+replicas are decided, but the old ones serve alone.
 
 A partition with large collections also stays queued until its new replicas have their chunks, since
 until then they could not acknowledge writes of these keys.
@@ -26,29 +26,29 @@ from dynamo.core.rebalancing.move_progress import (
 )
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
-"""The most data that one node copies in one wave of a move.
+"""The maximum amount of data that one node copies in one wave of a move.
 
 Each wave needs a new epoch, and copying this much takes longer than agreeing on one, even on an
 idle node.
 """
 
 WAVE_COPIES_MIN: Final = 4
-"""The fewest partitions that a wave allows one node to copy.
+"""The minimum number of partitions that a wave allows one node to copy.
 
-It is more than a node copies at once, so the node stays busy while finished copies wait for the
-next epoch.
+This exceeds the number that a node copies concurrently, so the node stays busy while finished
+copies wait for the next epoch.
 """
 
 
 def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: int) -> Placement:
     """Queue the partition moves in `after` that exceed the current wave or must wait for chunks.
 
-    Partitions that cannot be copied now have a wave of their own, and hold up no others.
+    Partitions that cannot be copied now form a separate wave, so they do not block the others.
 
     Args:
         after: the proposed next placement.
         survey: the current placement, and the nodes' progress reports.
-        bytes_max: the most data that one node has to copy in one wave.
+        bytes_max: the maximum amount of data that one node copies in one wave.
     """
     before = survey.placement
     copies_max = max(
@@ -94,7 +94,7 @@ def _awaits_chunks(after: Placement, partition: int, survey: ClusterMoveProgress
         return False
     # When a dead node is replaced, wait for the chunks only if that keeps writes working. It makes
     # no difference if the live replicas are a majority of the new replica set too (writes work
-    # anyway), or are no majority of the old set (writes fail anyway).
+    # anyway), or are not a majority of the old set (writes fail anyway).
     live = copy_sources_of(after, partition)
     if len(live) < len(old) and (
         len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))

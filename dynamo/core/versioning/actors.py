@@ -1,14 +1,14 @@
-"""Actors: the random ids with which this process makes dots, the (actor, counter) of each write.
+"""Actors: the random ids from which this process mints dots, the (actor, counter) of each write.
 
-Two rules keep dots safe. A dot never names two writes. And no dot is minted from a state that lacks
-an earlier dot of the same actor: a clock has one counter per actor, which means "seen up to here",
-so the later dot would declare the earlier value gone (`core/versioning/siblings.py`; Riak lost data
-this way in the kv679 family of bugs).
+Two rules keep dots safe. First, a dot never identifies two writes. Second, a dot is never minted
+from a state that lacks an earlier dot of the same actor. A clock has one counter per actor, which
+means "seen up to here", so the later dot would mark the earlier value as superseded (see
+`core/versioning/siblings.py`; Riak lost data this way in the kv679 family of bugs).
 
-So a process that may have lost a key's state takes a new random actor, and so does every new
-process. Actors are never written down: after a lost log tail, a wiped disk or a restored backup
-there is nothing to reuse, whereas a count of process starts on that disk would be rolled back with
-the disk, and repeat.
+Every new process, and any process that may have lost a key's state, therefore takes a new random
+actor. The current actor is never persisted, so it cannot be reused after a lost log tail, a wiped
+disk or a restore from backup. A persistent count of process starts would be rolled back with the
+disk, and would then repeat.
 
 An actor costs 20 bytes in the clock of each key that it writes, so a new one is taken only when
 state may have been lost, not for each write.
@@ -25,14 +25,14 @@ actor's node (`core/reports/dots.py`). Only reports do that: with M members, M i
 match a member by chance (twice as many in a region), and are then shown without a node or, if they
 belong to no member, with a wrong one.
 
-The checksum is short because it takes the place of random bits. Two actors of one node are equal
-with a chance of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes that
-take 100 actors each. Actors that are created to write just one key are far more numerous, and
+The checksum is short because it takes the place of random bits. Two actors of the same node collide
+with a probability of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes
+that take 100 actors each. Actors that are created to write just one key are far more numerous, and
 always have 48 random bits.
 
 A touch (a change of expiry, `core/objects/touches.py`) derives its actor id by adding a counter to
-its node's actor id. So its node can be found until that addition carries into the checksum bytes.
-The actors of imports and restores belong to no node.
+its node's actor id. Its node can still be identified until that addition carries into the checksum
+bytes. The actors of imports and restores belong to no node.
 """
 
 from collections.abc import Callable

@@ -1,6 +1,6 @@
 """The preconditions of a request, such as `If-Match`, and how the key's coordinator checks them.
 
-The rules are those of RFC 9110, section 13. `docs/design/conditions.md` has the design.
+The rules are those of RFC 9110, section 13. See `docs/design/conditions.md` for the design.
 """
 
 import enum
@@ -16,7 +16,7 @@ from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
 
 ANY_TAG: Final = "*"
-"""Stands for every ETag in `Condition.if_match` and `Condition.if_none_match`."""
+"""Matches any ETag in `Condition.if_match` and `Condition.if_none_match`."""
 
 _TAG_OF_DOT: Final = 0
 _TAG_OF_CONTEXT: Final = 1
@@ -55,7 +55,7 @@ class ResourceState(NamedTuple):
     """The state of an object that conditions are checked against.
 
     Attributes:
-        exists: whether it has a value that is no tombstone.
+        exists: whether the object has a value other than a tombstone.
         tag: the ETag of the value, or of all siblings together, without quotes.
         modified_at_ms: when its newest value was written; conditions compare whole seconds.
         contexts: the contexts that name exactly this version.
@@ -68,7 +68,7 @@ class ResourceState(NamedTuple):
 
 
 class Mismatch(enum.Enum):
-    """The part of a condition that does not hold. Nodes send each other these numbers."""
+    """The part of a condition that failed. The numbers are used on the wire."""
 
     IF_NOT_MODIFIED = 1
     CONTEXT = 2
@@ -126,7 +126,7 @@ def condition_in_consistent_bucket(
 
 
 def etag_of_dot(dot: Dot) -> str:
-    """The ETag of one value. It is made from the dot, so all nodes give the same."""
+    """The ETag of one value. It is derived from the dot, so it is the same on all nodes."""
     return _hash_tag(dot.actor + dot.counter.to_bytes(8, "big"), _TAG_OF_DOT)
 
 

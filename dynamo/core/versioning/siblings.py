@@ -12,8 +12,9 @@ Tracking for Eventually Consistent Stores", DAIS 2014):
     a      5        v5, v4       a1 .. a5 were seen; a1 .. a3 are gone, a4 and a5 are live
     b      2                     b1 and b2 were seen and are gone
 
-The dots seen of an actor always run from 1 without a gap, and so do the dots that are gone. Two
-numbers per actor describe both. They only grow, and a merge takes the larger of each.
+For each actor, the dots that were seen always form a contiguous range starting at 1, and so do the
+dots that are gone. Two numbers per actor therefore describe both ranges. They only increase, and a
+merge takes the maximum of each.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,7 @@ Context = Mapping[Actor, int]
 """The dots that a client has seen: per actor, all up to and including this counter."""
 
 WHOLE_CONTEXT_ACTORS_MAX = 256
-"""The most actors in a full context. Above this, a client gets the shorter `ShortContext` form.
+"""The maximum number of actors in a full context. Above this, clients get a `ShortContext`.
 
 256 actors take 5.5 KB in a header, and many clients and proxies accept at most 8 KiB.
 """
@@ -56,7 +57,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
     """The state of one key on one replica. Immutable; the values are opaque here.
 
     `len()` is the number of live values. A state without live values is falsy, but may still record
-    replaced dots. So test `is_empty` to find out whether the key is unknown.
+    replaced dots. Use `is_empty` to find out whether the key is unknown.
 
     Attributes:
         entries: value i of the entry (counter, values) has the dot (actor, counter - i).
@@ -144,16 +145,16 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
 
         The caller guarantees that `self` has seen every dot of `actor` on this key whose value may
         still be live anywhere. A node that lost such a state, dropped it (handoff, delivered hint)
-        or failed to store one that it had already sent must write as a new actor. As the old actor
-        it would declare those values gone.
+        or failed to store one that it had already sent must write as a new actor. Writing as the
+        old actor would mark those values as superseded.
 
         Args:
-            actor: mints the dot.
+            actor: the actor that mints the dot.
             value: the bytes to store, which are not interpreted here.
             context: what the client has seen; empty if nothing.
             minted_count: number of dots that `actor` has minted so far, on all keys. All its
-                counters are at most this, unless a client made up a context. Counting dots instead
-                of taking the highest counter confines such a false context to its own key.
+                counters are at most this, unless a client forged a context. Counting dots instead
+                of taking the highest counter confines a forged context to its own key.
         """
         entries = {**self.entries, **_superseded(self.entries, context)}
         counter, values = entries.get(actor, _UNSEEN)
@@ -195,7 +196,7 @@ class DottedVersionVector:
         return DottedVersionVector(entries=merged)
 
     def superseded_dots(self) -> Context:
-        """The dots that were seen and are not live any more."""
+        """The dots that were seen and are no longer live."""
         return {actor: gone for actor, (_, gone) in self.entries.items() if gone}
 
     def has_seen(self, context: Context) -> bool:
@@ -227,7 +228,7 @@ class DottedVersionVector:
 
 
 def join_contexts(one: Context, other: Context) -> Context:
-    """The context that covers what either covers."""
+    """The smallest context that covers both contexts."""
     if not other:
         return one
     both = dict(one)

@@ -16,8 +16,8 @@ cluster's time. A serial is a process's counter, and an update's base is the hig
 
 A *ballot* is the lowest stamp that a write may get. The read before the write sends it to the
 replicas. The ballot of an ordered update has a root just above the *floor*, the replicas' lower
-bound for new stamps (`storage/promises.py`). So it is above the stamps of all garbage-collected
-keys.
+bound for new stamps (`storage/promises.py`). It is therefore above the stamps of all
+garbage-collected keys.
 
 A value without a stamp comes from a merging (eventually consistent) database or an earlier feature
 level. It is never hidden by a stamp, and neither is the value with another cluster's highest stamp.
@@ -70,11 +70,11 @@ class OrderPosition(Struct, gc=False):
     is_settled: bool = False
 
     def can_skip_restamping(self, *, deletes: bool) -> bool:
-        """Whether an update that changes nothing may answer without writing a new stamp.
+        """Whether an update that changes nothing may reply without writing a new stamp.
 
         A failed write of an earlier Paxos term (round) may remain on one replica. If that write
         could still replace the value that was read (`base`) without being derived from it, the
-        answer would be wrong. A delete must also outrank failed writes derived from `base`, and
+        reply would be wrong. A delete must also outrank failed writes derived from `base`, and
         failed SETs up to the floor (the replicas' lower bound for new stamps).
         """
         if self.is_settled and self.base and not deletes:
