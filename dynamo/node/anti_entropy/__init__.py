@@ -1,1 +1,1 @@
-"""Finds and repairs the differences between replicas, by their hash trees (Dynamo 4.7)."""
+"""Finds and repairs differences between replicas, using their hash trees (Dynamo 4.7)."""

@@ -1,11 +1,10 @@
 """Anti-entropy: compares this node's data with its peers', and repairs differences (Dynamo 4.7).
 
-At an interval, and immediately after a node returns or a partition move ends, this node compares
-its hash trees with those of the next peer that it shares partitions with (`comparison.py`). For
-each key that differs, both clocks are read, and each side is sent what it lacks. This finds
-everything that hints and read repair have missed, and restores keys whose records are damaged or
-lost. A node that is getting its missing data in bulk is left alone meanwhile
-(`stores/catch_up.py`).
+Periodically, and immediately after a node returns or a partition move ends, this node compares its
+hash trees with those of the next peer that it shares partitions with (`comparison.py`). For each
+key that differs, both clocks are read, and each side is sent what it lacks. This finds everything
+that hints and read repair have missed, and restores keys whose records are damaged or lost. A node
+is skipped while it is receiving its missing data in bulk (`stores/catch_up.py`).
 
 A key's state is sent in the event loop iteration in which it is read, and merged in the iteration
 in which it arrives. Tombstone collection relies on this: no old state may be kept in memory.
@@ -49,10 +48,10 @@ from dynamo.rpc.messages.replicas import ReplicaGet
 log = logging.getLogger(__name__)
 
 KEYS_AT_ONCE = 16
-"""Number of keys that are repaired at the same time."""
+"""Number of keys that are repaired concurrently."""
 
 KEYS_MAX = 10_000
-"""The most keys per anti-entropy exchange with one peer. The rest waits for the other peers."""
+"""Maximum keys per exchange with one peer. The rest wait until the other peers have had a turn."""
 
 EXCHANGE_S_MAX = 60.0
 """Time limit for an anti-entropy exchange, so that a slow one does not keep other peers waiting."""
@@ -93,7 +92,7 @@ class AntiEntropy(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"anti-entropy": self.sync_with_next_peer}
 
-    # -- when ------------------------------------------------------------------------------------
+    # -- scheduling ------------------------------------------------------------------------------
 
     async def sync_with_next_peer(self) -> None:
         """Sync with the next peer. If no other peer is due, wait for the interval or an event."""
@@ -209,11 +208,10 @@ class AntiEntropy(Part):
         """Repair all keys that can be repaired.
 
         Raises:
-            PeerError: the peer is lost.
+            PeerError: the peer is unreachable.
             Overloaded: the peer or this node is overloaded.
         """
-        # Keys that are missing here are fetched in pages. If a page fails, each key is tried
-        # singly.
+        # Fetch locally missing keys in pages. If a page fails, each key is retried individually.
         with contextlib.suppress(ChunksMissing, CodecError, Overloaded, StorageError):
             lacking = [difference.key for difference in differences if not difference.ours]
             await self._pull(peer, lacking)
@@ -236,7 +234,7 @@ class AntiEntropy(Part):
                     raise outcome
 
     async def _repair(self, peer: NodeId, difference: Difference) -> None:
-        """Send each side what it lacks of a key.
+        """Send each side the versions of a key that it lacks.
 
         Raises:
             DynamoError: the peer or the disk failed.

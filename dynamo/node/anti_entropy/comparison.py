@@ -1,9 +1,10 @@
-"""Compares two replicas by their hash trees (Dynamo 4.7).
+"""Compares two replicas using their hash trees (Dynamo 4.7).
 
-First the roots are compared, for all shared partitions at once. Nearly always they are equal, and
-one hash was enough. Otherwise the trees are compared level by level down to the leaves that differ,
-and then the keys below these leaves with their digests. Both sides are asked in the same way. So a
-node can compare itself with another node, or two other nodes with each other.
+The comparison starts with a single root hash over all shared partitions. The roots are almost
+always equal, which ends the comparison. Otherwise the trees are compared level by level down to the
+leaves that differ, and then the keys and digests below those leaves are compared. Both sides are
+queried through the same interface, so a node can compare itself with a peer, or two peers with each
+other.
 """
 
 from bisect import bisect_left
@@ -25,9 +26,9 @@ from dynamo.storage.tree_index import TreeEntry
 from dynamo.storage.trees import MerkleTrees
 
 NODES_MAX = 256
-"""The most hash tree nodes whose digests one message asks for.
+"""The maximum number of hash tree nodes whose digests one message requests.
 
-An answer takes 0.2 ms, and up to 2.5 ms if each digest covers half the leaves of a partition.
+A reply takes 0.2 ms to compute, or up to 2.5 ms if each digest covers half of a partition's leaves.
 """
 
 LISTED_NODES_MAX = 128
@@ -35,7 +36,7 @@ KEYS_PAGE_MAX = 1000
 KEYS_PAGE_BYTES_MAX = 2**20
 
 BREADTH_MAX = 4096
-"""The most hash tree nodes compared per level. Later comparisons find the remaining differences."""
+"""The maximum number of tree nodes compared per level. Later comparisons find other differences."""
 
 _TRIES = 3
 
@@ -44,7 +45,7 @@ ANY_N = 3
 
 
 class HashTreeRequestHandler(Part):
-    """Answers requests for the digests and keys of this node's hash trees.
+    """Handles requests for the digests and keys of this node's hash trees.
 
     Attributes:
         catch_up_tracker: while it reports missing data arriving in bulk, peers' anti-entropy is
@@ -67,11 +68,11 @@ class HashTreeRequestHandler(Part):
         return {ReadTrees: self._on_read, ListTreeKeys: immediate_handler(self.list_keys)}
 
     def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
-        """Answer with hash tree digests: at once for anti-entropy, after a commit for a report.
+        """Reply with tree digests: immediately for anti-entropy, after a commit for a report.
 
-        The request of a divergence report is recognised by having no epoch. It waits because the
-        trees include uncommitted writes. If their commit fails, the trees are unloaded, and the
-        answer lists those partitions as absent.
+        A request from a divergence report is identified by its lack of an epoch. It waits because
+        the trees include uncommitted writes. If their commit fails, the trees are unloaded, and the
+        reply lists those partitions as absent.
         """
         answer = self.answer_digest_request(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
@@ -99,7 +100,7 @@ class HashTreeRequestHandler(Part):
     def tree_digests(self, request: ReadTrees) -> TreeDigests:
         """The requested digests of this node's hash trees.
 
-        Unlike `answer_digest_request`, it updates no metric.
+        Unlike `answer_digest_request`, this does not update any metric.
 
         Raises:
             BadRequest: the request is not valid.
@@ -143,9 +144,9 @@ class HashTreeRequestHandler(Part):
         return page.reply(more=page.is_full)
 
     def _is_deferred(self, request: ReadTrees | ListTreeKeys) -> bool:
-        """Whether to put off a comparison because this node is receiving missing data in bulk.
+        """Whether to defer a comparison because this node is receiving missing data in bulk.
 
-        Comparisons for a divergence report, whose requests have no epoch, are never put off.
+        Comparisons for a divergence report, whose requests have no epoch, are never deferred.
         """
         return request.epoch != ANY_EPOCH and self.catch_up_tracker.is_active
 
@@ -210,14 +211,14 @@ class _KeyPage:
 
 
 Ask = Callable[[ReadTrees | ListTreeKeys], Awaitable[Reply]]
-"""Sends a request to one of the two compared replicas. Raises DynamoError without an answer."""
+"""Sends a request to one of the two replicas. Raises `DynamoError` if there is no reply."""
 
 
 class Difference(NamedTuple):
     """A key whose state differs between the two sides.
 
     Attributes:
-        key: encoded.
+        key: the encoded key.
         ours: its digest on the first side; 0 if the key is missing there.
         theirs: the same for the second side.
     """
@@ -255,7 +256,7 @@ class TreeComparison:
             theirs: sends requests to the second side.
             n: number of replicas of the keys to compare.
             partitions: the partitions of which both are primaries for that n, in order.
-            partitions_in_all: number of partitions of the ring.
+            partitions_in_all: the total number of partitions in the ring.
             storage_key: gives the order of encoded keys, see `TreeIndex.storage_key`.
             turn: any number. It decides which differences come first, and which are omitted if
                 there are very many.
@@ -277,7 +278,7 @@ class TreeComparison:
         """The keys that differ, in pages. Keys that are being written may be among them.
 
         Raises:
-            DynamoError: a side did not answer, or its answer is not valid.
+            DynamoError: a side did not reply, or its reply is invalid.
         """
         roots = await self._roots()
         nodes = self._nodes
@@ -378,7 +379,7 @@ def validate_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
     """Return `reply` after checking that it answers this request for hash tree digests.
 
     Raises:
-        ProtocolError: it does not.
+        ProtocolError: the reply does not match the request.
     """
     if (
         not isinstance(reply, TreeDigests)

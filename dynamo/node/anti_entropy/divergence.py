@@ -1,9 +1,9 @@
-"""Reports whether all replicas are equal. One node asks all others and compares their answers.
+"""Reports whether all replicas are equal. One node queries all others and compares the replies.
 
-First it reads the roots of all hash trees from every node. If the roots of a partition differ, its
-replicas are compared in pairs. Writes that are still on their way cause false differences. So each
-key that was found is read twice, a moment apart: everything that any replica had at the first read,
-all replicas must have at the second.
+It first reads the root of every hash tree from every node. If the roots of a partition differ, its
+replicas are compared pairwise. In-flight writes cause false differences, so each differing key is
+read twice, a moment apart: whatever any replica had at the first read, all replicas must have at
+the second.
 """
 
 import asyncio
@@ -40,12 +40,12 @@ READ_AGAIN_S = 1.0
 KEYS_AT_ONCE = 32
 
 SUSPECTS_MAX = 2000
-"""The most differing keys that are read twice. Beyond that, whole partitions count as different."""
+"""The maximum number of keys that are read twice. Beyond it, whole partitions count as unequal."""
 
 _TRIES = 3
 
 _Roots = dict[int, dict[NodeId, int]]
-"""By partition, the root hash of each replica that answered."""
+"""The root hash of each replica that replied, by partition."""
 
 
 class DivergenceChecker:
@@ -126,10 +126,10 @@ class DivergenceChecker:
         return roots
 
     async def _roots_of(self, node: NodeId, n: int) -> dict[int, int]:
-        """By partition, a node's root hash, for those partitions that it can compare now.
+        """A node's root hash for each partition that it can currently compare.
 
         Raises:
-            DynamoError: the node did not answer.
+            DynamoError: the node did not reply.
         """
         in_all = self._view.ring.partitions
         held = [p for p in range(in_all) if node in self._primaries(p, n)]

@@ -1,7 +1,8 @@
 """Compares a key whose record was lost with all its other primaries (`storage/unverified_keys.py`).
 
-This restores a single key, as a *refill* restores a whole lost disk. All other primaries must be
-asked, because a write that this node has acknowledged and then lost may survive on only one.
+This restores a single key, just as a rebuild (*refill*) restores a whole lost disk. All other
+primaries must be asked, because a write that this node has acknowledged and then lost may survive
+on only one of them.
 """
 
 from collections.abc import Callable, Mapping, Sequence

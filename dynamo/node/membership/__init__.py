@@ -1,1 +1,1 @@
-"""The members of the cluster, which of them can be reached, and the facts that all nodes share."""
+"""Cluster membership, failure detection, and the gossiped facts that all nodes share."""

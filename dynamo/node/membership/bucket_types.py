@@ -1,19 +1,20 @@
 """Creates and activates bucket types. A type is activated only after every node knows it.
 
 A node that used a type unknown to others would store keys whose number of replicas and conflict
-policy the others do not know. So before a node activates a type, every node of the cluster must
-confirm that it has this version of the type on disk. A node that is down prevents this, because it
-might return without the type. Nodes that join at the same time are not missed: each confirmation
-lists all members that its node knows, and a joining node serves only after a node that knows it has
-sent it all gossiped facts (`node/membership/cluster_joiner.py`).
+policy the others do not know. Before a node activates a type, therefore, every node of the cluster
+must confirm that it has this version of the type on disk. A node that is down prevents this,
+because it might return without the type. Nodes that join at the same time are not missed: each
+confirmation lists all members that its node knows, and a joining node serves only after a node that
+knows it has sent it all gossiped facts (`node/membership/cluster_joiner.py`).
 
 Two nodes may activate a type at the same time. Each needs the other's confirmation, and a node that
-has activated a version accepts no other. So a type has only one set of properties once it is used.
+has activated a version rejects all other versions. A type therefore has only one set of properties
+once it is in use.
 
-Creating a type again, before it is active, needs all confirmations too. They include one from any
-node that is activating the old version. That node stops if it is asked before its activation is
-stored, and refuses if it is asked later. So an acknowledged creation is never lost to an activation
-of the old version.
+Re-creating a type that is not active yet also requires all confirmations, including one from any
+node that is activating the old version. That node abandons the activation if it is asked before the
+activation is stored, and rejects the request if it is asked later. An acknowledged creation is
+therefore never lost to an activation of the old version.
 """
 
 import asyncio
@@ -81,7 +82,7 @@ class BucketTypeManager(Part):
         return self._view.properties.active_flag_by_type()
 
     async def create(self, name: bytes, given: Mapping[str, object]) -> None:
-        """Create a type, or create one again that is not active yet.
+        """Create a type, or re-create one that is not active yet.
 
         Raises:
             BadRequest: the type is not valid or is active, there are too many types, or another
@@ -115,7 +116,7 @@ class BucketTypeManager(Part):
             raise unknown
 
     async def activate(self, name: bytes) -> bool:
-        """Activate a type on all nodes. Returns False if it was active before.
+        """Activate a type on all nodes. Returns False if it was already active.
 
         Raises:
             BadRequest: there is no such type, a node has not confirmed it, or it contradicts
@@ -155,7 +156,7 @@ class BucketTypeManager(Part):
         """Whether another node has activated this version of the type meanwhile.
 
         Raises:
-            BadRequest: the type has another version now, which this node may have confirmed.
+            BadRequest: the type now has a different version, which this node may have confirmed.
         """
         newest = self._view.facts.get(fact.name)
         if newest == fact:
@@ -248,7 +249,7 @@ class BucketTypeManager(Part):
         return BucketTypeReply(encode_fact(newest), [member_fact_name(node) for node in present])
 
     def _check_not_activating(self, fact: Fact) -> None:
-        """Refuse a new version of a bucket type while this node is storing its activation."""
+        """Reject a new version of a bucket type while this node is storing its activation."""
         if fact.name in self._types_being_activated:
             raise NotReady(f"{self._view.me} is activating the type now")
 

@@ -26,7 +26,7 @@ CHECK_S = 0.5
 async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore) -> None:
     """After `dynamo detach`, make a cloned directory forget the original nodes' process starts.
 
-    Otherwise it would refuse the other clones. The clone is also unlinked from all regions, and
+    Otherwise it would reject the other clones. The clone is also unlinked from all regions, and
     stops serving the buckets that its original shared with them (`core/regions/fences.py`).
 
     Raises:
@@ -72,7 +72,7 @@ async def check_not_running_elsewhere(
     """If this node has moved to another address, check that it does not also run at the old one.
 
     Raises:
-        StartupError: a process with its name runs there, and still does after `taken_s_max`.
+        StartupError: a process with the same node id is still running there after `taken_s_max`.
     """
     record = view.my_record
     if record is None or record.rpc == rpc:
@@ -97,7 +97,7 @@ async def _refusal_at(address: Address, view: ClusterView, peers: Peers) -> Hand
 
 
 def explain_clone_refusal(refusal: str, data_dir: Path) -> str:
-    """The message for a refused data directory: the reason, and what the operator can do."""
+    """The error message for a rejected data directory, with the reason and the remedies."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (
         f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with its"

@@ -1,16 +1,16 @@
 """How a node joins its cluster, and remains the same member after a restart (Dynamo 4.8).
 
-A node that has its member record on disk publishes it again with a higher incarnation. A new node
-asks its seeds, and announces that it is joining. It serves as soon as it knows the cluster, as a
-coordinator for keys that others hold. The others then let partitions move to it
+A node that has its member record on disk republishes it with a higher incarnation. A new node
+contacts its seeds and announces that it is joining. As soon as it knows the cluster, it serves
+requests as a coordinator for keys that other nodes hold. The other nodes then move partitions to it
 (`placement/move_driver.py`).
 
-A node serves only after it has received all gossiped facts from another node, if any can be
-reached. With some facts missing it would use wrong bucket properties. It keeps asking as long as
-any node answers.
+A node starts serving only after it has received all gossiped facts from another node, if any is
+reachable, because it would use the wrong bucket properties if some facts were missing. It keeps
+retrying for as long as any node responds.
 
-While there is no placement, only the seed with the lowest id may make one. So only one node can
-found a cluster, even if the network is split at that moment. All others wait for it.
+While there is no placement, only the seed with the lowest id may create one, and all other nodes
+wait for it. This ensures that only one node can found a cluster, even during a network partition.
 """
 
 import asyncio
@@ -40,10 +40,10 @@ DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
 """How long the only seed waits to be dialled by an existing cluster, before it founds a new one."""
 
 QUIET_S = 0.25
-"""A new cluster's first placement is made once no further node has appeared for this long."""
+"""A new cluster's first placement is created once no new node has appeared for this long."""
 
 CONTACT_S = 2.0
-"""How long a starting node waits for peers that do not answer, before it serves anyway."""
+"""How long a starting node waits for unresponsive peers before it serves anyway."""
 
 CHECK_S = 0.05
 
@@ -76,7 +76,7 @@ class ClusterJoiner:
         """Prepare to join.
 
         `callers` returns the nodes that have a connection to or from this one, and `found` tries to
-        make the first placement of a cluster.
+        create the first placement of a cluster.
         """
         self._callers = callers
         self._view = view
@@ -93,7 +93,7 @@ class ClusterJoiner:
         """Wait until this node knows the cluster, and the cluster knows it.
 
         Raises:
-            StartupError: the others refuse this node's settings, version, name or data.
+            StartupError: the other nodes reject this node's settings, version, name or data.
         """
         is_new = self._own.current_record.state is MemberState.JOINING
         await self._until_founded()
@@ -107,7 +107,7 @@ class ClusterJoiner:
         self._own.has_joined = True
 
     async def _until_founded(self) -> None:
-        """Wait until the cluster has a partition placement, or found it by making the first one."""
+        """Wait until the cluster has a placement, or found it by creating the first one."""
         started_s = quiet_since_s = self._clock_s()
         known: Set[NodeId] = frozenset()
         while not self._knows_cluster():
@@ -132,10 +132,10 @@ class ClusterJoiner:
         return not others or any(map(self._view.membership.get, others))
 
     def _check_accepted(self) -> None:
-        """Stop if all nodes that answer refuse this one: it would be a cluster of its own.
+        """Stop if every responding node rejects this one, as it would form a separate cluster.
 
         Raises:
-            StartupError: all of them refuse it.
+            StartupError: all of them reject it.
         """
         self._check_name()
         if not self._peers.connected_peers and (refusals := self._peers.incompatible_peers()):
@@ -145,7 +145,7 @@ class ClusterJoiner:
         """Wait a moment before the next check.
 
         Raises:
-            StartupError: this node is refused for its name or its data.
+            StartupError: this node is rejected because of its name or its data.
         """
         self._check_name()
         await asyncio.sleep(pause_s)
@@ -161,7 +161,7 @@ class ClusterJoiner:
             raise StartupError(self._own.why_node_refused)
 
     def _may_found(self, waited_s: float) -> bool:
-        """Whether this node may make the first placement now."""
+        """Whether this node may create the first placement now."""
         if self._peers.name_taken_refusals() or self._view.membership.partition_holders():
             return False
         if self._view.me != min(self._seeds, default=self._view.me):
@@ -180,7 +180,7 @@ class ClusterJoiner:
         )
 
     async def _ask_seeds(self) -> None:
-        """Exchange facts with every connected seed, since the sides of a split may differ.
+        """Exchange facts with every connected seed, since a network partition may separate them.
 
         With more than `REDIALS_AT_ONCE` seeds, stop at the first full member: asking each in turn
         slows the joins of a large cluster.
@@ -262,14 +262,14 @@ class ClusterJoiner:
             await self._pause()
 
     async def _contact_all(self) -> None:
-        """Dial all other nodes once, and exchange facts with one that answers.
+        """Dial all other nodes once, and exchange facts with one that responds.
 
         Without this, the node would use stand-ins for healthy peers that it has not dialled yet.
         After a downtime it would also serve with an outdated ring.
         """
         if await self._dial_all() and not self._has_all_facts():
             await self._exchange_with_one_of(self._informed_peers)
-            await self._dial_all()  # the exchange may have brought new nodes
+            await self._dial_all()  # the exchange may have revealed new nodes
 
     async def _dial_all(self) -> bool:
         """Dial all others and exchange facts with one. Returns whether any node was connected."""

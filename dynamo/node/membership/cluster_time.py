@@ -1,10 +1,11 @@
-"""Compares this node's wall clock with its peers', to find the time by which values expire.
+"""Compares this node's wall clock with its peers', to determine the time used for expiry.
 
 `core/cluster/cluster_time.py` computes this *cluster time*, with each machine's clock as one vote.
-It is *not synchronised*, and keys with a TTL are refused, while the votes are tied, while reachable
-nodes that have not answered may still outvote this one, and after this node's wall clock has
-jumped. A jump may be a wrong clock, or a suspend during which the monotonic clock stood still, so
-that all offsets are wrong. One answer of a peer tells which.
+The time is *unsynchronised*, and keys with a TTL are rejected, in three cases: while the votes are
+tied, while reachable nodes that have not replied could still outvote this node, and after this
+node's wall clock has jumped. A jump means either that the clock is wrong, or that the machine was
+suspended with its monotonic clock stopped, which invalidates all offsets. A single reply from a
+peer distinguishes the two.
 """
 
 import asyncio
@@ -24,11 +25,11 @@ from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.membership import AskTime, WallClock
 
 CHECK_S: Final = 1.0
-"""The pause between clock comparisons, and the time limit for a peer's answer."""
+"""The pause between clock comparisons, and the timeout for a peer's reply."""
 
 INTERVAL_S: Final = 5.0
 PEERS_AT_ONCE: Final = 8
-"""The most peers asked for their time per check.
+"""The maximum number of peers asked for their time per check.
 
 In a cluster of more than 40 nodes, each peer is therefore asked less than once per `INTERVAL_S`.
 """
@@ -40,7 +41,7 @@ Clocks drift by about 0.2 s meanwhile.
 """
 
 REPAIR_S: Final = 60.0
-"""How long after a node's return hints and repair are assumed to be still on their way."""
+"""How long after a node's return hints and repairs are assumed to be still in flight."""
 
 JUMP_MS: Final = 1000
 TIE_MS_MAX: Final = 2000
@@ -107,7 +108,7 @@ class ClusterTime(Part):
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
     def majority_lower_bound_ms(self) -> int:
-        """An instant that the clocks of a majority of machines have passed; 0 if too few answer."""
+        """A time that a majority of the machines' clocks have passed; 0 if too few reply."""
         if self._is_alone:
             return self._wall_ms()
         return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
@@ -115,7 +116,7 @@ class ClusterTime(Part):
     def lower_bound_if_all_up_ms(self) -> int:
         """An instant that most machines' clocks have passed, or 0 while repairs may be pending.
 
-        That is while a member is down, and for `REPAIR_S` after one has returned.
+        Repairs may be pending while a member is down, and for `REPAIR_S` after one returns.
         """
         view = self._view
         is_calm = self._stopwatch_s() >= self._returned_s + REPAIR_S
@@ -192,7 +193,7 @@ class ClusterTime(Part):
         except DynamoError:
             return
         came_s = self._stopwatch_s()
-        if self._has_jumped(own_ms):  # the answer may be from before a suspend
+        if self._has_jumped(own_ms):  # the reply may predate a suspend
             return
         # Widen the range by a millisecond on each side, since clocks count whole milliseconds.
         offset = ClockOffset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
@@ -208,8 +209,8 @@ class ClusterTime(Part):
         elif before is not None:
             offset = offset.intersect_with(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._peer_offsets[node] = own_ms, _OffsetSample(offset, came_s)
-        # Recompute the cluster time at once if this answer may change it. Otherwise
-        # `compare_clocks` does so after all answers.
+        # Recompute the cluster time immediately if this reply may change it. Otherwise
+        # `compare_clocks` does so after all replies.
         if before is None or has_moved or has_jumped or self._why_unsynchronised:
             self._count_votes()
 

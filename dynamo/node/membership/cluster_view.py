@@ -1,9 +1,9 @@
 """The cluster as this node sees it: gossiped facts, members, ring, and the reachable nodes.
 
-Facts (records of cluster metadata) arrive by gossip and become the same on all nodes. One is the
-placement, from which the ring follows once it is on disk (`peers/epochs.py`). Which nodes can be
-reached is this node's own judgement, updated by `heartbeats.py`. All parts of the node find the
-replicas of a key here.
+Facts (records of cluster metadata) arrive by gossip and converge on all nodes. One of them is the
+placement, from which the ring is derived once the placement is on disk (`peers/epochs.py`).
+Reachability is local to this node, and is updated by `heartbeats.py`. Every component of the node
+uses this view to find the replicas of a key.
 """
 
 import hashlib
@@ -55,7 +55,7 @@ FACTS_BYTES_MAX = 64 * 2**20 + ALL_BYTES_MAX
 
 For bucket types and properties this is four times what a node accepts from clients
 (`property_registry.py`). Nodes that were cut off from each other may each have accepted that much,
-and all nodes must be able to take the facts of all others. Otherwise they would never converge.
+and all nodes must be able to store the facts of all others. Otherwise they would never converge.
 """
 
 MEMBERS_MIN = 1024 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
@@ -83,7 +83,7 @@ class ClusterView:
         reachable: the nodes that can be reached, including this one.
         lagging: the nodes whose disk or network does not keep up (`lag_monitor.py`).
         is_slow: this node lags, and is not merely on probation.
-        peer_epoch: a peer is known to use a placement of this epoch, or of a later one.
+        peer_epoch: the highest placement epoch that a peer is known to have reached.
         on_change: called after a new fact was learnt, with the merged fact.
         on_return: called after a node became reachable.
         on_placement: called after the ring has changed.
@@ -185,7 +185,7 @@ class ClusterView:
         """Check that the cluster has the feature level that `feature`, such as "this dump", needs.
 
         Raises:
-            LevelTooLow: it does not.
+            LevelTooLow: the cluster's feature level is too low.
         """
         if self.level < level:
             raise LevelTooLow(
@@ -280,7 +280,7 @@ class ClusterView:
         """The placement in use.
 
         Raises:
-            NotReady: there is none yet.
+            NotReady: there is no placement yet.
         """
         if self.ring.placement is None:
             raise NotReady("the cluster is not founded yet")
@@ -288,14 +288,14 @@ class ClusterView:
 
     @property
     def n_vals(self) -> NVals:
-        """The number of replicas (`n_val`) that the properties of each bucket ask for."""
+        """The replication factor (`n_val`) configured in each bucket's properties."""
         if self._n_vals is None:
             self._n_vals = self.properties.n_vals()
         return self._n_vals
 
     @property
     def replica_count_overrides(self) -> ReplicaCountOverrides:
-        """The buckets that are placed with another number of replicas than their `n_val`."""
+        """The buckets whose replica count in the placement differs from their `n_val`."""
         if self._overrides is None:
             placement = self.ring.placement
             if placement is None or not placement.counts:
@@ -315,7 +315,7 @@ class ClusterView:
                 returned()
 
     def publish_member_record(self, record: MemberRecord) -> None:
-        """Apply a member record that this node has made. Gossip then spreads it."""
+        """Apply a member record that this node has created. Gossip then spreads it."""
         self.merge_fact(record.to_fact())
 
     @property
@@ -369,7 +369,7 @@ class ClusterView:
         )
 
     def primaries(self, key: bytes) -> tuple[NodeId, ...]:
-        """The primaries of an encoded key; none while its bucket type is unknown here."""
+        """The primaries of an encoded key; empty while its bucket type is unknown to this node."""
         bucket_type, bucket, _ = decode_key(key)
         properties = self.properties.properties_of(Bucket(bucket_type, bucket))
         if properties is None:
@@ -383,8 +383,9 @@ class ClusterView:
     def lagging_nodes_to_avoid(self) -> set[NodeId]:
         """The lagging (unusually slow) nodes that clients should avoid.
 
-        If most of the reachable storage nodes lag, those on probation are needed. Only a node
-        itself knows whether it is still slow, so the result then names no peer.
+        If most of the reachable storage nodes are lagging, those on probation are needed. Only a
+        node itself knows whether it is still slow, so in that case the result does not include any
+        peer.
         """
         if not self.lagging:
             return set()
@@ -400,7 +401,7 @@ class ClusterView:
     def is_route_current(self, route: Route) -> bool:
         """Whether a route chosen earlier is still usable: same epoch, all primaries reachable.
 
-        False also if the route left out or reordered any primary.
+        Also False if the route omitted or reordered any primary.
         """
         preference = route.preference
         is_whole = route.slots is preference.slots and route.epoch == self.ring.epoch

@@ -40,7 +40,7 @@ class FactStore(Part):
         return {"facts on disk": self.retry_unsaved_facts}
 
     def load(self) -> list[Fact]:
-        """Load all facts. Damaged ones are left out, because gossip brings them again.
+        """Load all facts. Damaged facts are skipped, because gossip delivers them again.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -56,7 +56,7 @@ class FactStore(Part):
     def save_in_background(self, name: bytes) -> None:
         """Start to store the newest fact with this name.
 
-        If that fails, `retry_unsaved_facts` repeats it.
+        If that fails, `retry_unsaved_facts` retries it.
         """
 
         def ended(error: StorageError | None) -> None:

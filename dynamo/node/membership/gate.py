@@ -1,13 +1,14 @@
-"""Refuses nodes of other clusters (*strangers*), rolled-back disks and removed nodes.
+"""Rejects nodes of other clusters (*strangers*), rolled-back disks and removed nodes.
 
-`core/cluster/peer_admission.py` and `core/cluster/lineage.py` have the rules. Both ends of a
-handshake apply them. A node that finds its own disk rolled back, or itself removed, stops. For that
-it trusts only a handshake that it began itself: the answer comes from a member's known address, and
-from a node that has found its own disk in order. An incoming handshake may come from anybody, such
-as a clone of the cluster with a history of its own.
+The rules are in `core/cluster/peer_admission.py` and `core/cluster/lineage.py`, and both ends of a
+handshake apply them. A node stops if it learns that its disk was rolled back or that it was
+removed. For this decision it trusts only handshakes that it initiated, because their reply comes
+from a member's known address, and from a node that has found its own disk to be current. An
+incoming handshake could come from anywhere, such as a clone of the cluster with a separate history.
 
-A node that must stop because of its disk or a network split (is *shut out*) records that in its
-data directory. So it does not serve after its next start either, even if no peer can tell it then.
+A node that must stop because of its disk or a network partition (it is *shut out*) records this in
+its data directory. It then does not serve after a restart either, even if no peer is there to
+inform it.
 """
 
 import logging
@@ -42,13 +43,13 @@ from dynamo.storage.tables import Table
 log = logging.getLogger(__name__)
 
 YIELD_S: Final = 10.0
-"""If both sides of a network split have removed each other, the smaller stops after this long.
+"""If both sides of a network partition removed each other, the smaller stops after this long.
 
 The delay is needed because a side whose nodes are restarting seems small at first.
 """
 
 STRANGER_SHOWN_S: Final = 10.0
-# Rivals are two sides of a network split that have removed each other's nodes.
+# Rivals are two sides of a network partition that have removed each other's nodes.
 RIVAL_SHOWN_S: Final = 3600.0
 """How long nodes of other clusters, and rivals, are reported after their last handshake.
 
@@ -121,12 +122,12 @@ class MembershipGate(Part):
 
     @property
     def nodes_of_other_clusters(self) -> list[NodeId]:
-        """The members and seeds at whose address a node of another cluster answers."""
+        """The members and seeds whose address is in use by a node of another cluster."""
         return self._recent(self._strangers_s, STRANGER_SHOWN_S)
 
     @property
     def split_brain_nodes(self) -> list[NodeId]:
-        """The nodes met recently on the other side of a split in which both sides removed nodes."""
+        """The nodes recently seen across a network partition in which both sides removed nodes."""
         return self._recent(self._rivals_s, RIVAL_SHOWN_S)
 
     def _recent(self, met_s: dict[NodeId, float], within_s: float) -> list[NodeId]:
@@ -167,7 +168,7 @@ class MembershipGate(Part):
         """The founding time that identifies this node's cluster.
 
         None if this node has founded a cluster alone and holds nothing. It may then be a member of
-        an older cluster that has lost its disk, and must be able to join that again.
+        an older cluster and have lost its disk, so it must be able to rejoin that cluster.
         """
         placement = self._placement()
         has_identity = placement is not None and (
@@ -228,14 +229,14 @@ class MembershipGate(Part):
     def why_refused(
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
     ) -> str:
-        """Why this node refuses a peer; "" if it accepts it. May also make this node stop."""
+        """Why this node rejects a peer; "" if it accepts the peer. May also make this node stop."""
         if self.why_must_stop or theirs is None:
             return self.why_must_stop
         me, mine = self._view.me, self.membership_statement(peer)
         relation = relation_of(mine, theirs)
         if relation is PeerRelation.STRANGERS:
-            # A handshake that the peer began may come from anybody. So only a node that belongs to
-            # no cluster yet believes it, since that node has nothing to lose.
+            # An incoming handshake could come from anywhere. It is trusted only by a node that does
+            # not belong to a cluster yet, and so has nothing to lose.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
         if is_own_disk_replaced(mine, theirs) or self._is_behind(theirs):
             refusal = f"{peer} knows {me} by newer data than {me} has"
@@ -273,8 +274,8 @@ class MembershipGate(Part):
     def _has_run_elsewhere(self, theirs: MembershipStatement) -> bool:
         """Whether this node id has run on another disk, one that no placement has listed.
 
-        That disk may have taken writes, so this one must be refilled. It need not stop, because no
-        tombstone was collected meanwhile.
+        That disk may have accepted writes, so this one must be rebuilt. The node need not stop,
+        because no tombstones were collected in the meantime.
         """
         return any(map(self._tracker.lineage.is_other_directory, theirs.your_marks[:1]))
 
@@ -296,7 +297,7 @@ class MembershipGate(Part):
         return refusal
 
     def _yield_if_smaller(self, peer: NodeId, *, is_smaller: bool) -> None:
-        """Stop this node once its side of a split has been the smaller one for `YIELD_S`."""
+        """Stop this node once it has been on the smaller side of the partition for `YIELD_S`."""
         now_s = self._clock_s()
         if now_s - self._last_smaller_s > YIELD_S:
             self._smaller_since_s = now_s

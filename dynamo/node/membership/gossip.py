@@ -1,9 +1,10 @@
-"""Push-pull gossip, which brings every fact to every node (Dynamo 4.8.1).
+"""Push-pull gossip, which propagates every fact to every node (Dynamo 4.8.1).
 
-In each round a node sends the hash of all its facts to a random peer. If the hashes are equal, the
-round ends. Otherwise the peer answers with a digest, and an exchange gives both nodes all facts.
-The facts are sent in pieces, so that no event loop and no connection is busy for long. After a new
-fact the next round begins at once. So a change reaches all nodes after a few round trips.
+In each round, a node sends the hash of all its facts to a random peer. If the hashes are equal, the
+round ends. Otherwise the peer replies with a digest, and the two nodes exchange facts until both
+have all of them. Facts are sent in batches, so that neither an event loop nor a connection is busy
+for long. A new fact starts the next round immediately, so a change reaches all nodes within a few
+round trips.
 """
 
 import asyncio
@@ -98,15 +99,15 @@ class Gossip(Part):
                 log.debug("gossip failed", extra={"peer": node, "reason": str(error)})
 
     async def exchange(self, node: NodeId, timeout_s: float = EXCHANGE_S_MAX) -> None:
-        """Exchange facts with `node`, until both have all facts of both.
+        """Exchange facts with `node` until each side has all of the other's facts.
 
         Facts that arrived before an error are kept.
 
         Raises:
-            PeerError: `node` did not answer everything in time.
-            ProtocolError: an answer was not valid.
-            Overloaded: there is no space here for all its facts.
-            RequestError: `node` refused.
+            PeerError: `node` did not reply to every message in time.
+            ProtocolError: a reply was invalid.
+            Overloaded: the peer's facts exceed this node's limits.
+            RequestError: `node` rejected a request.
         """
         deadline_s = asyncio.get_running_loop().time() + timeout_s
         offer = GossipOffer(self._view.facts.hash)
@@ -145,9 +146,9 @@ class Gossip(Part):
         return max(1.0, 2 * self._interval_s)
 
     def on_offer(self, offer: GossipOffer) -> GossipDigest:
-        """Answer a peer's hash of its gossiped facts with the names and versions of ours.
+        """Reply to a peer's hash of its facts with the names and versions of this node's facts.
 
-        The answer is empty if the hashes match.
+        The reply is empty if the hashes match.
         """
         facts = self._view.facts
         if offer.view_hash == facts.hash:
@@ -155,7 +156,7 @@ class Gossip(Part):
         return GossipDigest(*facts.digest())
 
     def on_exchange(self, exchange: GossipExchange, peer: NodeId) -> GossipFacts:
-        """Merge the facts that a peer has sent, and answer with those that it asks for.
+        """Merge the facts that a peer has sent, and reply with those that it requests.
 
         Raises:
             BadRequest: the message has too many facts or bytes.
@@ -203,7 +204,7 @@ class Gossip(Part):
         )
 
     def _check_incarnation(self, fact: Fact, peer: NodeId) -> None:
-        """Refuse a member record whose incarnation is too high for its node ever to supersede it.
+        """Reject a member record whose incarnation is too high for its node ever to supersede it.
 
         Only the node itself may publish such a record.
         """
@@ -215,7 +216,7 @@ class Gossip(Part):
     async def push(self, fact: Fact, *, peers_max: int) -> None:
         """Send a fact to some connected peers, and wait for them. Failures are ignored.
 
-        Gossip brings the fact to all nodes anyway. This only makes it faster.
+        Gossip delivers the fact to all nodes anyway; this only speeds it up.
         """
         connected = sorted(self._peers.connected_peers)
         targets = self._rng.sample(connected, min(peers_max, len(connected)))

@@ -1,11 +1,11 @@
-"""Sends heartbeats, to find out which other nodes can be reached (Dynamo 4.8.3).
+"""Sends heartbeats to detect which other nodes are reachable (Dynamo 4.8.3).
 
-Every peer gets a heartbeat per interval, on the connection that requests use, so that both fail
-together. If a peer becomes silent, it is suspected. Its connection is closed, so that waiting
-requests fail at once, and dialled again until it answers.
+Every peer is sent one heartbeat per interval. Heartbeats use the same connection as requests, so
+that both fail together. A peer that stops responding is suspected: its connection is closed, so
+that pending requests fail immediately, and it is redialled until it responds.
 
-In a large cluster each interval's heartbeats go to only some peers, in rotation. A peer that has
-left a heartbeat or a request unanswered gets one in every interval, and only such a peer can be
+In a large cluster, each interval's heartbeats go to only some of the peers, in rotation. A peer
+with an unanswered heartbeat or request is sent one in every interval, and only such a peer can be
 suspected.
 """
 
@@ -38,17 +38,19 @@ ROUND_TRIPS_KEPT = 4
 
 PEERS_PER_INTERVAL = 16
 TURN_INTERVALS_MAX = 8
-"""The most intervals between two heartbeats to a peer. It overrides `PEERS_PER_INTERVAL`."""
+"""The maximum number of intervals between heartbeats to a peer. Overrides `PEERS_PER_INTERVAL`."""
 
 
 class Heartbeats(Part):
-    """Sends heartbeats, and judges from the answers which nodes can be reached.
+    """Sends heartbeats, and derives from the replies which nodes are reachable.
 
     Attributes:
         changes: how often a peer's status (up, suspect or down) has changed.
-        fastest_peer_s: the longest recent round trip to the peer for which that is shortest.
+        fastest_peer_s: the longest recent round trip to each peer, minimized over the reachable
+            peers.
         on_opinion: called with the peer and its new status after each such change.
-        on_too_slow_to_dial_back: called with such a peer after each of its heartbeats.
+        on_too_slow_to_dial_back: called after each heartbeat to a peer that is too slow to open its
+            own connection to this node.
     """
 
     def __init__(
@@ -87,9 +89,9 @@ class Heartbeats(Part):
         return min(math.ceil(len(self._view.peers()) / PEERS_PER_INTERVAL), TURN_INTERVALS_MAX) or 1
 
     def probe_until_answered(self, node: NodeId) -> None:
-        """Send a peer a heartbeat in every interval until it answers.
+        """Send a peer a heartbeat in every interval until it replies.
 
-        If it owed no answer before, the failure detector counts its silence from this moment.
+        If no reply was outstanding before, the failure detector measures its silence from now.
         """
         if node in self._idle_peers:
             self._idle_peers.remove(node)
@@ -155,7 +157,9 @@ class Heartbeats(Part):
                 self._idle_peers.add(node)
 
     def _is_too_slow_to_dial_back(self, node: NodeId) -> bool:
-        """Whether a peer lacks its own connection, and unlike most is too slow to make one."""
+        """Whether a peer lacks a connection to this node and, unusually, is too slow to open
+        one.
+        """
         return (
             self._round_trips_s[node] > max(HANDSHAKE_S_MAX, 2 * self._interval_s)
             and node not in self._callers()
@@ -183,12 +187,12 @@ class Heartbeats(Part):
         self._update(node)
 
     def update_peer_statuses(self) -> None:
-        """Update the failure detector's verdict on every peer that owes a heartbeat reply."""
+        """Update the status of every peer with an outstanding heartbeat."""
         for node in sorted(self._view.peers() - self._idle_peers):
             self._update(node)
 
     def phi(self, node: NodeId) -> float:
-        """The failure detector's suspicion level (phi) for a node; 0.0 if it owes no reply."""
+        """The suspicion level (phi) of a node; 0.0 if no reply from it is outstanding."""
         owes = node != self._view.me and node not in self._idle_peers
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 

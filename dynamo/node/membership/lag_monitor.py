@@ -1,14 +1,15 @@
-"""Finds out whether this node is far slower than its peers (*lags*), and learns which others are.
+"""Detects whether this node is far slower than its peers (*lags*), and tracks which peers are.
 
-A slow node asks its peers for their network and disk delays, and tells them in the same message
-whether it considers itself lagging. As each node judges only itself, all nodes rank a key's
-primaries in the same order, and do not compete to coordinate the key. A cluster without a slow node
-sends nothing. `core/cluster/lag.py` decides what counts as lagging.
+A slow node asks its peers for their network and disk delays, and reports in the same message
+whether it considers itself to be lagging. Because each node assesses only itself, all nodes rank a
+key's primaries in the same order, and do not compete to coordinate the key. A cluster without a
+slow node sends no messages. `core/cluster/lag.py` defines what counts as lagging.
 
-There are two exceptions, in which nodes may disagree. A quick node presumes that a peer lags while
-the verdict crosses a very slow link, and while the peer is too slow to connect and send it.
+Nodes may disagree in two cases. A fast node presumes that a peer is lagging while the peer's report
+is crossing a very slow link, and while the peer is too slow to connect and send it.
 
-A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
+A lagging node still receives writes and counts towards quorums, so a misclassification does not put
+data at risk.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ from dynamo.storage.tables import Table
 log = logging.getLogger(__name__)
 
 LEASE_S: Final = 4.0
-"""How long a peer counts as lagging after it has said so; also the timeout of `CompareDelay`."""
+"""How long a peer counts as lagging after reporting it; also the timeout of `CompareDelay`."""
 
 BUSY_S: Final = 0.1
 """If the lag check itself wakes up this late, it ignores the measured network and disk delay.
@@ -44,7 +45,7 @@ The event loop is busy then, which inflates all measurements.
 _CHECKS_PER_SAMPLE: Final = round(LEASE_S / CHECK_INTERVAL_S)
 """In a large cluster, a slow node compares itself with one sample of its peers after another.
 
-Most of a sample may be slow too. Each is kept for as long as its answers may take.
+Most nodes in a sample may be slow too. Each sample is kept for as long as its replies may take.
 """
 
 DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
@@ -124,8 +125,9 @@ class LagMonitor(Part):
     def _placement_wait_s(self, now_s: float) -> float:
         """How long a placement that a peer uses has been waiting for the disk; 0 if none is.
 
-        A full disk refuses it quickly, but the node can coordinate no more than if that disk hung.
-        Peers do not compare themselves with this wait, since it would make a slow one look usual.
+        A full disk rejects the placement quickly, but the node is just as unable to coordinate as
+        if the disk hung. This wait is not included in the delay reported to peers, because it would
+        make a slow peer look normal.
         """
         view = self._view
         if view.ring.epoch >= view.peer_epoch or view.ring.epoch >= view.known_epoch:
@@ -147,7 +149,7 @@ class LagMonitor(Part):
 
     def _answer(self, request: CompareDelay, asked: IncomingCall) -> None:
         node, now_s = asked.node, self._clock_s()
-        if now_s - self._peer_reported_at_s.get(node, -math.inf) >= LEASE_S:  # it begins to ask
+        if now_s - self._peer_reported_at_s.get(node, -math.inf) >= LEASE_S:  # its first query
             self._verdict_due_at_s[node] = now_s + LEASE_S
         self._peer_reported_at_s[node] = now_s
         is_undecided = now_s < self._verdict_due_at_s.get(node, -math.inf)

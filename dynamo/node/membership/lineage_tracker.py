@@ -2,7 +2,7 @@
 
 A point identifies a process start, and has a counter (*ticks*) that rises about once a second while
 the node writes. It lets peers detect a directory that was rolled back or cloned
-(`core/cluster/lineage.py`). No request waits for a new point, and an idle node makes none.
+(`core/cluster/lineage.py`). No request waits for a new point, and an idle node does not create any.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ from dynamo.storage.engine import Engine
 TICK_S: Final = 1.0
 
 PEERS_PER_TICK: Final = 32
-"""For each this many peers, the pause between announcements grows by `TICK_S`.
+"""The pause between announcements grows by `TICK_S` for every this many peers.
 
-That keeps the rate of messages bounded in a large cluster.
+This bounds the message rate in a large cluster.
 """
 
 
@@ -65,7 +65,7 @@ class LineageTracker(Part):
         self._store.write(lineage)
 
     async def save_lineage(self) -> None:
-        """Save the data directory's history, by which a rollback of a disk is detected.
+        """Save the data directory's history, which is used to detect a disk rollback.
 
         It includes the positions that peers have reported. This node's own counter is raised if
         anything was committed since the last call.
@@ -95,8 +95,8 @@ class LineageTracker(Part):
 class LineageAnnouncer(Part):
     """Sends peers the latest point in this data directory's history, so they can detect a rollback.
 
-    If the node started from a backup, nothing is sent until that backup has been accepted. So a
-    wrong backup can still be replaced.
+    If the node started from a backup, nothing is sent until that backup has been accepted, so that
+    a wrong backup can still be replaced.
     """
 
     def __init__(

@@ -1,14 +1,14 @@
-"""Publishes a node's own member record, and notices other processes with the same name.
+"""Publishes a node's own member record, and detects other processes with the same node id.
 
-If the cluster has another record under this node's name, the node publishes its own again with a
-higher incarnation. This is how the cluster accepts a node whose disk was lost or replaced. A second
-process with the same node_id would do the same, so the pauses between corrections grow.
+If the cluster has a different record under this node's name, the node publishes its own again with
+a higher incarnation. This is how the cluster accepts a node whose disk was lost or replaced. A
+second process with the same node_id would do the same, so the pauses between corrections grow.
 
-The other nodes refuse a second process while they hear the first (`rpc/instances.py`). A new
-process stops if it is refused for longer than a restart takes. Two processes that both joined, on
-different sides of a split network, log an error and continue, because only an operator knows which
-is right. So do two nodes that each believe the other's disk was rolled back, except that one which
-has not joined stops at once.
+Other nodes reject a second process while they are in contact with the first (`rpc/instances.py`). A
+new process stops if it is rejected for longer than a restart takes. If two processes have both
+joined, on different sides of a network partition, they log an error and continue, because only an
+operator knows which is the right one. The same applies to two nodes that each report the other's
+disk as rolled back, except that a node that has not joined yet stops immediately.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ It doubles each time, since a second process with the same id would override the
 LOG_PAUSE_S = 60.0
 
 CHECK_S = 0.25
-"""How often this node checks that gossip has its own member record, and no peer refuses it."""
+"""How often this node checks that gossip has its own member record, and no peer rejects it."""
 
 _STATES = {
     PlacementRole.STAYS: MemberState.MEMBER,
@@ -79,7 +79,7 @@ class OwnMemberRecord(Part):
             view: the cluster.
             refill: is notified if this node's disk was lost, so that its data is copied back.
             peers: the connections to other nodes.
-            gate: says whether the cluster refuses this node.
+            gate: reports whether the cluster rejects this node.
             start: random bytes that identify this run of the process.
             refused_s_max: how long the previous process may still occupy this node's name.
         """
@@ -115,7 +115,7 @@ class OwnMemberRecord(Part):
 
     @property
     def why_node_refused(self) -> str:
-        """Why this process must stop, such as a duplicate node id or a refused disk; else ""."""
+        """Why this process must stop, such as a duplicate node id or a rejected disk; else ""."""
         shut_out = self._gate.why_must_stop
         return explain_clone_refusal(shut_out, self._data_dir) if shut_out else self._stop_reason
 
@@ -149,9 +149,9 @@ class OwnMemberRecord(Part):
             )
 
     def check_record_and_refusals(self) -> None:
-        """Correct this node's gossiped member record, and decide if peers' refusals must stop it.
+        """Correct this node's gossiped member record, and decide if it must stop after rejections.
 
-        Call it often.
+        Call this frequently.
         """
         self._correct()
         now_s = self._clock_s()

@@ -1,4 +1,4 @@
-"""Publishes cluster metadata (facts): in effect here at once, then stored, then gossiped."""
+"""Publishes cluster metadata (facts): applies it locally, then stores it, then gossips it."""
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.errors import OutcomeUnknown, Overloaded, StorageError

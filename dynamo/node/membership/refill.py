@@ -1,12 +1,13 @@
-"""Keeps a node that lost its disk from counting in reads until it has its data back.
+"""Excludes a node that lost its disk from read quorums until it is rebuilt (*refilled*).
 
-Such a node does not know what it held. If it and one other node acknowledged a write, a read that
-asks it and a third node could miss the write, although R + W > N. So its answers do not count until
-it has copied what it lacks from every node that it may share keys with (`streaming/refiller.py`).
-The disk remembers which nodes are left, because a restart does not bring data back.
+Such a node does not know what it held. If it and one other node acknowledged a write, a read from
+it and a third node could miss the write, even though R + W > N. Its replies therefore do not count
+until it has copied its missing data from every node with which it may share keys
+(`streaming/refiller.py`). The list of remaining nodes is stored on disk, because a restart does not
+recover any data.
 
-A node notices the loss when gossip brings a newer member record of itself than its disk has, or
-when the placement lists it with another disk id.
+A node detects the loss when gossip delivers a newer version of its member record than the one on
+its disk, or when the placement lists it with a different disk id.
 """
 
 import asyncio
@@ -52,9 +53,9 @@ class RefillTracker:
         Args:
             engine: the disk.
             view: the cluster.
-            has_anti_entropy: anti-entropy is switched on. Without it the node is not refilled, and
-                its answers count at once.
-            on_begin: called when a refill is about to begin, or to go on after a restart.
+            has_anti_entropy: anti-entropy is enabled. Without it the node is not rebuilt, and its
+                replies count immediately.
+            on_begin: called when a rebuild is about to begin, or to resume after a restart.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -71,10 +72,10 @@ class RefillTracker:
         view.on_placement.append(self._on_placement)
 
     def _on_placement(self) -> None:
-        """List the nodes to refill from again, because the lost data may have moved to others."""
+        """Recompute the source nodes, because the lost data may have moved to other nodes."""
         if self._sources_left and self._has_joined:
             self._list_sources()
-            with contextlib.suppress(Overloaded):  # the list is made anew at a restart too
+            with contextlib.suppress(Overloaded):  # a restart also recomputes the list
                 self._save()
 
     @property
@@ -90,7 +91,7 @@ class RefillTracker:
         return len(self._sources_left)
 
     def begin_after_disk_loss(self) -> None:
-        """Begin to copy all data back (a refill), as the cluster knows this node by newer data."""
+        """Start a rebuild, because the cluster has seen this node with newer data than it has."""
         if not self._has_anti_entropy:
             return
         self._sources_left = {_ALL_OTHERS}
@@ -101,7 +102,7 @@ class RefillTracker:
             self._save()
 
     def begin_after_missed_move(self) -> None:
-        """Refill from all nodes, because this node serves partitions that it never copied."""
+        """Rebuild from all nodes, because this node serves partitions that it never copied."""
         self._asks_all = True
         self.begin_after_disk_loss()
 
@@ -176,4 +177,4 @@ class RefillTracker:
 
 
 def _ignore(error: StorageError | None) -> None:
-    """Ignore the result of a commit. `Node` notices a failed disk by itself."""
+    """Ignore the result of a commit. `Node` detects a failed disk independently."""

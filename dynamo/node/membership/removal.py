@@ -1,15 +1,16 @@
 """Removes a node from the cluster permanently, on an operator's command (Dynamo 4.8.1).
 
-A node that is only down remains a member. The partitions of a removed node move to the others
-(`placement/move_driver.py`), which copy them from the remaining replicas and receive the hints for
-the removed node. It never returns: the data on its disk may have been deleted and collected since.
-So its name stays removed, and its handshakes are refused (`gate.py`). To serve again, a machine
-needs a new name and an empty directory.
+A node that is merely down remains a member. The partitions of a removed node move to the other
+nodes (`placement/move_driver.py`), which copy them from the remaining replicas and receive the
+hints for the removed node. A removed node can never return, because the data on its disk may since
+have been deleted and collected. Its name stays removed, and its handshakes are rejected
+(`gate.py`). To serve again, the machine needs a new name and an empty directory.
 
-A removal needs no majority, so it is also the way out when half of the members are gone for good:
-all that are left decide the next placement together (`core/rebalancing/paxos.py`). So two sides of
-a split network can remove each other. To notice that, nodes now and then dial the last addresses of
-removed nodes (`core/cluster/peer_admission.py` says what happens when the sides meet).
+A removal does not need a majority, so it is also the way to recover when half of the members are
+permanently lost: all remaining members decide the next placement together
+(`core/rebalancing/paxos.py`). As a consequence, the two sides of a network partition can remove
+each other. To detect this, nodes periodically dial the last known addresses of removed nodes.
+`core/cluster/peer_admission.py` describes what happens when the sides meet.
 """
 
 import asyncio
@@ -51,7 +52,8 @@ class NodeRemover(Part):
     async def _probe(self) -> None:
         """Dial the removed nodes in turn, to detect those that still run as a separate cluster.
 
-        Nodes already known to do so are dialled more often. `MembershipGate` judges the handshakes.
+        Nodes already known to do so are dialled more often. `MembershipGate` evaluates the
+        handshakes.
         """
         await asyncio.sleep(PROBE_S)
         view = self._view
@@ -69,7 +71,8 @@ class NodeRemover(Part):
 
         Args:
             node: the node to remove. A node cannot remove itself, as it could not tell the others.
-            even_if_up: remove it even if it can be reached. Data that only it holds is lost then.
+            even_if_up: remove the node even if it is reachable. Data that only this node holds is
+                then lost.
 
         Raises:
             BadRequest: `node` is unknown, is this node, is the last one with data, or can be

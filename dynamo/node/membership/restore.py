@@ -1,8 +1,9 @@
-"""Checks that the nodes were restored from backups of about one time (`core/cluster/backups.py`).
+"""Checks that nodes were restored from backups of a similar age (`core/cluster/backups.py`).
 
-The node stops if its backup is much older than those of the others. If it is only a little older, a
-move may have ended in between: the node then finds that it serves partitions which it has not
-copied. Their former replicas still have them, so it is refilled from all nodes.
+The node stops if its backup is much older than those of the other nodes. If it is only slightly
+older, a move may have finished in between, and the node then finds that it serves partitions that
+it has not copied. Their former replicas still have them, so the node rebuilds its data from all
+nodes.
 """
 
 from collections.abc import Callable, Collection
@@ -17,10 +18,10 @@ from dynamo.storage.disk.backup_file import BACKUP_FILE
 
 
 class RestoredBackupCheck:
-    """Compares this node's backup with those of the others; does nothing without one.
+    """Compares this node's backup with those of its peers. Does nothing if it was not restored.
 
     Attributes:
-        refusal: why this node must stop; "" if it may go on.
+        refusal: why this node must stop; "" if it may continue.
         is_accepted: whether its data may be compared with that of others.
     """
 

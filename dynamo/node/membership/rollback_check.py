@@ -1,19 +1,20 @@
 """Delays irreversible actions after a start, until peers confirm that this disk is current.
 
-A node cannot see by itself that its disk was rolled back, and neither can a peer that was away
-since then (`core/cluster/lineage.py`). A node with an empty disk cannot tell that any peer was
-rolled back or removed. Both are found out by *witnesses*: voters that have accepted this node's
-handshake since it started, and whose placement and removals it has learnt.
+A node cannot detect on its own that its disk was rolled back, and neither can a peer that has been
+offline since then (`core/cluster/lineage.py`). A node with an empty disk cannot tell that a peer
+was rolled back or removed. Both cases are detected by *witnesses*: voters that have accepted this
+node's handshake since it started, and whose placement and removals it has learnt.
 
-A node has enough witnesses when it could not form a majority with the remaining voters. Then every
-majority that it has ever been part of has a witness in it, and so has every majority that went on
-without it. Until then it serves, but
+A node has enough witnesses once it could not form a majority with the remaining voters. Every
+majority that it has ever been part of then includes a witness, and so does every majority that
+continued without it. Until then the node serves requests, with two restrictions:
 
-* its vote does not count towards a majority, as it may have forgotten one (`placement/voter.py`);
-* if it is being refilled, it takes only the writes of clients, and no repair: what a rolled-back
-  node holds may have been deleted since.
+* Its vote does not count towards a majority, because it may have forgotten an earlier vote
+  (`placement/voter.py`).
+* If it is being rebuilt, it accepts client writes but not repairs, because the data on a
+  rolled-back node may since have been deleted.
 
-In a cluster of three this takes both others. A node that will not return must be declared dead.
+In a three-node cluster, both peers are required. A node that will not return must be declared dead.
 """
 
 from collections.abc import Set
@@ -64,7 +65,7 @@ class RollbackCheck:
         mine, answers = self._gate.membership_statement(view.me), self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
             # Release 0.1.0 sends no membership statement. Such a peer still confirms this disk by
-            # connecting, because it refuses a node whose last process start it does not know.
+            # connecting, because it rejects a node whose last process start it does not know.
             met = (view.reachable | answers.keys()) - self._witnesses
             self._witnesses |= {
                 n for n in met if knows_peer_epoch_and_removals(mine, answers.get(n, mine))
@@ -73,12 +74,12 @@ class RollbackCheck:
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
     def must_refuse_until_confirmed(self, request: Request[Any], *, is_taken: bool) -> bool:
-        """Whether a request must be refused until enough peers have confirmed this node's disk.
+        """Whether a request must be rejected until enough peers have confirmed this node's disk.
 
-        That holds for repair traffic while this node is refilled, as it may carry deleted values.
+        This applies to repair traffic during a rebuild, as it may carry deleted values.
 
         Args:
-            request: from this node or to it.
+            request: a request that this node sends or receives.
             is_taken: this node is the receiver.
         """
         # A replica write without an epoch is always a repair, never a client's write.

@@ -1,21 +1,22 @@
-"""Raises the feature level of a cluster while it serves (`core/cluster/levels.py`).
+"""Raises the feature level of a running cluster (`core/cluster/levels.py`).
 
     check      every member is connected and supports the level; otherwise nothing changes
-    prepare    every member locks older releases out of its data, and refuses them as peers
+    prepare    every member locks older releases out of its data, and rejects them as peers
     switch     the new level is gossiped, and nodes begin to use the features that it allows
 
 No older release ever gets a message or a value of the new level:
 
-1. Such things are made only after the switch, and the switch follows the answers of all members.
-2. A prepared node has no connection to an older release, also after a restart.
+1. These are created only after the switch, which happens only after all members have replied.
+2. A prepared node has no connection to an older release, even after a restart.
 3. An older release that joined during the check is known to some member. That member names it in
-   its answer, so it is asked too, and the switch does not happen.
+   its reply, so it is asked too, and the switch does not happen.
 4. A node that is new, or has an empty disk, prepares when it meets a prepared node, before it uses
-   the connection. So it does not let an older release in.
-5. A node that prepares ends its connections to other regions, and a handshake between regions
+   the connection. It therefore never admits an older release.
+5. A node that prepares closes its connections to other regions, and a handshake between regions
    needs equal levels (`rpc/regions/handshake.py`).
 
-Each step can be repeated. If one is cut off, the cluster serves at its old level.
+Every step can be repeated. If one is interrupted, the cluster keeps serving at its old feature
+level.
 """
 
 import asyncio
@@ -132,7 +133,7 @@ class LevelUpgrader(Part):
         return found
 
     async def raise_cluster_level(self) -> None:
-        """Raise the cluster to the highest feature level, unless it is there already.
+        """Raise the cluster to the highest feature level, unless it is already at that level.
 
         Raises:
             LevelTooLow: a member is down or too old; nothing has changed.
@@ -178,7 +179,8 @@ class LevelUpgrader(Part):
     def _is_level_due(self) -> bool:
         """Whether this node has founded the cluster, and is about to raise its feature level.
 
-        Its own feature level cannot tell, because that rises before the other nodes hear of it.
+        The node's own feature level does not show this, because it rises before the other nodes
+        learn of it.
         """
         placement = self._view.ring.placement
         if not self._founded_ms or placement is None or placement.born_ms != self._founded_ms:

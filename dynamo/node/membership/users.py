@@ -1,4 +1,4 @@
-"""Publishes changes of users, and finds out which nodes have not heard of them."""
+"""Publishes changes to user accounts, and reports which nodes have not received them."""
 
 from dynamo.core.cluster.facts import Fact, encode_fact
 from dynamo.core.cluster.features import Feature
@@ -13,7 +13,7 @@ CONFIRM_S_MAX = 2.0
 
 
 class UserPublisher:
-    """Sends each change of a user to all nodes at once, without waiting for gossip.
+    """Sends each change to a user account to all nodes immediately, without waiting for gossip.
 
     An administrator must know on which nodes a revoked password still works.
     """
@@ -24,7 +24,7 @@ class UserPublisher:
         self._send = send
 
     async def publish(self, fact: Fact) -> list[NodeId]:
-        """Store a user's record and send it to all members. Returns those that did not answer.
+        """Store a user's record and send it to all members. Returns those that did not reply.
 
         Raises:
             LevelTooLow: the cluster's feature level does not support user accounts.

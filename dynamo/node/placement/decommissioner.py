@@ -1,9 +1,9 @@
 """Decommissions this node, after an operator has told it to leave the cluster.
 
-1. It stays a replica until its partitions have moved. From then on it stores nothing new.
+1. The node remains a replica until its partitions have moved. After that, it stores nothing new.
 2. It drops its copies once their replicas confirm them (`streaming/orphans.py`), and passes its
    hints for unreachable nodes on to other nodes.
-3. It disconnects its clients, as before any stop (`Node.drain`), and reports that it is empty.
+3. It disconnects its clients, as in any shutdown (`Node.drain`), and reports that it is empty.
 4. The next placement lists it as gone, and the process exits. Its name stays removed.
 """
 
@@ -49,7 +49,7 @@ class Decommissioner(Part):
     Attributes:
         is_dismissed: this node is leaving and is no longer a replica, so it must store nothing new.
         should_close: `is_dismissed` is true and it holds no data, so its clients should leave.
-        is_closed: its clients have left, and it accepts no requests. `Node` sets this.
+        is_closed: its clients have disconnected, and it does not accept requests. `Node` sets this.
         is_empty: it is closed, and has finished the requests that were in flight.
         obstacle: why a hint could not be handed over; "" if no hint is stuck.
     """
@@ -133,7 +133,7 @@ class Decommissioner(Part):
         missing = min(KEEPERS, len(self._view.placement.staying_members - {target})) or 1
         for node in keepers:
             # Read again: if the hint is gone, the key's tombstone may have been purged, and sending
-            # the old state would bring the value back.
+            # the old state would resurrect the value.
             if state is None or await read() != state:
                 return
             request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)

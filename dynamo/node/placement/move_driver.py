@@ -1,8 +1,8 @@
-"""Proposes the placements that are due (`next_placement.py`): admits new nodes and ends moves.
+"""Proposes due placements (`next_placement.py`), which admit new nodes and complete moves.
 
 The reachable voter with the lowest id does this. It is not a leader: any node can continue from the
-placement, and two at once do no harm. The next voters (*deputies*) check now and then as well,
-since the first may have a full disk or reach too few nodes.
+current placement, and two concurrent drivers are harmless. The next voters (*deputies*) also check
+periodically, since the first may have a full disk or reach too few nodes.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ BUSY_S: Final = 0.25
 BUSY_S_PER_NODE: Final = 0.01
 """The pause between polls of all nodes during a membership change.
 
-It grows with the number of nodes, so that at most 100 answers arrive per second.
+It grows with the number of nodes, so that at most 100 replies arrive per second.
 """
 
 IDLE_S: Final = 10.0
@@ -43,7 +43,7 @@ The voter with the second lowest id, a backup for the first, waits twice as long
 DEPUTIES: Final = 2
 
 QUIET_S: Final = 1.0
-"""Joining nodes are admitted together, once no further one has appeared for this long."""
+"""Joining nodes are admitted together, once no new node has appeared for this long."""
 
 SWITCH_S: Final = 10.0
 """While a move is only partly copied, finished partitions change replicas at most this often."""

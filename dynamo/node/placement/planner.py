@@ -1,7 +1,7 @@
 """Computes placements off the event loop, since rebalancing a large cluster takes seconds.
 
 The functions of `core/rebalancing/` read only their arguments, so a thread can run them. The
-cluster may change meanwhile; `Proposer.run_placement_vote` then refuses the result.
+cluster may change meanwhile; `Proposer.run_placement_vote` then rejects the result.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ class PlacementComputeRunner:
     """Computes placements."""
 
     def __init__(self, executor: Executor | None = None) -> None:
-        """Use the threads of `executor`; without one the event loop itself, as simulations do."""
+        """Run in `executor`'s threads or, if it is None, on the event loop (for simulations)."""
         self._executor = executor
 
     async def run(self, compute: Callable[[], _T]) -> _T:

@@ -1,8 +1,8 @@
 """Membership changes by operators: a plan is previewed first, and then committed.
 
-A plan is made again when it is committed, with all its checks. It is refused if the members before
-or after the change differ from those in the preview. Partitions that have finished moving in
-between do not invalidate it.
+A plan is recomputed and rechecked when it is committed. It is rejected if the members before or
+after the change differ from those in the preview. Partitions that have finished moving in the
+meantime do not invalidate it.
 """
 
 import contextlib
@@ -38,7 +38,7 @@ It is enough to name a thousand members in each of the plan's lists.
 """
 
 PLANNING_MAX: Final = 8
-"""How many plans may be queued or being computed; further ones are refused."""
+"""How many plans may be queued or being computed; additional ones are rejected."""
 
 
 class MembershipPlanner(Part):
@@ -79,9 +79,9 @@ class MembershipPlanner(Part):
         """Preview membership changes, and remember the plan for `commit`.
 
         Raises:
-            BadRequest: they cannot be done, or would cost data.
+            BadRequest: the changes are invalid, or would lose data.
             LevelTooLow: they make a node a gateway, and the cluster is at feature level 1.
-            Overloaded: too many plans are being made.
+            Overloaded: too many plans are being computed.
         """
         survey = await self._progress_poller.poll_cluster()
         _, preview = await self._compute_plan(changes, survey)
@@ -91,11 +91,11 @@ class MembershipPlanner(Part):
         return preview
 
     async def commit(self, plan: str) -> PlanPreview:
-        """Start to carry out the plan with this id, whichever node has made it.
+        """Start executing the plan with this id, regardless of which node created it.
 
         Raises:
             BadRequest: there is no such plan, or the cluster has changed since.
-            OutcomeUnknown: the majority was lost while it was decided.
+            OutcomeUnknown: the majority was lost during the vote.
         """
         changes = await self._changes_of(plan)
         survey = await self._progress_poller.poll_cluster()
@@ -109,8 +109,8 @@ class MembershipPlanner(Part):
         """Abort the unfinished moves of partitions. Returns the status afterwards.
 
         Raises:
-            BadRequest: nothing moves, or no majority answers.
-            OutcomeUnknown: the majority was lost while it was decided.
+            BadRequest: no partition is moving, or no majority is reachable.
+            OutcomeUnknown: the majority was lost during the vote.
         """
         survey = await self._progress_poller.poll_cluster()
         if not survey.placement.targets:

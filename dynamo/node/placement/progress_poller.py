@@ -44,10 +44,10 @@ class MoveProgressPoller(Part):
         }
 
     async def poll_cluster(self) -> ClusterMoveProgress:
-        """The current placement, with the progress of each node that answers.
+        """The current placement, with the progress of each node that replies.
 
         Raises:
-            NotReady: it has no placement yet.
+            NotReady: this node has no placement yet.
         """
         told = await self.progress_by_node()
         placement = self._view.placement
@@ -64,16 +64,16 @@ class MoveProgressPoller(Part):
         return ClusterMoveProgress(placement, ours, self._view.removed_members())
 
     def has_no_seed_answered(self, told: Mapping[NodeId, MoveProgress]) -> bool:
-        """Whether this node has other seeds, and none of them has answered.
+        """Whether this node has other seeds, and none of them has replied.
 
-        A node that has just founded a cluster then admits no other node, because it may have lost
-        its disk while its real cluster is out of reach. As long as it stays alone, it cannot
+        A node that has just founded a cluster then does not admit other nodes, because it may have
+        lost its disk while its real cluster is unreachable. As long as it stays alone, it cannot
         acknowledge a write with a quorum of two in what would be a second cluster.
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
     async def progress_by_node(self) -> dict[NodeId, MoveProgress]:
-        """The progress of each node that answers in time."""
+        """The progress of each node that replies in time."""
         told = {}
         for node, reply in (await self.call_reachable_nodes(ReadProgress())).items():
             try:

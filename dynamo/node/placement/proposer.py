@@ -22,13 +22,13 @@ log = logging.getLogger(__name__)
 VOTE_S_MAX: Final = 2.0
 
 TRIES: Final = 5
-"""How often a placement is proposed while other proposers have higher ballots."""
+"""How many times a placement is proposed while other proposers have higher ballots."""
 
 PAUSE_S_MAX: Final = 0.2
 """The longest pause between two proposals. It is random, so that competing proposers take turns."""
 
 _STEP_MAX: Final = 2**20
-"""Ballot numbers rise by a random amount up to this, so a node that lost its disk reuses none."""
+"""Ballot numbers rise by a random step up to this, to avoid reuse after a node loses its disk."""
 
 
 class Proposer:
@@ -52,9 +52,9 @@ class Proposer:
         """Run the vote on `wanted` as the placement after `now`, and tell all nodes.
 
         Raises:
-            StaleEpoch: another placement was decided.
-            OutcomeUnknown: too few voters answer. If one of them has accepted it, it may be decided
-                when they are back.
+            StaleEpoch: a different placement was decided.
+            OutcomeUnknown: too few voters replied. If one of them has accepted `wanted`, it may
+                still be decided once the others return.
         """
         if self._view.placement is not now:
             raise StaleEpoch(f"epoch {wanted.epoch} is decided already")

@@ -1,12 +1,12 @@
 """This node's votes on placements (`core/rebalancing/paxos.py`).
 
-They are on disk before they count.
+A vote counts only once it is on disk.
 
-The disk has a random id, which the placement lists for each member. A node that lost its disk draws
-another one. So the others know that it has forgotten its votes, and it knows that it has lost data.
-A node that has started may have forgotten votes without knowing it, if its disk was rolled back. So
-it votes like one that lost its disk until enough peers have confirmed that its disk is current
-(`membership/rollback_check.py`).
+Each disk has a random id, which the placement lists for each member. A node that has lost its disk
+generates a new id, which shows the other nodes that it has forgotten its votes, and shows the node
+itself that it has lost data. A node whose disk was rolled back may have forgotten votes without
+knowing it. After every start, a node therefore votes as if it had lost its disk until enough peers
+have confirmed that the disk is current (`membership/rollback_check.py`).
 """
 
 import contextlib
@@ -46,7 +46,7 @@ class VoteRecord:
     Attributes:
         disk_id: identifies this node's disk; b"" until it is stored there.
         born_ms: the creation time, and so the id, of the cluster in which the promises were made.
-        promises: the newest promises, on disk or on their way there.
+        promises: the newest promises, which are on disk or being committed.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -163,6 +163,6 @@ class Voter(Part):
         """Store the newest Paxos promises, which include all that were made before.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: too many writes are waiting for the disk.
         """
         self.record.store_promises(self._drawn, on_commit)

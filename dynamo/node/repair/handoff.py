@@ -1,22 +1,23 @@
 """Hinted handoff: delivers the writes that this node stored for others (Dynamo 4.6).
 
-Delivery starts when a node returns, and also at an interval, in case this node was restarted or
-missed the return. Hints are sent in the order in which they were stored, at the pacer's rate and a
-limited number at a time. If the target is lost or overloaded, the rest waits for the next round.
+Delivery starts when a node becomes reachable again, and also periodically, in case this node
+restarted or missed that event. Hints are sent in the order in which they were stored, at the
+pacer's rate and a limited number at a time. If the target becomes unreachable or is overloaded, the
+remaining hints wait for the next round.
 
-A hint is dropped only after its target has confirmed the write on disk, and only if the hint has
-not changed since it was sent. A refused hint is sent again, unless the target has its write
-already: the key may have been overwritten or deleted since. A hint is read immediately before it is
-sent. Deleted keys are collected once no node has a hint for them, so a hint that is not stored any
-more must not be sent.
+A hint is dropped only after its target has confirmed that the write is on disk, and only if the
+hint has not changed since it was sent. A rejected hint is resent, unless the target already has its
+write (the key may have been overwritten or deleted since). Each hint is read immediately before it
+is sent: deleted keys are collected once no node has a hint for them, so a hint that is no longer
+stored must not be sent.
 
 If the target was removed, or the key has moved away from it, a hint is sent to the current
 primaries of the key, and dropped after all of them have confirmed.
 
-Hints of large collections do not include the chunks, and copying the chunks may take long. So a
-second task delivers these hints, and the other hints do not wait for it.
+Hints for large collections do not include the chunks, which can take a long time to copy. A second
+task delivers these hints, so that they do not delay the others.
 
-Hints that cannot be delivered stay until they are not needed any more (`hint_expiry.py`).
+Hints that cannot be delivered are kept until they are no longer needed (`hint_expiry.py`).
 """
 
 import asyncio
@@ -47,19 +48,19 @@ from dynamo.storage.hints.hint_format import HintRow
 log = logging.getLogger(__name__)
 
 BATCH = 64
-"""Maximum number of hints that are being sent to one target."""
+"""Maximum number of hints in flight to one target."""
 
 IDLE_BATCH = 256
-"""Replaces `BATCH` while this node has hardly any clients, so that more hints share a commit."""
+"""Replaces `BATCH` while client load is light, so that more hints share a commit."""
 
 BATCH_BYTES = 2**20
-"""Maximum size of the hints that are being sent to one target, unless a single one is larger."""
+"""Maximum total size of the hints in flight to one target, unless a single hint is larger."""
 
 UNIT_HINTS = 8
 """This many small hints count as one unit of background work: they share a message and a commit."""
 
 COLLECTION_HINTS_AT_ONCE = 8
-"""Maximum number of large collections that are being sent to one target."""
+"""Maximum number of large collections in flight to one target."""
 
 WAITERS_MAX = 100
 """Maximum number of callers that wait for hints to be delivered."""
@@ -82,7 +83,7 @@ class _Outcome(enum.IntEnum):
     REFUSED = enum.auto()
 
     UNANSWERED = enum.auto()
-    """No answer, or the target is overloaded. Nothing more is sent to it in this round."""
+    """No reply, or the target is overloaded. Nothing more is sent to it in this round."""
 
 
 class _Deliveries:
@@ -101,7 +102,7 @@ class _Deliveries:
 
 
 class Handoff(Part):
-    """Delivers the hints of this node."""
+    """Delivers the hints that this node holds."""
 
     def __init__(
         self,
@@ -155,12 +156,12 @@ class Handoff(Part):
         await wait_for_event(self._wake, self._interval_s)
 
     async def wait_for_delivery(self, timeout_s: float) -> HandoffWaitResult:
-        """Wait until all hints that are held now are delivered, or until the time limit.
+        """Wait until all currently held hints are delivered, or until the timeout.
 
-        A hint into which later writes are merged counts until the merged hint is gone too.
+        If later writes are merged into a hint, it remains pending until the merged hint is gone.
 
         Raises:
-            Overloaded: too many callers wait already.
+            Overloaded: too many callers are already waiting.
         """
         if self._waiters >= WAITERS_MAX:
             raise Overloaded(
@@ -194,9 +195,9 @@ class Handoff(Part):
                 self._active_targets.add(target)
 
     async def _deliver_all(self, target: NodeId) -> None:
-        """Send all hints for `target`, in order, as long as it answers.
+        """Send all hints for `target` in order, for as long as it responds.
 
-        A hint that the target refuses, or that repeatedly overloads it, does not block the others:
+        A hint that the target rejects, or that repeatedly overloads it, does not block the others:
         if nothing that was sent could be delivered, the next round begins after it.
         """
         delivered = 0
@@ -314,7 +315,7 @@ class Handoff(Part):
         self._hints.remove_delivered(target, key, state, _log_failed_drop)
 
     async def _drop_if_known(self, row: HintRow) -> None:
-        """Drop a refused hint if all receivers have its write already."""
+        """Drop a rejected hint if all receivers already have its write."""
         target, key = row.target, row.key
         state = await self._steps.run(self._hints.get, target, key)
         receivers = self._receivers(target, key)
@@ -333,7 +334,7 @@ class Handoff(Part):
     def _receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
         """The nodes that must get a hint: its target, or all primaries if the target is not one.
 
-        Empty while one of these primaries cannot be reached.
+        Empty while any of these primaries is unreachable.
         """
         primaries = self._view.primaries(key)
         if (target in primaries or not primaries) and not self._view.is_removed(target):

@@ -1,18 +1,19 @@
-"""Drops undelivered hints that are not needed any more (Dynamo 4.6, 4.7).
+"""Drops undelivered hints that are no longer needed (Dynamo 4.6, 4.7).
 
-A hint may be the only copy of an acknowledged write, so it is not dropped only because it is old or
-because there is no free space. If hints are too old, or too many for their limit or for the disk,
-the other primaries of their keys are asked, starting with the oldest hint. A hint is dropped when
-all of them confirm that they have its write on disk; anti-entropy then brings it to the node that
-the hint was for. Primaries that lack the write are sent it first. The hint stays if one of them
-cannot be reached, or if there is no other primary.
+A hint may be the only copy of an acknowledged write, so neither age nor lack of space is enough
+reason to drop it. When hints are too old, or exceed their quota or the free disk space, this node
+checks with the other primaries of their keys, oldest hint first. A hint is dropped once all of them
+confirm that they have its write on disk; anti-entropy later delivers the write to the hint's
+target. Primaries that lack the write are sent it first. The hint is kept if any of them is
+unreachable, or if there is no other primary.
 
-A write that was on two machines must remain on two. So there must be two other primaries, or this
-node must itself be a primary, since its own copy and its hint share a disk anyway. If the other
-primaries are all on one machine, it must be this node's machine.
+A write that was on two machines must remain on two. There must therefore be two other primaries, or
+this node must itself be a primary, since its own copy and its hint share a disk anyway. If the
+other primaries are all on one machine, it must be this node's machine.
 
-The age of a hint is measured with two clocks. The wall clock stamps hints, but it may be set at any
-time. The loop's clock only goes forward. If a slow wall clock is corrected, no hint expires early.
+The age of a hint is measured with two clocks. Hints are timestamped with the wall clock, which can
+be changed at any time, whereas the event loop's clock is monotonic. Using both ensures that
+correcting a slow wall clock does not expire hints early.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ log = logging.getLogger(__name__)
 FULLNESS_MAX: Final = 0.75
 """When the hints fill this fraction of their space, the oldest are dropped if possible.
 
-When the space is full, new hints are refused.
+Once the space is full, new hints are rejected.
 """
 
 HINTS_AT_ONCE: Final = 16
@@ -48,22 +49,22 @@ PAUSE_FACTOR: Final = 20
 PAUSE_S_MAX: Final = 60.0
 """After a scan for expired hints, pause for `PAUSE_FACTOR` times its duration, at most this long.
 
-Hints that must stay are checked in every scan, which takes seconds for a million.
+Every scan rechecks the hints that must be kept, which takes seconds for a million hints.
 """
 
 _TIME_SLICES: Final = 100
 """`HintAgeCutoff` divides the hints' age limit into this many periods.
 
-For each it remembers the smallest offset of the wall clock from the event loop's clock.
+For each period, it records the smallest offset of the wall clock from the event loop's clock.
 """
 
 
 class HintAgeCutoff:
-    """Finds out which hints are too old, even if the wall clock is changed.
+    """Determines which hints are too old, even if the wall clock is changed.
 
     It tracks the smallest offset of the wall clock from the loop's clock over the last `age_s_max`.
     The start of that period plus this offset is a lower bound for the timestamp of every hint
-    stored since. So hints with lower timestamps are too old.
+    stored since. Hints with earlier timestamps are therefore too old.
     """
 
     def __init__(self, age_s_max: float) -> None:
@@ -97,7 +98,7 @@ class HintAgeCutoff:
 
 
 class HintExpiry(Part):
-    """Drops the hints of this node that are not needed any more."""
+    """Drops this node's hints once they are no longer needed."""
 
     def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
         """Prepare the checks; `start_expiry_scan` starts them."""
@@ -122,7 +123,7 @@ class HintExpiry(Part):
         return {"hint expiry": self.start_expiry_scan}
 
     async def start_expiry_scan(self) -> None:
-        """Start a search for hints to drop, unless one is running or was recent. Then sleep."""
+        """Start a scan for hints to drop, unless one is running or ran recently. Then sleep."""
         now_s = self._clock_s()
         before_ms = self._age.cutoff_ms(now_s, self._wall_ms()) or 0
         if self._hints.hint_count and not self._is_running and now_s >= self._paused_until_s:
@@ -155,8 +156,8 @@ class HintExpiry(Part):
     async def drop_while_space_is_short(self, is_needed: Callable[[], bool]) -> None:
         """Drop hints of any age while the disk needs their space.
 
-        Writes may be waiting for that space, here and on other nodes. So this has no rate limit. It
-        drops only the hints whose writes the other primaries already have, and sends none.
+        Writes on this and other nodes may be waiting for that space, so there is no rate limit.
+        Only hints whose writes the other primaries already have are dropped; no hints are sent.
         """
         oldest = self._hints.oldest_rows()
         while is_needed() and (rows := await self._steps.read_items(oldest, 4 * HINTS_AT_ONCE)):
@@ -184,12 +185,12 @@ class HintExpiry(Part):
             return_exceptions=True,
         )
         for outcome in outcomes:
-            # Nodes that did not answer are asked again in another run.
+            # Nodes that did not reply are asked again in a later run.
             if outcome is not None and not isinstance(outcome, DynamoError):
                 raise outcome
 
     def _others(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
-        """The nodes that must have a hint's write before it is dropped; none if it must stay."""
+        """The nodes that must have a hint's write before it is dropped; empty if it must stay."""
         others = tuple(node for node in self._view.primaries(key) if node != target)
         enough = len(others) > 1 or self._view.me in others
         if enough and (machines := self._view.placement.machines):
@@ -201,7 +202,7 @@ class HintExpiry(Part):
         """Drop a hint after all of `others` have its write, unless the hint changes meanwhile.
 
         Raises:
-            DynamoError: a node did not answer, or the disk cannot be read.
+            DynamoError: a node did not reply, or the disk cannot be read.
         """
         target, key = row.target, row.key
         state = await self._steps.run(self._hints.get, target, key)
@@ -235,7 +236,7 @@ class HintExpiry(Part):
             held = await self._held(node, row.key, version_only=False)
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
         # Read again: if the hint is gone, the key's tombstone may have been purged, and sending the
-        # old state would bring the value back.
+        # old state would resurrect the value.
         state = await self._steps.run(self._hints.get, row.target, row.key)
         if state is None or clock_of(state) != clock:
             return False

@@ -1,14 +1,15 @@
 """Scrubbing: finds damaged records before they are needed, and keeps the hash trees correct.
 
-Records that nobody reads can be damaged for years. So a slow scan reads every object, which checks
-its checksum, compares it with its entry in the index of the trees, and looks for entries without an
-object. Wrong entries are corrected, and the trees of the partition are loaded again. Lost objects
-then show as differences to other replicas, and anti-entropy brings them back. Hash trees that have
-a snapshot on disk are then rebuilt from the index, and compared with the loaded ones.
+Damage to a record that is never read could go unnoticed for years. A slow background scan therefore
+reads every object, which verifies its checksum, and compares it with its entry in the hash tree
+index. The scan also looks for entries without an object. Incorrect entries are repaired, and the
+partition's trees are reloaded. Lost objects then show up as differences from the other replicas,
+and anti-entropy restores them. Finally, hash trees that have a snapshot on disk are rebuilt from
+the index and compared with the loaded trees.
 
-Keys and partitions that are in doubt, after a failed commit or a damaged record, are checked
-without waiting for the scan. So is every key on a disk that was written before hash trees had an
-index. Both checks happen before the trees are loaded.
+Keys and partitions that are suspect after a failed commit or a damaged record are checked without
+waiting for the scan, as is every key on a disk that predates the hash tree index. Both checks run
+before the trees are loaded.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ from dynamo.storage.trees import MerkleTrees
 log = logging.getLogger(__name__)
 
 ROWS_AT_ONCE = 200
-"""Number of index entries that are read at once, in about 1 ms."""
+"""Number of index entries read per step, which takes about 1 ms."""
 
 OBJECTS_AT_ONCE = 32
 
@@ -40,16 +41,18 @@ Meanwhile, the changes that writes make to those trees are kept in memory.
 """
 
 LOAD_RATE_MIN = 10_000.0
-"""Index entries per second that are loaded however busy the node is, with a few per cent of a core.
-Anti-entropy needs the hash trees, and at the pacer's minimum rate a million keys would take 17
-minutes to load."""
+"""The minimum number of index entries loaded per second, however busy the node is.
+
+This costs a few per cent of a core. Anti-entropy needs the hash trees, and at the pacer's minimum
+rate a million keys would take 17 minutes to load.
+"""
 
 ROUND_S_MIN = 86_400.0
 """Minimum duration of a full scan: a day."""
 
 RATE_MIN = 100.0
 RATE_MAX = 500.0
-"""Rows per second of the scrubbing scan. The maximum is 40 million a day, at over 1 % of a core."""
+"""Rows per second of the scrubbing scan. The maximum is 40 million a day, at over 1% of a core."""
 
 COALESCE_S = 0.05
 """How long the scrubber collects keys whose hash tree entries need a recheck, before it begins.
@@ -69,7 +72,7 @@ class Scrubber(Part):
     Attributes:
         rows: number of objects and index entries checked by scans.
         entries_repaired: number of index entries that were corrected.
-        on_object: further checks, which get each key and its durable state.
+        on_object: additional checks, called with each key and its durable state.
     """
 
     def __init__(
@@ -271,8 +274,8 @@ class Scrubber(Part):
     async def _check(self, key: bytes) -> None:
         """Compare the index entry of a key with its object, and correct it if it is wrong.
 
-        Both are read from disk. A write that is being committed may show in only one of them, so a
-        difference is checked again after the commit.
+        Both are read from disk. A write that is being committed may be visible in only one of them,
+        so a difference is checked again after the commit.
         """
         if key in self._objects.large:
             await self._fetch([key])

@@ -1,10 +1,10 @@
-"""Checkpoints of the hash trees: keeps their journal short, so that a start reads little.
+"""Checkpoints the hash trees, which keeps their journal short and startup fast.
 
 The partitions are checkpointed in rotation, all of them once per `JOURNAL_BYTES` of journal rows.
-So the journal holds about that much, and half of its entries are in memory.
+The journal therefore stays at about that size, and half of its entries are in memory.
 `storage/tree_journal.py` explains why this is safe.
 
-A checkpoint of some partitions has these steps, and a crash may come between any two:
+A checkpoint of a group of partitions has four steps, and a crash may occur between any two:
 
 1. Take snapshots of their hash trees, and wait until the writes in them are durable.
 2. Store their journal entries in the index.
@@ -50,8 +50,8 @@ log = logging.getLogger(__name__)
 KEYS_MIN = 2**17
 """A node begins to journal its hash tree entries once it has this many keys.
 
-A smaller index needs no journal: it is read in a second or two at a start, and many writes share
-each of its disk pages.
+A smaller index does not need a journal: it loads in a second or two at startup, and many writes
+share each of its disk pages.
 """
 
 JOURNAL_BYTES = 24 * 2**20
@@ -140,10 +140,10 @@ class TreeCheckpointer(Part):
         self.wake()
 
     async def close(self) -> None:
-        """Checkpoint all hash trees at a stop, within `CLOSE_S_MAX`, which empties their journal.
+        """Checkpoint all hash trees at shutdown, within `CLOSE_S_MAX`, to empty their journal.
 
-        That helps the next start and `dynamo compact`. It goes in steps, the oldest snapshots
-        first, so that a stop which runs out of time has still shortened the journal.
+        This speeds up the next start and `dynamo compact`. It proceeds in steps, oldest snapshots
+        first, so that a shutdown that runs out of time still shortens the journal.
         """
         is_loaded = self._trees.key_count() is not None  # false if the node failed to start
         if self._journal.is_on and is_loaded and self._objects.has_free_space:
@@ -263,7 +263,7 @@ class TreeCheckpointer(Part):
             await asyncio.sleep(0)  # a pass that commits nothing must not block the event loop
 
     def _oldest_first(self) -> list[int]:
-        """All partitions, by the age of their snapshots."""
+        """All partitions, oldest snapshot first."""
         return sorted(range(self._partitions), key=self._trees.stored.numbers.__getitem__)
 
     def _without_snapshot(self) -> list[int]:

@@ -1,1 +1,1 @@
-"""Copies whole partitions between nodes, for moves and refills, and drops what has moved away."""
+"""Copies whole partitions between nodes, for moves and rebuilds, and drops data that has moved."""

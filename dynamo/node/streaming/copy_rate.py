@@ -12,7 +12,7 @@ from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import Table
 
 BYTES_MIN: Final = 16 * 2**20
-"""The speed of a move with fewer bytes is not measured: votes and round trips take most of it."""
+"""Smaller moves are not measured, because votes and round trips dominate their duration."""
 
 RATE_WINDOW_S: Final = 20
 """The rate of a refill is averaged over this many seconds."""
@@ -67,7 +67,7 @@ class MoveMeter:
 
 
 class RefillMeter:
-    """The rate of a refill, and the time that it still needs."""
+    """Measures the rate of a rebuild (refill), and estimates its remaining time."""
 
     def __init__(self, clock_s: Callable[[], float], pulled_bytes: Callable[[], int]) -> None:
         """`pulled_bytes` returns the total bytes fetched from peers since this node started."""

@@ -1,13 +1,13 @@
 """Makes this node a complete replica of the partitions that move to it.
 
-This is rule 3 of `core/cluster/placement.py`: each new replica, even if it is in the old set too,
-compares with each old one and fetches what it lacks. One pass is enough although writes go on,
-since these need a quorum of the new set by then.
+This implements rule 3 of `core/cluster/placement.py`: each new replica, even one that is also in
+the old set, compares itself with each old replica and fetches the data that it lacks. One pass is
+enough even though writes continue, because by then they need a quorum of the new set.
 
 A node that stays a replica of the same keys may skip the comparison, and does so if its disk is
-full. Each old replica that leaves is replaced by one that has everything, so no write ends on fewer
-replicas than it had. Without this, full nodes that missed some writes would hold up the move that
-frees space on them.
+full. Each old replica that leaves is replaced by one that has all the data, so no write ends up on
+fewer replicas than it had. Without this, full nodes that missed some writes would block the move
+that frees space on them.
 
 The progress of a copy is not stored. After a restart the node compares again, and fetches what is
 still missing.
@@ -102,7 +102,7 @@ class IncomingPartitionCopier(Part):
 
     @property
     def failing_sources(self) -> frozenset[NodeId]:
-        """The nodes that cannot be copied from now."""
+        """The nodes that currently cannot be copied from."""
         placement = self._view.ring.placement
         voters = placement.voters if placement and placement.targets else frozenset()
         return voters.difference(self._view.reachable).union(self._failed)
@@ -198,10 +198,10 @@ class IncomingPartitionCopier(Part):
         )
 
     async def _compare(self, partition: int, copy: _IncomingPartition, source: NodeId) -> None:
-        """Fetch what a source has and this node lacks, until the placement changes.
+        """Fetch the keys that a source has and this node lacks, until the placement changes.
 
         Raises:
-            DynamoError: the source or the disk failed; the next call goes on with the same page.
+            DynamoError: the source or the disk failed; the next call resumes at the same page.
         """
 
         def is_wanted() -> bool:

@@ -1,15 +1,15 @@
-"""Drops orphans: keys that a node holds without being their replica, mostly after they have moved.
+"""Drops orphans: keys that a node holds without being their replica, usually after a move.
 
-An orphan is dropped only after every primary has confirmed it. Nearly always they have it already,
-and one message confirms a page of keys. But a hint or a repair may arrive after its key has moved
-on, and be the only copy of a write.
+An orphan is dropped only after every primary has confirmed it. The primaries almost always have it
+already, and one message confirms a page of keys. However, a hint or a repair may arrive after its
+key has moved, and may be the only copy of a write.
 
-Both sides read only the index of their hash trees, in which a page is one range. An entry is stored
-in the batch of its object, so a value is read only if it has to be sent.
+Both sides read only the index of their hash trees, in which a page is one range. An entry is
+committed in the same batch as its object, so a value is read only if it has to be sent.
 
 Usually a whole partition has moved. A primary with the same root hash then confirms all its keys at
 once. The partition is dropped as one range of storage keys (`storage/ranges.py`), for as long as no
-other write changes its root hash. What is left is confirmed and dropped key by key.
+other write changes its root hash. The remaining keys are confirmed and dropped key by key.
 
 Keys that have just moved are kept for a while, because their new replicas may have been backed up
 just before they received these keys (`core/cluster/backups.py`).
@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 CHECK_S = 2.0
 
 PAGE_KEYS_MAX = 1024
-"""The most keys in one page. Reading their digests takes the event loop 2 ms."""
+"""Maximum keys per page. Reading their digests takes the event loop 2 ms."""
 
 UNIT_KEYS = 64
 """Dropping this many keys counts as one unit of background work for the pacer."""
@@ -94,9 +94,9 @@ class OrphanCleaner(Part):
         return {ReadDigests: immediate_handler(self._digests), ReadPartitionDigest: self._on_root}
 
     def _on_root(self, request: ReadPartitionDigest, asked: IncomingCall) -> None:
-        """Answer with a partition's root hash, once all writes in it are durable.
+        """Reply with a partition's root hash, once all writes in it are durable.
 
-        The root hash includes uncommitted writes. If their commit fails, the answer has no hash.
+        The root hash includes uncommitted writes. If their commit fails, the reply has no hash.
         """
         trees, partition = self._trees, request.partition
         loaded = trees.trees_of(partition)
@@ -129,7 +129,7 @@ class OrphanCleaner(Part):
         ]
 
     async def drop_due_orphans(self) -> None:
-        """Drop the keys of which this node is no replica, once all their primaries confirm them."""
+        """Drop the keys that this node does not replicate, once all primaries confirm them."""
         await asyncio.sleep(CHECK_S)
         while self._recent_epochs and self._recent_epochs[0][0] <= self._clock_s():
             _, self._aged_epoch = self._recent_epochs.popleft()
@@ -153,7 +153,7 @@ class OrphanCleaner(Part):
     async def _drop_lost(self) -> None:
         """Drop lost records in partitions that have moved away.
 
-        They cannot be sent to their primaries, and nobody repairs them on a former replica.
+        They cannot be sent to their primaries, and are never repaired on a former replica.
         """
         for partition in self._objects.partitions_with_lost_records():
             ring = self._view.ring
@@ -243,7 +243,7 @@ class OrphanCleaner(Part):
     async def _is_confirmed(self, partition: int, root: int, primaries: tuple[NodeId, ...]) -> bool:
         """Whether each primary has all keys of this node's partition, whose root hash is `root`.
 
-        A primary with another root hash is asked key by key, and is sent the keys that differ.
+        A primary with a different root hash is asked key by key, and is sent the keys that differ.
         """
         differing = [node for node in primaries if not await self._has_root(node, partition, root)]
         after, unconfirmed = b"", root
@@ -333,7 +333,7 @@ class OrphanCleaner(Part):
         count = len(keys)
         while asked := keys[len(held) : len(held) + count]:
             reply = await call(self._send, node, ReadDigests(asked), self._call_timeout_s)
-            count = len(reply.digests)  # release 0.1.0 answers for the first 32
+            count = len(reply.digests)  # release 0.1.0 returns only the first 32
             if not 0 < count <= len(asked):
                 raise ProtocolError("no answer to a read of digests")
             held += reply.digests
@@ -351,7 +351,7 @@ class OrphanCleaner(Part):
                 await send_state(self._send, node, key, state, self._call_timeout_s)
         except (PeerError, Overloaded):
             raise
-        except DynamoError as error:  # this key must not hold up the others
+        except DynamoError as error:  # this key must not block the others
             self._refusal = f"cannot hand over a key to {node}: {error}"
             log.debug("an orphan was refused", extra={"peer": node, "reason": str(error)})
             return False

@@ -1,8 +1,8 @@
-"""Fetches what another node holds of a partition and this one lacks, for all moves and refills.
+"""Fetches the keys of a partition that this node lacks from a peer, for moves and rebuilds.
 
 If the roots of the hash trees are equal, one message is enough. Otherwise the other node lists its
 keys with their digests (`partition_inventory.py`), and those that differ are fetched. It lists the
-keys of all buckets, so the result does not depend on which `n_val` it has heard of.
+keys of all buckets, so the result does not depend on which `n_val` it knows.
 
 The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
 the sample's keys in some range of storage keys, it streams that range (`range_streamer.py`) and
@@ -38,12 +38,12 @@ FetchPromises = Callable[[NodeId, Sequence[int]], Awaitable[None]]
 
 @dataclass(slots=True)
 class CopyCursor:
-    """How far the copy of one partition from one source is.
+    """The progress of copying one partition from one source.
 
     Attributes:
         is_sampled: the first page of keys has been used to decide which range to stream.
         to_stream: the range of storage keys that is still to be streamed.
-        after: the storage key after which the comparison goes on; b"" before the first.
+        after: the storage key after which the comparison resumes; b"" at the start.
         is_compared: the source's list of keys has been compared to its end.
     """
 
@@ -90,19 +90,19 @@ class PartitionCopier:
         Args:
             partition: the partition to copy.
             source: the node to copy from.
-            cursor: how far earlier calls came.
-            is_wanted: asked before each page; the copy stops if it returns False.
-            on_keys: told how many keys each page has fetched.
+            cursor: the progress of earlier calls.
+            is_wanted: called before each page; the copy stops if it returns False.
+            on_keys: called with the number of keys fetched for each page.
 
         Raises:
-            DynamoError: the source or the disk failed; the next call goes on with the same page.
+            DynamoError: the source or the disk failed; the next call resumes at the same page.
         """
         while not cursor.is_compared:
             if not is_wanted():
                 return False
             on_keys(await self._copy_page(partition, source, cursor))
         # Adopt the source's Paxos promises too. They include the lowest stamp that it accepts (its
-        # *floor*), which still refuses old writes of keys whose tombstones it has purged.
+        # *floor*), which still rejects old writes of keys whose tombstones it has purged.
         await self._fetch_promises(source, [partition])
         return True
 

@@ -1,4 +1,4 @@
-"""Tells the new replicas of a partition what this node holds of it (`new_replicas.py`)."""
+"""Lists this node's keys in a partition for the partition's new replicas (`new_replicas.py`)."""
 
 from collections.abc import Sequence
 from functools import partial, reduce
@@ -34,10 +34,10 @@ class PartitionInventory(Part):
         return {ListPartition: self._on_list}
 
     def _on_list(self, request: ListPartition, asked: IncomingCall) -> None:
-        """Answer with a page of a partition's keys and digests.
+        """Reply with a page of a partition's keys and digests.
 
-        The request has passed `EpochSynchroniser.check_request_epoch`, so this node already refuses
-        writes with the placement from before the move.
+        The request has passed `EpochSynchroniser.check_request_epoch`, so this node already rejects
+        writes that use the placement from before the move.
         """
         if not 0 <= request.partition < self._partitions:
             raise BadRequest(f"there is no partition {request.partition}")
@@ -50,7 +50,7 @@ class PartitionInventory(Part):
 
         if not self._trees.complete:
             raise NotReady("the index of the hash trees is being made")
-        # List keys even if the hash trees are unloaded: on a full disk, each refused write unloads
+        # List keys even if the hash trees are unloaded: on a full disk, each rejected write unloads
         # them again.
         is_loaded = self._trees.trees_of(request.partition) is not None
         if request.after:
@@ -90,7 +90,7 @@ def durable_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[byt
 
 
 def partition_root_digest(trees: MerkleTrees, partition: int) -> int:
-    """The digest of all keys of a partition, including writes on their way to the disk.
+    """The digest of all keys in a partition, including writes that are not committed yet.
 
     Raises:
         NotReady: its trees are not loaded.

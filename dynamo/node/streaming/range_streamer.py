@@ -51,14 +51,15 @@ A smaller difference is probably chance.
 
 
 def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> StorageKeyRange | None:
-    """The range of storage keys to copy in bulk, judged from a sample of a partition's keys.
+    """The range of storage keys to copy in bulk, estimated from a sample of a partition's keys.
 
     It is the range in which the keys missing here most outnumber those present; None if the lead is
     small. That is all of a new partition, or the rest of one whose bulk copy was interrupted.
 
     Args:
         partition: the partition to copy.
-        sample: some of its encoded keys, drawn at random, each with whether it is lacking.
+        sample: a random sample of its encoded keys, each with a flag for whether it is missing
+            here.
     """
     prefix = partition_prefix(partition)
     rows = sorted((storage_key_of(prefix, key), is_lacking) for key, is_lacking in sample)
@@ -75,7 +76,7 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Sto
 
 
 class RangeStreamer(Part):
-    """Fetches ranges from peers, and answers their requests for ranges."""
+    """Fetches ranges from peers, and serves their requests for ranges."""
 
     def __init__(
         self,

@@ -30,9 +30,9 @@ class _PartitionRefill:
     Attributes:
         stage: the cluster's id, and the epoch of the partition's last change of replicas. The
             refill starts over only if this changes.
-        cursors: the progress with each source that was begun.
+        cursors: the progress of each source from which copying has started.
         copied: the sources that were copied completely.
-        keys: how many were fetched.
+        keys: the number of keys fetched.
     """
 
     stage: tuple[int, int]

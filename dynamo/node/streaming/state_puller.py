@@ -1,10 +1,10 @@
-"""Fetches the states of keys from a peer, many in one message, and merges them into own copies.
+"""Fetches the states of keys from a peer in batches, and merges them into the local copies.
 
 A state is sent in the event loop iteration in which it is read, and merged in the iteration in
 which it arrives. Tombstone collection relies on this: no old state may be kept in memory.
 
-Both nodes charge every page to their rate limiter, the pacer. The peer does not hold its answer
-back, but says in it how long to wait before the next request.
+Both nodes charge every page to their rate limiter, the pacer. The peer does not delay its reply;
+instead, the reply says how long to wait before the next request.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ Arguments: the peer, the states, their arrival time, and which rate limit applie
 
 
 class StatePuller(Part):
-    """Fetches states from peers, and answers their requests for states.
+    """Fetches states from peers, and serves their requests for states.
 
     Attributes:
         page_bytes_max: the size limit for the keys or states in one message.
@@ -101,10 +101,10 @@ class StatePuller(Part):
     async def pull(
         self, peer: NodeId, keys: Sequence[bytes], pace: TransferKind = TransferKind.REPAIR
     ) -> int:
-        """Merge what a peer holds of these keys, durably. Returns how many of them it held.
+        """Durably merge a peer's states of these keys. Returns how many of the keys it held.
 
         Raises:
-            DynamoError: the peer did not answer, a state does not decode, or the disk refused.
+            DynamoError: the peer did not reply, a state is malformed, or the write failed.
         """
         pulled = start = 0
         while page := [*keys[start : start + PAGE_KEYS_MAX]]:
@@ -151,7 +151,7 @@ class StatePuller(Part):
         the states themselves as background work.
 
         Raises:
-            DynamoError: the peer did not answer, a state does not decode, or the disk refused.
+            DynamoError: the peer did not reply, a state is malformed, or the write failed.
         """
         ended: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
         clock_s = asyncio.get_running_loop().time
@@ -180,8 +180,8 @@ class StatePuller(Part):
 
         def merge(reply: Any, states: _States, arrived_s: float) -> None:  # noqa: ANN401  an `R`
             try:
-                # Refuse a state that waited too long: the key's tombstone may have been purged
-                # meanwhile, and merging the state would bring the value back.
+                # Reject a state that waited too long: the key's tombstone may have been purged in
+                # the meantime, and merging the state would resurrect the value.
                 if arrived_s < until_s <= clock_s():
                     raise DeadlineExceeded(definite=True)
                 self._objects.fetcher.require_cached([key for key, _ in states])

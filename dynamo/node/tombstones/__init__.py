@@ -1,1 +1,1 @@
-"""Collects deleted keys after nothing can bring their values back."""
+"""Garbage-collects deleted keys once their values can no longer be resurrected."""

@@ -1,4 +1,4 @@
-"""Answers the questions of nodes that collect tombstones, including this one (`collector.py`)."""
+"""Handles requests from tombstone collectors, including this node's own (`collector.py`)."""
 
 import enum
 import hashlib
@@ -30,10 +30,10 @@ from dynamo.storage.records import PARTITION_BYTES
 from dynamo.storage.tables import Table
 
 KEYS_MAX = 200
-"""The most keys per request. Checking one takes the event loop about 10 us, collecting it 20 us."""
+"""Maximum keys per request. Checking one takes the event loop about 10 us, collecting it 20 us."""
 
 PARTITIONS_MAX = 256
-"""The most partitions per request. Checking one takes about 3 us."""
+"""Maximum partitions per request. Checking one takes about 3 us."""
 
 _new_digest = hashlib.blake2b(digest_size=16).copy  # faster than the constructor
 
@@ -42,13 +42,13 @@ class TombstoneState(enum.IntEnum):
     """The state of a deleted key on one node. The numbers are sent between nodes."""
 
     SETTLED = 0
-    """The node has removed no value of the key recently, and holds only the tombstone.
+    """The node holds only the tombstone, and has not removed a value of the key recently.
 
-    A node that is no replica, or is short of space, may hold nothing instead.
+    A node that is not a replica, or is low on space, may hold nothing instead.
     """
 
     SETTLING = 1
-    """Like `SETTLED`, but the node may have held a value recently that is still in a message."""
+    """Like `SETTLED`, but the node may recently have held a value that is still in flight."""
 
     MISSING = 2
     """The node is a replica and has space for the tombstone, but holds nothing."""
@@ -57,13 +57,13 @@ class TombstoneState(enum.IntEnum):
     """The node holds a different state from the one that is to be collected."""
 
     SURPLUS = 4
-    """The node is no replica, but holds a copy."""
+    """The node is not a replica, but holds a copy."""
 
     HINT = 5
     """The node has a hint for the key."""
 
     ALIVE = 6
-    """The node holds the same state, but by its clock a value has not expired yet."""
+    """The node holds the same state, but according to its clock a value has not expired yet."""
 
 
 _SETTLED = int(TombstoneState.SETTLED)
@@ -79,7 +79,7 @@ def state_clock_digest(state: bytes | None) -> bytes:
 
 
 class TombstoneRequestHandler(Part):
-    """Tells collectors what this node holds of deleted keys, and removes the keys on request."""
+    """Reports this node's state of deleted keys to collectors, and removes the keys on request."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class TombstoneRequestHandler(Part):
         forget_detached: Callable[[bytes], None],
         has_detached: Callable[[], bool],
     ) -> None:
-        """Keep the stores that the answers are read from.
+        """Create the handler.
 
         Args:
             view: the cluster.
@@ -128,7 +128,7 @@ class TombstoneRequestHandler(Part):
         self._when_durable(respond, lambda: HeldPartitions(self._held_partitions(request)))
 
     def _when_durable(self, respond: Respond, answer: Callable[[], Reply]) -> None:
-        """Answer after all pending writes are on disk."""
+        """Reply once all pending writes are on disk."""
 
         def on_commit(error: StorageError | None) -> None:
             if error is None:
@@ -200,9 +200,10 @@ class TombstoneRequestHandler(Part):
         return TombstoneStates(states)
 
     def _mismatch_state(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
-        """This node's answer about a key for which it does not hold the collectable state `wanted`.
+        """The state to report for a key whose local copy is not the collectable state `wanted`.
 
-        `wanted` is that state's digest, or b"" if this node is no replica and should hold nothing.
+        `wanted` is that state's digest, or b"" if this node is not a replica and should hold
+        nothing.
         """
         check_encoded_key(key)
         if not state:
@@ -216,9 +217,9 @@ class TombstoneRequestHandler(Part):
     # -- collecting ------------------------------------------------------------------------------
 
     def _collect(self, request: TombstoneCollect, respond: Respond) -> None:
-        """Collect keys whose state has the given digest, and answer when this is on disk.
+        """Collect the keys whose state has the given digest, and reply once that is durable.
 
-        Keys of which nothing is held count as collected: the answer to an earlier request was lost.
+        Keys that are already absent count as collected: the reply to an earlier request was lost.
 
         Raises:
             BadRequest: there are too many keys, or their number differs from that of the digests.

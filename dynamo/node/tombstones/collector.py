@@ -1,28 +1,27 @@
-"""Collects tombstones: removes a deleted key after nothing can bring its value back.
+"""Collects tombstones: removes a deleted key once its value can no longer be resurrected.
 
-Riak and Cassandra collect by time (`delete_mode`, `gc_grace_seconds`). A node that was away for
-longer brings the value back. Here every node must have shown that it has nothing older left,
-however long this takes. So a node that is down delays collecting.
+Riak and Cassandra collect tombstones after a fixed time (`delete_mode`, `gc_grace_seconds`), so a
+node that is offline for longer resurrects the value. Here, every node must prove that it has no
+older copy left, however long that takes. A node that is down therefore delays collection.
 
 Example: A and B store a delete while C is down and still has the value. The tombstone stays. C
-returns, and repair replaces its value by the tombstone. Then all nodes wait until no message with
+returns, and repair replaces its value with the tombstone. Then all nodes wait until no message with
 the value can be in flight, and only then do A, B and C remove the key.
 
-    rounds     every few seconds, all nodes are asked for their clocks, once for all keys
-               (`rounds.py`)
-    check      the owner of a partition goes through its tombstones; those that it has stored since
-               the *first round* (a clock round at least two waits ago, see the proof) are left for
-               later
-    ask        each primary of a key: do you hold exactly this tombstone, and has no value been
-               removed since that round? All other nodes, once for many partitions: do you hold
-               nothing in them, and has nothing been removed? Nodes that cannot confirm this are
-               asked about each key
-    collect    the primaries collect the key if they still hold just this tombstone; this node last.
-               For some seconds they do not take it back from each other
-               (`storage/recently_collected.py`)
+    rounds     Every few seconds, the clocks of all nodes are polled, once for all keys
+               (`rounds.py`).
+    check      The owner of a partition scans its tombstones. Those stored since the *first round*
+               (a clock round at least two waits ago; see the proof) are left for a later scan.
+    ask        Each primary of a key confirms that it holds exactly this tombstone, and has not
+               removed a value since that round. All other nodes confirm, for many partitions in one
+               message, that they hold nothing in them and have removed nothing. Nodes that cannot
+               confirm this are asked about each key.
+    collect    The primaries remove the key if they still hold only this tombstone; the owner does
+               so last. For a few seconds, they do not accept the tombstone back from each other
+               (`storage/recently_collected.py`).
 
-So a key costs two messages to each of its primaries and one commit there, all shared with 200 other
-keys, regardless of the number of nodes. It needs no memory while it waits.
+Collecting a key thus costs two messages to each of its primaries and one commit on each, all shared
+with 200 other keys, regardless of the number of nodes. A waiting key uses no memory.
 
 The proof
 =========
@@ -32,59 +31,61 @@ last. Between them are two *waits*, in each of which the clock of every node adv
 
 1. Disks. After the end of the first round, no node can read a stale copy from its disk. When it is
    asked after the last round, each node holds nothing but the tombstone, and has removed no value
-   since it received the question of the first round. It knows this because it records the time
-   whenever a value is deleted or dropped, or a hint is removed (`stores/removal_tracker.py`).
-   Everything that it had begun to store or drop before the question is on disk before its answer,
-   which waits for a commit.
-2. Memory. So a process with a stale copy in memory has had or requested it since before the end of
-   the first round, and so since before its answer to the next round. It sends to others what it has
-   read within S (`slow_write.py`, `slow_read.py`), a large state takes up to S more
-   (`large_states.py`). So when the node answers the middle round, it has sent every stale copy that
-   it will ever send.
-3. Network. A message says when it was sent. Its receiver refuses it when S and H have passed since
-   then, by the receiver's clock. They have passed when the receiver answers the last round. If it
-   accepted a stale copy before that, there are two cases. Either it stored the value, which
-   contradicts step 1, or it had the tombstone, and nothing changed.
-4. Stopped processes. A process may stop between reading its clock and acting on it. It does one
-   thing after the other, so it has acted before it answers the next question. The clock in that
-   answer may still be from before the stop, but the clock in the answer after it is not. The waits
-   are counted from there on.
-5. Suspended machines. The clock of a suspended machine stops too, so what it holds does not become
-   older. For this reason, the waits of a node are measured only by its own clock.
+   since it received the first round's request. It knows this because it records the time whenever a
+   value is deleted or dropped, or a hint is removed (`stores/removal_tracker.py`). Everything that
+   it had begun to store or drop before that request is on disk before its reply, which waits for a
+   commit.
+2. Memory. A process with a stale copy in memory has therefore held or requested it since before the
+   end of the first round, and so since before its reply in the next round. It sends what it has
+   read to other nodes within S (`slow_write.py`, `slow_read.py`); a large state takes up to S
+   longer (`large_states.py`). By the time the node replies in the middle round, it has sent every
+   stale copy that it will ever send.
+3. Network. Every message carries the time at which it was sent. The receiver rejects it once S + H
+   has passed on the receiver's clock, which is the case by the time the receiver replies in the
+   last round. If it accepted a stale copy before then, there are two cases: either it stored the
+   value, which contradicts step 1, or it had the tombstone, and nothing changed.
+4. Paused processes. A process may be paused between reading its clock and acting on the reading. It
+   runs sequentially, so it has acted before it replies to the next request. The clock in that reply
+   may still predate the pause, but the clock in the following reply does not. The waits are
+   measured from that point.
+5. Suspended machines. The clock of a suspended machine stops too, so the data that it holds does
+   not age. For this reason, each node's waits are measured only by its own clock.
 6. Restarts. A process that exits loses its records of removed values. Each process has a number,
-   and everything starts again when one of the numbers changes. This includes nodes whose disk was
+   and the protocol restarts when one of the numbers changes. This includes nodes whose disk was
    wiped.
 7. Detached writes (`detached_actors.py`) are kept in memory, and sent again with the next write of
-   their key. So each of them is recorded like a removed value, and a node that is asked about a key
-   drops the key's detached writes. A node that has any detached writes is asked about each key.
-8. Members. A node that joins holds nothing. Writes from a removed node are refused by every node
-   that knows of the removal. In all rounds all nodes know the same members; otherwise everything
-   starts again. A second collector with another view of the ring asks the same questions, and
-   collects a key no sooner.
-9. So nothing stale is left anywhere, and nothing stale can appear again. If the request to collect
-   a key comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
+   their key. Each of them is therefore recorded like a removed value, and a node that is asked
+   about a key drops the key's detached writes. A node that has any detached writes is asked about
+   each key.
+8. Members. A node that joins holds nothing. Writes from a removed node are rejected by every node
+   that knows of the removal. In all rounds all nodes know the same members; otherwise the protocol
+   restarts. A second collector with a different view of the ring runs the same checks, and cannot
+   collect a key any sooner.
+9. Hence no stale copy is left anywhere, and none can reappear. If the request to collect a key
+   comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
    tombstone may spread again, and is collected again. Writes made meanwhile get dots above all dots
    that the tombstone covers (`Siblings.write`).
 
 A state whose values have all expired is collected in the same way (`expired_keys.py`), and
 "tombstone" above stands for it too. Each write of a state that can expire is recorded as in step 1,
-so most keys have long been quiet when they expire. No step reads a wall clock. The time only says
-whether a state is dead, and each primary judges that for itself, so one wrong clock destroys
-nothing. Collecting a state is not recorded as a removal: all primaries have found it dead, so a
-copy that is still in flight is a remaining tombstone as in step 9.
+so most keys have long been quiet when they expire. No step reads a wall clock. The time only
+determines whether a state is dead, and each primary checks that independently, so one wrong clock
+cannot destroy data. Collecting a state is not recorded as a removal: all primaries have found it
+dead, so a copy that is still in flight is a remaining tombstone as in step 9.
 
-A primary that is short of space may hold nothing instead of the tombstone. The steps hold for it as
-for a node that is no replica. So two full nodes or regions do not wait for each other's space.
+A primary that is low on space may hold nothing instead of the tombstone. The steps apply to it as
+they do to a node that is not a replica. Two full nodes or regions therefore never wait for each
+other to free space.
 
-The proof does not cover a disk that returns to an older state: a node restored from a backup that
-is older than the collection, or a machine that loses what its disk had confirmed. Such a node must
-be started with an empty disk instead.
+The proof does not cover a disk that reverts to an older state: a node restored from a backup that
+is older than the collection, or a machine that loses writes that its disk had confirmed. Such a
+node must be started with an empty disk instead.
 
-Keys that other regions have too need a wider proof
+Keys that are replicated to other regions need an extended proof
 (`node/extensions/regions/tombstone_collection.py`).
 
-It follows that a node which sends on a state that was read from a disk must do so within S, or keep
-the state on its disk until it has arrived.
+It follows that a node that forwards a state read from a disk must do so within S, or keep the state
+on its own disk until it has arrived.
 """
 
 import asyncio
@@ -113,10 +114,10 @@ from dynamo.storage.tombstones import DeadKeyList, DueEntriesPage
 log = logging.getLogger(__name__)
 
 PAUSE_S = 2.0
-"""Pause between two checks of all tombstones."""
+"""Pause between two scans of all tombstones."""
 
 CHECKS_PER_S = 25_000
-"""The most tombstones checked per second. A check takes 2 us if the tombstone must still wait."""
+"""Maximum tombstones checked per second. A check takes 2 us if the tombstone must still wait."""
 
 CHECKED_AT_ONCE = 500
 
@@ -124,7 +125,7 @@ SKIPPED_PER_CHECK = 4
 """For the scan's rate limit, skipping this many unexpired keys counts as checking one key."""
 
 COUNTED_MAX = 5000
-"""Up to this many tombstones are counted anew for each report, which takes 5 ms.
+"""Up to this many tombstones are recounted for each report, which takes 5 ms.
 
 If there are more, the report shows the count of the last scan.
 """
@@ -362,7 +363,7 @@ class TombstoneCollector(Part):
                     checked = 0
 
     def _due_ms(self) -> int:
-        """The instant up to which the scan looks at dead keys; those that die later are skipped."""
+        """The scan considers keys that are dead by this time, and skips those that expire later."""
         return NEVER_MS
 
     def _require(self, keys: Mapping[bytes, bytes], check: _CollectionBatch) -> None:

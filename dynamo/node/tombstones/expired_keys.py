@@ -1,4 +1,4 @@
-"""Collects expired keys as `collector.py` does tombstones, and counts those not yet collected."""
+"""Collects expired keys like tombstones (`collector.py`), and counts those that remain."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -12,7 +12,7 @@ from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
 ENTRIES_PER_PAUSE_S: Final = 20_000
-"""Each this many keys with a TTL add a second to the pause between scans, which read them all."""
+"""Scans read every key with a TTL, so their pause grows by a second per this many such keys."""
 
 COUNTED_ENTRIES: Final = 20_000
 """If more keys than this have a TTL, the number of expired ones is estimated from a sample."""

@@ -3,7 +3,7 @@
 Such a key, written by a release up to 0.5.0, reads as deleted only while its bucket has no siblings
 (`core/objects/conflicts.py`). The scrubber's daily scan finds it, and marks the hidden values as
 replaced. Repair spreads that, and the key then counts as deleted under every policy, and is
-collected. No new dot is made, so no write that this node has not seen is affected.
+collected. No new dot is minted, so writes that this node has not seen are unaffected.
 """
 
 from contextlib import suppress

@@ -38,9 +38,9 @@ class CollectableKey(NamedTuple):
     """A deleted key that the first primary of its partition is ready to collect.
 
     Attributes:
-        key: encoded.
-        partition: its partition.
-        digest: identifies its state.
+        key: the encoded key.
+        partition: the key's partition.
+        digest: the digest that identifies the key's state.
     """
 
     key: bytes
@@ -58,7 +58,7 @@ class _KeyGroup(NamedTuple):
 
 
 COLLECT_TRIES = 3
-"""How often a node that does not answer is asked to remove tombstones.
+"""How many times an unresponsive node is asked to remove tombstones.
 
 If it keeps them, repair spreads them again, and their grace period starts over.
 """
@@ -76,14 +76,14 @@ class LocalTombstoneInquiry:
         *,
         call_timeout_s: float,
     ) -> None:
-        """Prepare the questions; `collect` asks them.
+        """Prepare the inquiry; `collect` runs it.
 
         Args:
             view: the cluster.
-            send: sends a request to a node, also to this one.
+            send: sends a request to any node, including this one.
             partitions: partitions that this node owns.
             settled: the clock poll that began the grace period, in which no value may be removed.
-            call_timeout_s: time limit for an answer.
+            call_timeout_s: the timeout for each reply.
         """
         self._view = view
         self._send = send
@@ -127,7 +127,7 @@ class LocalTombstoneInquiry:
                 keys, digests = keys[end:], digests[end:]
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
-        """By partition, the nodes that may hold data in it, including those that did not answer."""
+        """The nodes that may hold data in each partition, including those that did not reply."""
         requests = {
             node: ReadHeldPartitions(self._partitions, *since)
             for node, since in self._settled_round.clocks.items()
@@ -142,7 +142,7 @@ class LocalTombstoneInquiry:
     async def _ask(
         self, collectable: Sequence[CollectableKey], holders: dict[int, list[NodeId]]
     ) -> dict[bytes, str]:
-        """Ask all nodes that may hold something of these keys. Returns the keys that must wait."""
+        """Query all nodes that may hold data for these keys. Returns the keys that must wait."""
         waits: dict[bytes, str] = {}
         questions: dict[NodeId, TombstoneCheck] = {}
         clocks = self._settled_round.clocks
@@ -162,7 +162,7 @@ class LocalTombstoneInquiry:
         return waits
 
     async def purge_on_all_primaries(self, settled: Sequence[CollectableKey]) -> dict[bytes, str]:
-        """Let the other primaries collect these keys, then this node. Returns those that remain."""
+        """Purge these keys on the other primaries, then locally. Returns the keys that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}
         for _, primaries, keys, digests in self._groups(settled):
@@ -183,7 +183,7 @@ class LocalTombstoneInquiry:
     async def _collect_at(self, asked: Mapping[NodeId, TombstoneCollect]) -> set[bytes]:
         """Tell nodes to remove dead keys. Returns the keys that some node may still hold.
 
-        Nodes that do not answer in time are asked again. Otherwise anti-entropy would return the
+        Nodes that do not reply in time are asked again. Otherwise anti-entropy would return the
         tombstone to the nodes that have collected it, and the grace period would start again.
         """
         kept: set[bytes] = set()
@@ -202,7 +202,7 @@ class LocalTombstoneInquiry:
 
 
 def _obstacles(node: NodeId, keys: Sequence[bytes], reply: Reply | DynamoError) -> dict[bytes, str]:
-    """The keys that must wait because of the answer of one node, with the reasons."""
+    """The keys that must wait because of one node's reply, with the reasons."""
     if not isinstance(reply, TombstoneStates):
         return dict.fromkeys(keys, f"{node} did not answer")
     if len(reply.states) != len(keys):

@@ -1,7 +1,8 @@
-"""Polls the clocks of all nodes, to find when no old message can have an effect any more.
+"""Polls the clocks of all nodes, to determine when old messages can no longer take effect.
 
-The polls name no keys, as the result holds for all keys at once. RCU calls this a grace period: at
-its end, everything that was begun before it is finished everywhere. `collector.py` has the proof.
+The polls do not name any keys, because the result applies to all keys. RCU calls this a grace
+period: when it ends, every operation that began before it has finished on all nodes. See
+`collector.py` for the proof.
 """
 
 import asyncio
@@ -27,9 +28,9 @@ ROUNDS_MAX: Final = 100
 """How many past polls of all nodes' clocks are kept. They span more than one grace period."""
 
 PEERS_PER_ROUND: Final = 32
-"""For each this many peers, the pause between clock polls grows by its base length.
+"""The pause between clock polls grows by its base length for every this many peers.
 
-That keeps the rate of messages bounded in a large cluster.
+This bounds the message rate in a large cluster.
 """
 
 TURNS: Final = 2
@@ -45,7 +46,7 @@ class ClockPoll(NamedTuple):
 
     Attributes:
         members: the hash of all member records, the same on all nodes.
-        clocks: when each node received the question, by its own clock.
+        clocks: the time at which each node received the poll, by its own clock.
     """
 
     members: bytes
@@ -76,7 +77,7 @@ class ClockPoller(Part):
             ctx: the node.
             view: the cluster.
             send: sends a request to a node.
-            is_needed: whether there are tombstones; without any, no node is asked.
+            is_needed: returns whether there are any tombstones; if not, polling is skipped.
             settle_s: each of the two waiting periods in which messages in flight expire.
         """
         self.settled: ClockPoll | None = None
@@ -108,7 +109,7 @@ class ClockPoller(Part):
         await asyncio.sleep(self._interval_s)
 
     async def poll_clocks(self) -> None:
-        """Poll the clocks of all nodes once. The round counts only if all of them answer."""
+        """Poll the clocks of all nodes once. The round counts only if all of them reply."""
         asked = [record.node_id for record in self._view.membership.present_members()]
         away = [node for node in asked if node not in self._view.reachable]
         if away:
