@@ -42,6 +42,7 @@ class Counters:
     reads_hedged: Annotated[int, "reads that asked more replicas because one was late"] = 0
     reads_rerouted: Annotated[int, "reads repeated without a straggler"] = 0
     writes_hedged: Annotated[int, "copies of writes sent to a stand-in for a straggler"] = 0
+    writes_relayed: Annotated[int, "copies of writes sent to a straggler through another node"] = 0
     coordinators_bypassed: Annotated[int, "writes not forwarded to an unresponsive primary"] = 0
     straggler_probes: Annotated[int, "probes sent because a request was waiting for a node"] = 0
     objects_fetched: Annotated[int, "whole objects fetched because versions differed"] = 0

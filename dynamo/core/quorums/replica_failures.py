@@ -41,6 +41,7 @@ class Action(enum.Enum):
     RESTART = "send the same version to the replicas of the new placement"
     RESEND_UNCOUNTED = "send it again without an epoch, and ignore the reply"
     HEDGE = "also send it to a responsive stand-in, and count whichever replies first"
+    RELAY = "also send it to the same node through a responsive one"
     NONE = "send nothing more for this replica"
 
 
@@ -50,6 +51,7 @@ def choose_action(
     *,
     is_stand_in: bool,
     is_covered: bool,
+    needs_primaries: bool,
     retries: int,
     has_time: bool,
 ) -> Action:
@@ -60,6 +62,7 @@ def choose_action(
         quorum: the state of the quorum without this replica.
         is_stand_in: the replica is a stand-in rather than a primary.
         is_covered: another node has stored, or is storing, the copy for the same primary.
+        needs_primaries: stand-ins cannot make up the quorum, because it is strict or PW is high.
         retries: the number of earlier retries for this kind of failure.
         has_time: the write may still be sent. Later it could resurrect a deleted value whose
             tombstone has been collected.
@@ -82,8 +85,12 @@ def choose_action(
             return Action.RETRY
         case _ if is_covered:
             return Action.NONE
+        case Failure.STRAGGLING if quorum is not QuorumState.SHORT:
+            return Action.NONE
+        case Failure.STRAGGLING if needs_primaries:
+            return Action.NONE if is_stand_in else Action.RELAY
         case Failure.STRAGGLING:
-            return Action.HEDGE if quorum is QuorumState.SHORT else Action.NONE
+            return Action.HEDGE
         case Failure.OVERLOADED | Failure.OLDER_PLACEMENT if quorum is not QuorumState.SHORT:
             # A stand-in adds work, and reads do not ask it while its primary is reachable.
             return Action.KEEP_HINT

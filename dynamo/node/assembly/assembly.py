@@ -67,6 +67,7 @@ from dynamo.node.placement.voter import Voter
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.replica.probes import ProbeHandler
+from dynamo.node.replica.put_relay import PutRelay
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.local_reports import LocalReports
@@ -360,6 +361,7 @@ class NodeAssembly(LowerLayers, ABC):
                 on_backlog=stores.catch_up_tracker.note_hints,
             ),
             ProbeHandler(ctx, stores.engine),
+            PutRelay(ctx, self.dispatch.send, stores.watch),
             ChunkRequestHandler(ctx, self.replica),
             self.chunks,
             self._workspaces,

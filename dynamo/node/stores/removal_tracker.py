@@ -2,9 +2,9 @@
 
 A node that holds a tombstone now, or nothing, may have held a value a minute ago. So it records the
 time whenever a value is removed: a value that is deleted, replaced by one that expires, moved to
-another node, or lost, a hint that was delivered, a write made without a local copy. The keys share
-2^21 slots of memory by their hashes. If two keys share a slot, the older time looks newer than it
-is, and that key's tombstone is collected a little later.
+another node, or lost, a hint that was delivered, a write that was relayed or made without a local
+copy. The keys share 2^21 slots of memory by their hashes. If two keys share a slot, the older time
+looks newer than it is, and that key's tombstone is collected a little later.
 """
 
 from collections import Counter

@@ -56,7 +56,7 @@ last. Between them are two *waits*, in each of which the clock of every node adv
 7. Detached writes (`detached_actors.py`) are kept in memory, and sent again with the next write of
    their key. Each of them is therefore recorded like a removed value, and a node that is asked
    about a key drops the key's detached writes. A node that has any detached writes is asked about
-   each key.
+   each key. A node that relays a write (`put_relay.py`) also records it like a removed value.
 8. Members. A node that joins holds nothing. Writes from a removed node are rejected by every node
    that knows of the removal. In all rounds all nodes know the same members; otherwise the protocol
    restarts. A second collector with a different view of the ring runs the same checks, and cannot

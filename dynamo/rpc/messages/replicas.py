@@ -369,3 +369,13 @@ class Probe(Request[Done]):
 
     epoch: int
     flushes: bool
+
+
+@request(244, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, level=7)
+class RelayPut(Request[Done]):
+    """Asks the peer to send a `ReplicaPut` to `primary`, and to return that node's reply."""
+
+    key: bytes
+    state: bytes
+    primary: str
+    epoch: int

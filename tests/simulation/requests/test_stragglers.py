@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.requests.tracing import Trace
@@ -47,6 +47,56 @@ def test_write_bypasses_paused_primaries_and_takes_effect_once(paused):
         await asyncio.sleep(11)
         state = await get(world, other, KEY, READ_ALL)
         assert (len(state), seen_in(state).values) == (2, {"old", "new"})
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("quorum", [replace(WRITE, sloppy=False), replace(WRITE, pw=2)])
+def test_write_that_needs_primaries_is_relayed_around_slow_links(quorum):
+    async def scenario(world):
+        (first, *others), other = await start(world)
+        for name in others:
+            world.network.link(first, name).base_s = 1.2
+        began_s = world.loop.time()
+        async with asyncio.timeout(SLA_S):
+            await put(world, first, KEY, "new", quorum)
+        counters = world.sum_counters()
+        assert 1 <= counters["writes_relayed"] <= 4
+        assert counters["writes_hedged"] == 0
+        world.pause(first)
+        state = await get(world, other, KEY, replace(READ, sloppy=False))
+        assert world.loop.time() < began_s + 1.2
+        assert (len(state), seen_in(state).values) == (2, {"old", "new"})
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_relay_does_not_acknowledge_a_write_for_stalled_primaries():
+    async def scenario(world):
+        (first, *others), _ = await start(world)
+        for name in others:
+            world.pause(name)
+        with pytest.raises(DeadlineExceeded) as caught:
+            await put(world, first, KEY, "new", replace(WRITE, sloppy=False), timeout_s=1)
+        assert world.sum_counters()["writes_relayed"] == 4
+        assert (caught.value.acks, caught.value.definite) == (1, False)
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_relayed_write_delays_tombstone_collection_on_the_relay():
+    async def scenario(world):
+        (first, *others), other = await start(world)
+        await asyncio.sleep(2)
+        node = world.node(other)
+        tracker, partition = node.stores.watch, node.view.ring.partition_of(encode_key(KEY))
+        before = tracker.now()
+        assert tracker.has_no_removal_since(partition, before)
+        for name in others:
+            world.network.link(first, name).base_s = 1.2
+        await put(world, first, KEY, "new", replace(WRITE, sloppy=False))
+        await asyncio.sleep(0.1)
+        assert not tracker.has_no_removal_since(partition, before)
 
     in_world(1, OPTIONS, scenario)
 

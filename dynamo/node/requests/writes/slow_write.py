@@ -22,6 +22,7 @@ refused.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Set
 from copy import copy
+from functools import partial
 from typing import Protocol
 
 from dynamo.core.cluster.ring import Route
@@ -52,7 +53,7 @@ from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import StoreCollectionHint
-from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.messages.replicas import RelayPut, ReplicaPut
 
 CheckFreeSpace = Callable[[NodeId, bytes, bytes], object]
 """Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
@@ -61,6 +62,9 @@ encoded state."""
 _CATCH_UP_POLL_S = 0.02
 
 _QUEUE_PAUSE_S = 0.05
+
+_RELAYS_MAX = 2
+"""The most nodes through which a write is relayed to one straggler."""
 
 _FAILURE_BY_ERROR: Mapping[type[DynamoError], Failure] = {
     BadRequest: Failure.INVALID,
@@ -164,6 +168,7 @@ class SlowPathWrite:
         self._no_space_retries = 0
         self._overloads: dict[NodeId, int] = {}
         self._primaries_to_hint: tuple[NodeId, ...] = ()
+        self._relays: dict[NodeId, list[NodeId]] = {}
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
@@ -269,6 +274,8 @@ class SlowPathWrite:
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle a node's acknowledgement or error."""
+        if node in self._relays and node not in self._tally.awaited:
+            return  # it has already replied by another path
         if isinstance(reply, DynamoError):
             self._on_failure(node, reply)
         elif self._record_reply(node, reply):
@@ -325,9 +332,14 @@ class SlowPathWrite:
             quorum,
             is_stand_in=self._waiting[node] is not None,
             is_covered=self._primary_of(node) in map(self._primary_of, others),
+            needs_primaries=self._needs_primaries,
             retries=self._no_space_retries if is_evicting else self._overloads.get(node, 0),
             has_time=self._has_time,
         )
+
+    @property
+    def _needs_primaries(self) -> bool:
+        return not self._quorum.sloppy or self._quorum.pw >= self._quorum.required_acks
 
     def _primary_of(self, node: NodeId) -> NodeId:
         return self._waiting[node] or node
@@ -427,30 +439,64 @@ class SlowPathWrite:
             self._keep_hint(primary)
 
     def hedge(self, detector: StragglerDetector) -> bool:
-        """Ask stand-ins for the stragglers that the quorum needs. Returns whether it is pending."""
-        needs_only_primaries = self._quorum.pw >= self._quorum.required_acks
-        if self.done.done() or needs_only_primaries or not self._has_time:
+        """Route around the stragglers that the quorum needs. Returns whether it is pending."""
+        may_relay = detector.is_hedging and self._is_relayable
+        if self.done.done() or not self._has_time or (self._needs_primaries and not may_relay):
             return False
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
-        probes_disks = not detector.is_hedging or self._may_bypass_disks()
+        # A relay cannot help a primary whose disk has stalled.
+        probes_disks = not self._needs_primaries and (
+            not detector.is_hedging or self._may_bypass_disks()
+        )
         stragglers, responsive = detector.find(
             awaited, self._quorum.required_acks, self._preference, is_write=probes_disks
         )
         for node in [node for node in self._waiting if node in stragglers]:
-            is_needed = self._choose_action(node, Failure.STRAGGLING, stragglers) is Action.HEDGE
-            if is_needed and self._ask_stand_in(self._primary_of(node), node, responsive):
-                self._ctx.counters.writes_hedged += 1
-                if self._trace_recorder is not None:
-                    self._trace_recorder.record_straggler(node)
+            match self._choose_action(node, Failure.STRAGGLING, stragglers):
+                case Action.HEDGE if self._ask_stand_in(self._primary_of(node), node, responsive):
+                    self._ctx.counters.writes_hedged += 1
+                case Action.RELAY if self._relay(node, responsive):
+                    self._is_definite = False
+                case _:
+                    continue
+            if self._trace_recorder is not None:
+                self._trace_recorder.record_straggler(node)
         self._advance()
         return not self.done.done()
 
+    def _relay(self, primary: NodeId, responsive: Set[NodeId]) -> bool:
+        """Send the write to a straggler through other nodes. Returns whether any was asked."""
+        ctx = self._ctx
+        if primary == ctx.me:
+            return False
+        used = self._relays.setdefault(primary, [])
+        relays = sorted(responsive - {ctx.me, *used})[: _RELAYS_MAX - len(used)]
+        request = RelayPut(self._key, self._state, primary, self.route.epoch)
+        for relay in relays:
+            used.append(relay)
+            ctx.counters.writes_relayed += 1
+            on_reply = partial(self._on_relayed_reply, primary)
+            self._send(relay, request, ctx.config.replica_timeout_s, on_reply)
+        return bool(relays)
+
+    def _on_relayed_reply(self, primary: NodeId, _relay: NodeId, reply: Done | DynamoError) -> None:
+        if not isinstance(reply, DynamoError):  # an error may concern only the relay
+            self.on_reply(primary, reply)
+
+    @property
+    def _is_relayable(self) -> bool:
+        # Paxos replaces a cut-off coordinator instead, and a relay lacks a collection's chunks.
+        is_self_contained = not (self._condition or self._hooks.is_collection_root(self._state))
+        return is_self_contained and self._is_small
+
+    @property
+    def _is_small(self) -> bool:
+        return len(self._state) <= min(LARGE_BYTES, self._ctx.config.siblings_bytes_max)
+
     def _may_bypass_disks(self) -> bool:
         """Primaries cannot serve a large write until it is durable, so it waits longer for them."""
-        config = self._ctx.config
-        is_small = len(self._state) <= min(LARGE_BYTES, config.siblings_bytes_max)
-        is_late = self._ctx.stopwatch_s() - self.began_s >= config.replica_timeout_s
-        return is_small or is_late
+        is_late = self._ctx.stopwatch_s() - self.began_s >= self._ctx.config.replica_timeout_s
+        return self._is_small or is_late
 
     def _ask_stand_in(
         self, primary: NodeId, failed: NodeId, among: Set[NodeId] | None = None

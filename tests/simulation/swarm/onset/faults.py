@@ -35,6 +35,8 @@ class Fault:
             return []
         others = [node for node in self._world.names if node not in plan.victims]
         links = [*product(plan.victims, others)]
+        if plan.fault == "delay_links":  # a coordinator may be slow to both other primaries
+            return [(plan.victims[0], node) for node in self._rng.sample(others, 2)]
         return links if plan.fault in ("partition", "delay_nodes") else [self._rng.choice(links)]
 
     def responsive_from(self, node):
@@ -44,7 +46,7 @@ class Fault:
 
     @property
     def only_delays_messages(self):
-        return self._plan.fault in ("delay_nodes", "delay_link")
+        return self._plan.fault in ("delay_nodes", "delay_link", "delay_links")
 
     async def run(self):
         """Start the fault now, and end it after the planned duration."""
@@ -109,7 +111,7 @@ class Fault:
         for link in self._links:
             self._override(self._world.network.link(*link), "base_s", self._plan.delay_s)
 
-    delay_link = delay_nodes
+    delay_link = delay_links = delay_nodes
 
     def busy_disks(self):
         self._delay_commits(self._world.names, lambda: self._rng.uniform(0.05, 0.25))

@@ -4,7 +4,14 @@ import random
 from dataclasses import dataclass
 
 NODE_FAULTS = ("kill", "power_off", "pause", "slow_disk", "hang_disk", "fill_disk")
-NETWORK_FAULTS = ("partition", "cut_link", "cut_one_way", "delay_nodes", "delay_link")
+NETWORK_FAULTS = (
+    "partition",
+    "cut_link",
+    "cut_one_way",
+    "delay_nodes",
+    "delay_link",
+    "delay_links",
+)
 BUSY_CONDITIONS = ("busy_disks", "busy_links", "busy_processors")
 """These slow down all nodes equally, so there is nothing to route around."""
 

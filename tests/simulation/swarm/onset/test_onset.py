@@ -32,8 +32,19 @@ def test_disabling_hedging_violates_availability_but_not_safety():
 
 
 @pytest.mark.slow
+def test_strict_write_meets_its_deadline_when_its_coordinator_is_slow_to_both_other_primaries():
+    result = follow(6, OnsetPlan(fault="delay_links", nodes=4))
+    assert not result.violations, str(result)
+
+
+@pytest.mark.slow
 def test_consistent_read_in_flight_at_a_cut_off_coordinator_is_repeated():
-    result = follow(61000, draw(61000))
+    result = follow(
+        61000,
+        OnsetPlan(
+            fault="partition", nodes=4, victims=("n3",), duration_s=0.7, delay_s=0.2, skew_ms=0
+        ),
+    )
     assert not result.violations, str(result)
 
 

@@ -32,12 +32,17 @@ RETRIED = {
 @pytest.mark.parametrize("failure", Failure)
 def test_choose_action_matches_the_table_for_every_input(failure):
     final = dict(zip(QuorumState, FINAL_ACTIONS[failure], strict=True))
-    for case in product(QuorumState, BOTH, range(6), BOTH, BOTH):
-        quorum, is_stand_in, retries, is_covered, has_time = case
+    for case in product(QuorumState, BOTH, range(6), BOTH, BOTH, BOTH):
+        quorum, is_stand_in, retries, is_covered, has_time, needs_primaries = case
         expected = RETRY if (failure, quorum, is_stand_in, retries) in RETRIED else final[quorum]
         if is_covered and expected in (STAND_IN, HINT, Action.HEDGE):
             expected = NONE
+        if needs_primaries and expected is Action.HEDGE:
+            expected = NONE if is_stand_in else Action.RELAY
         if not has_time and expected is not Action.RESTART:
             expected = NONE
         flags = {"is_stand_in": is_stand_in, "is_covered": is_covered, "has_time": has_time}
-        assert choose_action(failure, quorum, retries=retries, **flags) is expected, case
+        action = choose_action(
+            failure, quorum, retries=retries, needs_primaries=needs_primaries, **flags
+        )
+        assert action is expected, case
