@@ -11,7 +11,7 @@ import pkgutil
 import sys
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -26,6 +26,7 @@ from dynamo.terminal.options import (
     is_error_about_env_url,
     with_connection_options,
 )
+from dynamo.terminal.streams import InputError, prepare_standard_streams
 from dynamo.terminal.text import escape_terminal_output
 from dynamo.version import VERSION
 
@@ -35,7 +36,9 @@ if TYPE_CHECKING:
 DATA_DIR_DEFAULT = Path("dynamo-data")
 """The default data directory: visible in the working directory, so users can find and delete it."""
 
-_OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EPIPE, errno.EBADF})
+_OUTPUT_ERRORS = frozenset(
+    {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EPIPE, errno.EBADF}
+)
 
 _DECLARED_IN = {
     "bench": "dynamo.bench.command:bench",
@@ -132,10 +135,18 @@ class LazyCommandGroup(click.Group):
             raise click.ClickException(with_connection_options("\n".join(error_lines))) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  click's signature
+        prepare_standard_streams()
         escape_terminal_output()
-        warnings.formatwarning = _warning_line
         try:
-            return super().main(*args, **extra)
+            with warnings.catch_warnings():
+                # The client's warnings are part of a command's output, so PYTHONWARNINGS must
+                # neither hide them nor turn them into exceptions.
+                warnings.simplefilter("default", UserWarning)
+                warnings.showwarning = _show_warning
+                return super().main(*args, **extra)
+        except InputError as error:
+            click.echo(f"Error: cannot read standard input: {error.strerror}", err=True)
+            raise SystemExit(1) from error
         except OSError as error:
             # Errors of named files are handled where those files are used. An error without a file
             # name comes from standard output.
@@ -162,9 +173,10 @@ def _gc_paused_for_imports() -> Iterator[None]:
         gc.enable()
 
 
-def _warning_line(message: Warning | str, *where: object, **more: object) -> str:
-    """Format a warning of the client library without Python's file name and source line."""
-    return f"Warning: {message}\n"
+def _show_warning(message: Warning | str, *where: object, **more: object) -> None:
+    """Print a warning from the client or a node, without Python's file name and source line."""
+    with suppress(OSError):
+        click.echo(f"Warning: {message}", err=True)
 
 
 def _discard_output() -> None:

@@ -1,7 +1,6 @@
 """The arguments and help of `dynamo get`, `put`, `touch`, `delete` and `locate`."""
 
 import asyncio
-import mimetypes
 import sys
 from typing import BinaryIO
 
@@ -14,6 +13,7 @@ from dynamo.commands import key_requests
 from dynamo.commands.clocks import get_clocks
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.key_requests import KeyTarget
+from dynamo.commands.value_input import guess_content_type, read_value
 from dynamo.terminal.console import plain_console
 
 
@@ -102,11 +102,11 @@ def put(
     if if_absent and if_match is not None:
         raise click.UsageError("give either --if-match or --if-absent")
     if value == "-" and file is None:
-        body, guessed = sys.stdin.buffer.read(), None
+        body, guessed = read_value(sys.stdin.buffer), None
     elif value is not None and file is None:
         body, guessed = value.encode("utf-8", "surrogateescape"), "text/plain; charset=utf-8"
     elif value is None and file is not None:
-        body, guessed = file.read(), mimetypes.guess_type(file.name)[0]
+        body, guessed = read_value(file), guess_content_type(file.name)
     else:
         raise click.UsageError("give either VALUE (`-` for standard input) or --file")
     work = key_requests.put(
@@ -162,11 +162,15 @@ def delete(
 ) -> None:
     """Delete a key.
 
-    Deletes KEY in BUCKET. With a context, deletes only the values that the context covers. Without
-    one, the key is read first, from -r replicas; the deletion is written to -w replicas.
+    Without --context, reads KEY from -r replicas and deletes the values that it finds. The deletion
+    must be acknowledged by -w replicas.
 
-    The exit status is 4 if there was no value. It is 7 if --if-match, or in a consistent bucket the
-    context, does not name the current value.
+    In a bucket that keeps siblings (allow_mult), --context deletes only the values that the context
+    covers. In a consistent bucket, the context must be current. In any other bucket, including an
+    untyped bucket with default properties, newer values are deleted too; use --if-match to prevent
+    this.
+
+    Exits with status 4 if the key had no value, or 7 if a condition failed.
     """
     work = key_requests.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
     raise SystemExit(asyncio.run(work))

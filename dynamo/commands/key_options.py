@@ -71,6 +71,15 @@ def index_option(help_text: str) -> Callable[[Command], Command]:
     )
 
 
+def _reject_empty(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
+    """Reject an empty version, typically an unset shell variable, instead of ignoring it."""
+    if given is not None and not given.strip():
+        raise click.ClickException(
+            f"{param.opts[0]} must not be empty; use the value from `dynamo get --json`"
+        )
+    return given
+
+
 def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> Console | None:
     return plain_console(stderr=True) if given else None
 
@@ -87,11 +96,12 @@ prefix = click.option("--prefix", metavar="TEXT", help="Only the keys that begin
 context = click.option(
     "--context",
     metavar="TOKEN",
-    help="Context from `dynamo get`; replaces exactly what that showed.",
+    help="Causal context from `dynamo get --json`, which identifies the values to replace.",
 )
 if_match = click.option(
     "--if-match",
     metavar="ETAG",
+    callback=_reject_empty,
     help="Only if the key still has this ETag, from `dynamo get --json`; `*` for any value.",
 )
 r = click.option(

@@ -10,6 +10,7 @@ import shlex
 import socket
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar, cast
 from urllib.parse import urlsplit
@@ -19,6 +20,7 @@ from click.core import ParameterSource
 
 from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
 from dynamo.local.discovery import node_urls, only_running_cluster, running_clusters
+from dynamo.terminal.streams import is_output_closed
 
 NODES_VARIABLE = "DYNAMO_NODES"
 """The environment variable with the default for `--node`."""
@@ -75,10 +77,12 @@ class OutputPath(click.Path):
         ctx: click.Context | None,
     ) -> Path:
         path = Path(os.fsdecode(super().convert(value, param, ctx)))
-        try:
-            return STANDARD_OUTPUT if os.path.samestat(path.stat(), os.fstat(1)) else path
-        except OSError:
-            return path
+        with suppress(OSError):
+            if os.path.samestat(path.stat(), os.fstat(1)):
+                path = STANDARD_OUTPUT
+        if path == STANDARD_OUTPUT and is_output_closed():
+            raise click.ClickException("cannot write the output: standard output is closed")
+        return path
 
 
 def validate_quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
@@ -94,7 +98,7 @@ def parse_node_urls(given: Sequence[str]) -> list[str]:
     """The URLs in an option that may be repeated and may contain commas.
 
     A name such as `n3` means that node of the local cluster if there is one, and otherwise a host
-    name.
+    name. A number such as `8099` means that port on this machine.
 
     Raises:
         click.BadParameter: a URL is empty.
@@ -104,7 +108,13 @@ def parse_node_urls(given: Sequence[str]) -> list[str]:
     if not urls or not all(urls):
         raise click.BadParameter("empty node URL (should look like http://127.0.0.1:8098)")
     local = _local_nodes({url for url in urls if url.isalnum()})
-    return [local.get(url) or (url if "//" in url else f"http://{url}") for url in urls]
+    return [local.get(url) or _complete_url(url) for url in urls]
+
+
+def _complete_url(address: str) -> str:
+    if port := re.fullmatch(r":?([0-9]+)", address):
+        return f"http://127.0.0.1:{port[1]}"
+    return address if "//" in address else f"http://{address}"
 
 
 def _local_nodes(names: set[str]) -> dict[str, str]:

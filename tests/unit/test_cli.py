@@ -252,6 +252,11 @@ def test_a_value_may_come_from_standard_input(
         ("a.png", (), "image/png"),
         ("a.unheard-of", (), "application/octet-stream"),
         ("a.png", ("--content-type", "x/y"), "x/y"),
+        ("a.json.gz", (), "application/gzip"),
+        ("a.tgz", (), "application/gzip"),
+        ("a.csv.bz2", (), "application/x-bzip2"),
+        ("a.txt.xz", (), "application/x-xz"),
+        ("a.html.br", (), "application/octet-stream"),
     ],
 )
 def test_a_file_has_the_type_that_its_name_says(
@@ -264,6 +269,35 @@ def test_a_file_has_the_type_that_its_name_says(
     (tmp_path / name).write_bytes(b"\x89PNG")
     run("put", "b", "k", "--file", str(tmp_path / name), *options)
     assert (asked[0][1]["body"], asked[0][1]["content_type"]) == (b"\x89PNG", content_type)
+
+
+def test_put_rejects_a_value_that_no_node_can_store(asked, monkeypatch) -> None:
+    monkeypatch.setattr("dynamo.commands.value_input.STATE_BYTES_MAX", 4)
+    assert run("put", "b", "k", "-", stdin=b"1234").exit_code == 0
+    done = run("put", "b", "k", "-", stdin=b"12345")
+    assert (done.exit_code, "too large" in done.stderr, len(asked)) == (1, True, 1)
+
+
+@pytest.mark.parametrize("command", [("put", "b", "k", "v"), ("delete", "b", "k")])
+@pytest.mark.parametrize("etag", ["", " "])
+def test_empty_if_match_is_rejected_before_any_request(asked, command, etag) -> None:
+    done = run(*command, "--if-match", etag)
+    assert (done.exit_code, "--if-match" in done.stderr, asked) == (1, True, [])
+
+
+def test_bare_port_means_a_node_on_this_machine(asked) -> None:
+    run("get", "--node", "8099,:8100,db1", "b", "k")
+    assert asked[0][0].urls == ["http://127.0.0.1:8099", "http://127.0.0.1:8100", "http://db1"]
+
+
+def test_import_error_names_the_file_argument(tmp_path: Path) -> None:
+    assert "for 'FILE':" in run("import", "b", str(tmp_path / "missing")).stderr
+
+
+def test_delete_help_says_in_which_buckets_a_context_protects_newer_values() -> None:
+    text = " ".join(run("delete", "--help").output.split())
+    assert "(allow_mult), --context deletes only" in text
+    assert "newer values are deleted too" in text
 
 
 @pytest.mark.slow

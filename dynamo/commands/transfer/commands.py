@@ -68,7 +68,7 @@ class _InputPath(click.Path):
         self, message: str, param: click.Parameter | None = None, ctx: click.Context | None = None
     ) -> NoReturn:
         text = "it is a URL. To read Redis, give --from URL." if "://" in message else message
-        super().fail(text, param, ctx)
+        raise click.BadParameter(text, ctx, param, param_hint="'FILE'")
 
 
 def _format(default: str) -> Callable[[options.Command], options.Command]:
@@ -122,10 +122,10 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
     is_flag=True,
     help="With --from: go on if the source lacks data, as a replica that is behind does.",
 )
-@click.argument("name", metavar="[BUCKET", required=False)
+@click.argument("name", metavar="[BUCKET]", required=False)
 @click.argument(
     "path",
-    metavar="FILE]",
+    metavar="[FILE]",
     required=False,
     type=_InputPath(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
 )

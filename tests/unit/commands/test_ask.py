@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+import warnings
 from urllib.parse import parse_qs
 
 import pytest
@@ -267,6 +268,7 @@ async def test_the_time_left_is_shown_apart_from_the_value(node, ttl_s, said):
     [
         (["put", "b", "k", "v", "--if-absent"], "if-none-match", "*"),
         (["put", "b", "k", "v", "--if-match", "a1"], "if-match", '"a1"'),
+        (["put", "b", "k", "v", "--if-match", '"a1"'], "if-match", '"a1"'),
         (["delete", "b", "k", "--if-match", "a1"], "if-match", '"a1"'),
         (["delete", "b", "k", "--context", CONTEXT], "x-riak-vclock", CONTEXT),
     ],
@@ -279,6 +281,14 @@ async def test_a_failed_condition_has_a_status_of_its_own(
     result = await run(node, *words)
     assert (result.exit_code, bool(result.stderr)) == (exit_code, status == 412)
     assert node.headers[-1][header] == sent
+
+
+@pytest.mark.parametrize("action", ["ignore", "error"])
+async def test_warning_header_is_printed_regardless_of_python_warning_filters(node, action):
+    warnings.simplefilter(action, UserWarning)
+    node.says("PUT /buckets/b/keys/k", status=204, headers={"X-Dynamo-Warning": "ignored: x"})
+    result = await run(node, "put", "b", "k", "v")
+    assert (result.exit_code, result.stdout, result.stderr) == (0, "", "Warning: ignored: x\n")
 
 
 async def test_a_put_takes_one_condition(node):
