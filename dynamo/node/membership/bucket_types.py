@@ -124,13 +124,21 @@ class BucketTypeManager(Part):
             StorageError: it could not be stored on this node's disk.
         """
         registry = self._view.properties
-        if self._is_active(name):
-            return False
+        if is_new := not self._is_active(name):
+            await self._activate(name)
+        if registry.is_type_created_at_run_time(name):
+            # The caller may use the type through any node next. If another caller activated it,
+            # that activation may not have reached them all yet.
+            await self._publisher.publish(registry.created_type_fact(name), peers_max=FACTS_MAX)
+        return is_new
+
+    async def _activate(self, name: bytes) -> None:
+        registry = self._view.properties
         fact = registry.created_type_fact(name)
         await self._fact_store.save_durably(fact.name)
         unconfirmed = await self._unconfirmed(fact)
         if self._is_activated_meanwhile(fact):
-            return True
+            return
         if unconfirmed:
             raise BadRequest(
                 f"{name.decode()} cannot be activated yet: not every node knows it."
@@ -147,10 +155,9 @@ class BucketTypeManager(Part):
         finally:
             self._types_being_activated.discard(fact.name)
         if self._is_activated_meanwhile(fact):
-            return True
+            return
         log.info("a bucket type is activated", extra={"bucket_type": name.decode()})
-        await self._publisher.publish(activation, peers_max=FACTS_MAX)
-        return True
+        self._view.merge_fact(activation)
 
     def _is_activated_meanwhile(self, fact: Fact) -> bool:
         """Whether another node has activated this version of the type meanwhile.
