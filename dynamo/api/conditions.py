@@ -1,5 +1,7 @@
 """Builds the operation that a conditional put or delete sends to its key's coordinator."""
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from dynamo.api.contexts import context_for_key
@@ -11,6 +13,12 @@ from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
+
+UNSERIALIZED_CONDITION: Final = (
+    "unserialized-condition: concurrent conditional writes can all succeed and overwrite each other"
+    " until `dynamo cluster upgrade` raises the feature level"
+)
+"""The warning for a conditional write whose condition is checked by a separate read."""
 
 
 def condition_for_key(key: Key, condition: Condition) -> Condition:

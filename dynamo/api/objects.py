@@ -95,6 +95,11 @@ class ObjectService:
         self._large_reads = LargeReadLimiter()
         self._key_hash_for = ContextBinder(node).key_hash_to_bind
 
+    @property
+    def serializes_conditions(self) -> bool:
+        """Whether the feature level lets one node decide all conditional writes of a key."""
+        return self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
+
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
         return Trace(self._stopwatch_s, self._node.stragglers)
@@ -348,7 +353,7 @@ class ObjectService:
     ) -> PutResult:
         """Store a value if a condition holds, in a bucket without the property `consistent`."""
         properties, condition = self._properties(*key[:2]), operation.condition
-        is_at_one_node = self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
+        is_at_one_node = self.serializes_conditions
         seems_absent, returns = False, operation.returns_state
         # Check the condition by a read first if the coordinator cannot check it (low feature
         # level), or if there is a session token: only a read searches for the session's writes.
@@ -452,8 +457,7 @@ class ObjectService:
         terms = *properties.delete_quorums(asked), properties.conflicts
         is_decided = properties.consistent
         if condition is not None and not is_decided:
-            has_level = self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
-            is_decided = has_level and not is_context_of_other_key(context, key)
+            is_decided = self.serializes_conditions and not is_context_of_other_key(context, key)
             if session is not None or not is_decided:
                 timeout_s = await self.require_condition(
                     key, condition, asked, timeout_s, trace, session

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
+from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
 from dynamo.api.objects import PutResult, Trace
@@ -109,6 +110,8 @@ class ObjectWriteHandlers:
             if isinstance(body, HttpReply):
                 return as_awaitable(body)
             at = target if target.key else replace(target, key=self._random_name().encode())
+            if condition is not None and not api.objects.serializes_conditions:
+                request.warnings += (UNSERIALIZED_CONDITION,)
             work = api.objects.put(
                 Key(at.bucket_type, at.bucket, at.key),
                 described.to_value(body, links, api.wall_ms()),
@@ -204,6 +207,8 @@ class ObjectWriteHandlers:
         deleted = await api.objects.delete(
             key, context, wanted.asked, timeout_s, trace, wanted.session, condition=condition
         )
+        if condition is not None and not api.objects.serializes_conditions:
+            request.warnings += (UNSERIALIZED_CONDITION,)
         # A delete with a context never gets 404, which would claim that the key is absent.
         reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
         return with_stand_in_header(reply, deleted.is_from_stand_ins)
