@@ -42,12 +42,11 @@ is always safe (Maelstrom has the same rule).
 
 
 class DynamoError(Exception):
-    """The base class.
+    """The base class of all errors that this package raises.
 
     Attributes:
-        definite: True if the request certainly had no effect and never will have.
-        receipt: the receipt of the failed request as JSON (`core/receipts.py`); "" if not asked
-            for.
+        definite: True if the request had no effect and never will, so it is safe to retry.
+        receipt: The failed request's `Receipt` as JSON, or "" if none was requested.
     """
 
     definite: bool = False
@@ -63,7 +62,7 @@ def _without_init(kind: type[DynamoError], args: tuple[object, ...]) -> DynamoEr
 
 
 class ConfigError(DynamoError):
-    """A setting is wrong. The text names the setting, its value and the allowed values."""
+    """A setting is invalid. The message names the setting, its value and the allowed values."""
 
     definite = True
 
@@ -176,10 +175,10 @@ class Corrupted(StorageError):
 
 
 class RequestError(DynamoError):
-    """A client's request was not done.
+    """A request was not completed.
 
     Attributes:
-        acks: the number of nodes that acknowledged the write, although the request failed.
+        acks: The number of nodes that acknowledged the write, although the request failed.
     """
 
     acks: int = 0
@@ -381,7 +380,7 @@ def out_of_space(error: QuorumError, reason: str) -> OutOfSpace:
 
 
 class DeadlineExceeded(RequestError):
-    """The request's time ran out. Definite if nothing had been sent to any replica."""
+    """The request timed out. The error is definite if nothing was sent to any replica."""
 
     def __init__(
         self, text: str = "request timed out", *, acks: int = 0, definite: bool = False

@@ -31,6 +31,7 @@ from dynamo.client.headers import (
     parse_value,
 )
 from dynamo.client.multipart import boundary_of, split_parts
+from dynamo.client.paths import Name
 from dynamo.client.values import Found, Resolver
 from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
 
@@ -95,7 +96,12 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
 
 
 def parse_get_result(
-    answer: HttpAnswer, *, read: bool, resolve: Resolver[T] | None, codec: Codec[T] = NO_CODEC
+    answer: HttpAnswer,
+    *,
+    read: bool,
+    resolve: Resolver[T] | None,
+    codec: Codec[T] = NO_CODEC,
+    key: Name | None = None,
 ) -> Found[T]:
     """The result of a read, or of a write that returns the value.
 
@@ -113,6 +119,7 @@ def parse_get_result(
             reached_primary=has_reached_primary(answer),
             resolve=resolve,
             codec=codec,
+            key=key,
         )
     except BadAnswer as error:
         error.definite = read

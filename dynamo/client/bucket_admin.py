@@ -1,6 +1,5 @@
 """A bucket's listings, queries, properties and reports."""
 
-import json
 from collections.abc import AsyncIterator, Mapping
 from typing import Unpack
 
@@ -15,10 +14,10 @@ from dynamo.client.errors import BadAnswer, Denied, Unsupported
 from dynamo.client.indexes import IndexQuery, Page, Term
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, bucket_path, key_report_path, name_bytes
+from dynamo.client.properties import put_properties
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
     warn_of_dropped_expiry,
-    warn_of_misspelt_properties,
     warn_of_stand_ins,
     warn_of_unused_resolver,
     why_no_siblings,
@@ -48,7 +47,7 @@ class BucketAdmin:
         timeout_s: float = LISTING_S,
         sloppy_quorum: bool | None = None,
     ) -> AsyncIterator[str]:
-        """The keys that begin with `prefix`. Without a prefix, the whole bucket is read."""
+        """Iterate over the keys that start with `prefix`. Without one, this scans the bucket."""
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
         async for key in self._client_parts.stream_listing(self._path, "keys", timeout_s, *options):
@@ -57,7 +56,7 @@ class BucketAdmin:
                 yield key
 
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
-        """The number of keys. The nodes read the whole bucket for it."""
+        """Return the number of keys. This scans the whole bucket."""
         request = ClientRequest(method="GET", path=f"{self._path}/count")
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         if not isinstance(count := document.get("count"), int):
@@ -67,18 +66,17 @@ class BucketAdmin:
         return count
 
     async def flush(self, *, timeout_s: float | None = None) -> None:
-        """Remove all keys, in all regions that share the bucket. Its properties stay."""
+        """Remove all keys, in every region that shares the bucket. The properties are kept."""
         request = ClientRequest(method="POST", path=f"{self._path}/flush")
         expect_status(await self._client_parts.exchange(request, timeout_s), 204, read=False)
 
     def query(
         self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
     ) -> AsyncIterator[str]:
-        """The keys whose indexed value (term) in `field` is `first`, or from `first` to `last`.
+        """Iterate over the keys whose term in the index `field` is `first`, or `first` to `last`.
 
-        The keys are sorted by term and then by key. A key appears once for each of its terms that
-        matches. The field `$key` has the keys themselves as its terms. `timeout_s` applies to each
-        page.
+        Results are sorted by term and then by key, and a key appears once for each matching term.
+        The field `$key` indexes the keys themselves. `timeout_s` applies to each page.
         """
         return IndexQuery(self._client_parts, self._path, field, first, last).keys(timeout_s)
 
@@ -92,12 +90,12 @@ class BucketAdmin:
         continuation: str | None = None,
         timeout_s: float | None = None,
     ) -> Page:
-        """One page of `query`, with its terms. Pass a page's `continuation` to get the next."""
+        """Return one page of `query` results. Pass its `continuation` to get the next page."""
         query = IndexQuery(self._client_parts, self._path, field, first, last)
         return await query.page(size, continuation, timeout_s)
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
-        """The bucket's properties, by name."""
+        """Return the bucket's properties."""
         request = ClientRequest(method="GET", path=f"{self._path}/props")
         properties = parse_json_object(await self._client_parts.exchange(request, timeout_s)).get(
             "props"
@@ -109,19 +107,13 @@ class BucketAdmin:
     async def set_properties(
         self, changes: Mapping[str, Json], *, allow_unknown: bool = False
     ) -> None:
-        """Change these properties and keep the others.
+        """Change the given properties, and keep the others.
 
-        Warns if a property name looks like a misspelling of a known one, unless `allow_unknown`.
+        `changes` may have a `{"props": ...}` wrapper. Unknown properties cause a warning, unless
+        `allow_unknown` is true.
         """
-        if not allow_unknown:
-            warn_of_misspelt_properties(changes)
-        body = json.dumps({"props": dict(changes)}).encode()
-        headers = {"content-type": "application/json"}
         path = f"{self._path}/props"
-        request = ClientRequest(
-            method="PUT", path=path, headers=headers, body=body, is_idempotent=True
-        )
-        expect_status(await self._client_parts.exchange(request), 204, read=False)
+        await put_properties(self._client_parts, path, changes, allow_unknown=allow_unknown)
 
     async def reset_properties(self) -> None:
         """Reset the bucket to the properties of its type."""
@@ -129,15 +121,15 @@ class BucketAdmin:
         expect_status(await self._client_parts.exchange(request), 204, read=False)
 
     async def locate(self, key: Name) -> JsonObject:
-        """The partition of `key` and the nodes that hold it."""
+        """Return the partition of `key`, and the nodes that store it."""
         return await self._get_report("locate", key)
 
     async def local(self, key: Name) -> JsonObject:
-        """The copy of `key` on the node that answers."""
+        """Return the responding node's own copy of `key`."""
         return await self._get_report("local", key)
 
     async def clocks(self, key: Name, **options: Unpack[ReadOptions]) -> JsonObject:
-        """Read `key`, and report its siblings' dots and its vector clock, with node names."""
+        """Read `key`, and return its vector clock and the dots of its siblings."""
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_report_path("clocks", full_key))
         answer = await self._requests.send_request(full_key, request, options, ReadOptions)

@@ -6,14 +6,14 @@ from dataclasses import dataclass, field, replace
 
 from dynamo.client.answers import HttpAnswer, was_carried_out
 from dynamo.client.errors import BadAnswer, Unsupported
-from dynamo.client.headers import RECEIPT, SESSION, TTL, WARNING, request_id_header
+from dynamo.client.headers import RECEIPT, SESSION, TTL, request_id_header
 from dynamo.client.listing import ListingParser
 from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import ClientRequest
-from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
+from dynamo.client.usage_warnings import warn_of_server_warnings, warn_of_stand_ins
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
@@ -49,7 +49,9 @@ class SharedClientState:
     async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> HttpAnswer:
         """Send a request with failover, and return the first answer with a status below 500."""
         time_s = self.timeout_s if timeout_s is None else timeout_s
-        return await self.connections.exchange(request, time_s)
+        answer = await self.connections.exchange(request, time_s)
+        warn_of_server_warnings(answer.headers)
+        return answer
 
     async def stream_listing(
         self, path: str, what: str, timeout_s: float, *options: Option
@@ -105,8 +107,6 @@ class BucketRequestSender:
             session.advance(sent, answer.headers[SESSION])
         if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
             raise Unsupported("the value is stored, but does not expire")
-        if WARNING in answer.headers:
-            warn_at_caller(answer.headers[WARNING])
         return answer
 
     async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> HttpAnswer:

@@ -3,7 +3,6 @@
 import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import TypeVar, Unpack
 
@@ -16,7 +15,8 @@ from dynamo.client.conditions import condition_headers
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.headers import TTL
-from dynamo.client.indexes import Indexes, inherited_index_entries, with_index_entries
+from dynamo.client.indexes import Indexes, with_index_entries
+from dynamo.client.inheritance import Inheritance
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -33,25 +33,26 @@ from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, only_stand_ins
 
-_Key = TypeVar("_Key", bound=Name)
+KeyName = TypeVar("KeyName", bound=Name)
 
 
 class BucketClient(SingleKeyRequests[T]):
-    """One bucket of a cluster, whose codec reads values as `T`. Created by `Client.bucket`.
+    """A client for one bucket, returned by `Client.bucket`. `T` is the type of its values.
 
-    The keyword `options` of a request are in dynamo/client/options.py. Every method may raise the
-    errors in dynamo/client/errors.py.
+    The keyword `options` are described in `ReadOptions`, `PutOptions` and `DeleteOptions`. Any
+    request can raise a `DynamoError`.
     """
 
     async def get_many(
         self, keys: Iterable[Name], **options: Unpack[ReadOptions]
     ) -> list[Found[T]]:
-        """`get` for any number of keys, up to 1,000 a request. Returns the results in order.
+        """Read any number of keys, up to 1,000 per request, and return the results in order.
 
-        `timeout_s` applies to each request. Sessions, request ids and receipts are not supported.
+        `timeout_s` applies to each request. Sessions, request IDs and receipts are not supported,
+        and the results have no ETags.
 
         Raises:
-            BulkError: some keys failed; it has the results of the others.
+            BulkError: Some keys failed. The error contains the results of the others.
         """
         pages = make_bulk_read_call(
             self._requests, keys, options, self._codec, self._resolve, self.get
@@ -59,11 +60,11 @@ class BucketClient(SingleKeyRequests[T]):
         return await pages.run()
 
     async def get_each(
-        self, keys: Iterable[_Key], **options: Unpack[ReadOptions]
-    ) -> AsyncIterator[tuple[_Key, Found[T] | DynamoError]]:
+        self, keys: Iterable[KeyName], **options: Unpack[ReadOptions]
+    ) -> AsyncIterator[tuple[KeyName, Found[T] | DynamoError]]:
         """Like `get_many`, but yield each key with its result or error, in no particular order.
 
-        It needs only bounded memory, however many keys there are.
+        Memory use does not depend on the number of keys.
         """
         pages = make_bulk_read_call(
             self._requests, keys, options, self._codec, self._resolve, self.get
@@ -78,12 +79,12 @@ class BucketClient(SingleKeyRequests[T]):
         | Iterable[tuple[Name, T | Value | bytes] | Put],
         **options: Unpack[PutOptions],
     ) -> None:
-        """`put` for a dict, or for pairs of key and value; a `Put` can add a context and a TTL.
+        """Write a dict, key-value pairs, or `Put` items, which can have a context and a TTL.
 
-        Each write succeeds or fails by itself. Writes to one key are made in order.
+        Each write succeeds or fails independently. Writes to the same key are applied in order.
 
         Raises:
-            BulkError: some failed; it tells which, and whether they may have had an effect.
+            BulkError: Some writes failed. The error says which, and whether each is `definite`.
         """
         await put_many(self._requests, values, options, self._codec, self.put)
 
@@ -92,10 +93,10 @@ class BucketClient(SingleKeyRequests[T]):
         keys: Iterable[Name | tuple[Name, Context | None]],
         **options: Unpack[DeleteOptions],
     ) -> list[bool]:
-        """`delete` for keys, or for pairs of key and context. Returns the results in order.
+        """Delete keys, each optionally paired with a context. Return `delete`'s result for each.
 
         Raises:
-            BulkError: some keys failed; the error has the results of the others.
+            BulkError: Some keys failed. The error contains the results of the others.
         """
         return await delete_many(self._requests, keys, options)
 
@@ -110,36 +111,38 @@ class BucketClient(SingleKeyRequests[T]):
         retry_s: float = RETRY_S,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
-        """Read a value, change it, and write it back with the context of the read.
+        """Read a value, apply `change`, and write the result with the context of the read.
 
-        In a consistent bucket, or with `conditional`, an update that loses to another write begins
-        again, so `change` may be called several times. At most one of its results is written.
-        Otherwise concurrent updates leave siblings in a bucket with `allow_mult`, which the
-        resolver merges at the next read, and in other buckets all but one of them are lost.
+        The value keeps its content type, encoding, metadata, links and index entries, and any JSON
+        fields that a model class does not declare. To replace these, return a `Value`.
+
+        In a consistent bucket, or with `conditional`, an update that loses to another write starts
+        over. `change` may then be called several times, but at most one result is written.
+        Otherwise, concurrent updates create siblings in a bucket with `allow_mult`, and overwrite
+        each other in other buckets.
 
         Args:
-            key: the key to update.
-            change: gets the current value (None if there is none) and returns the new one, or None
-                to write nothing. Bytes get the content type of the current value.
-            keep_ttl: if True, the new value expires when the current one would have, and nothing
-                is written if that time has passed; `ttl_s` then counts only if there is no current
-                value. Otherwise the expiry is set anew, as by `put`. If that drops an expiry, the
-                client warns once for each bucket, unless this is False or `ttl_s` is given.
-                A kept expiry time may shift by up to the request's latency.
-            indexes: new secondary index terms, by field. The entries of other fields stay, unless
-                `change` returns a `Value`.
-            conditional: write only if the key is still as it was read, as `put` with `if_match`.
-            retry_s: no new attempt begins after this time.
-            **options: apply to the read and to the write separately.
+            key: The key to update.
+            change: Receives the current value, or None if there is none. Returns the new value, or
+                None to write nothing.
+            keep_ttl: If True, the new value expires when the current one would have, to within the
+                request's latency. Nothing is written if that time has passed, and `ttl_s` applies
+                only to a new key. Otherwise, the expiry time is reset as by `put`. If that removes
+                an expiry time, the client warns once per bucket, unless you pass False or `ttl_s`.
+            indexes: New secondary index terms by field. Other fields keep their terms.
+            conditional: Write only if the key is unchanged since the read.
+            retry_s: The time after which no new attempt starts.
+            **options: Options for the read and the write. `timeout_s` applies to each separately.
 
         Returns:
-            The written value; None if nothing was written.
+            The written value, or None if nothing was written.
 
         Raises:
-            ConditionFailed: other writes won until `retry_s` was over. Nothing was written.
-            QuorumError: also if only stand-ins say that there is no value, and the bucket keeps no
-                siblings. The write would hide a value that the primaries may have.
-            DynamoError: if it is not `definite`, the change is applied once or not at all.
+            ConditionFailed: Other writes kept winning for `retry_s`. Nothing was written.
+            BadRequest: The result cannot be encoded, or an undeclared field cannot be preserved.
+            QuorumError: Too few replicas responded. Also raised if only stand-ins report the key as
+                missing and the bucket does not keep siblings, since the write could hide a value.
+            DynamoError: If the error is not `definite`, the change is applied once or not at all.
         """
         check_options(options, UpdateOptions)
         retries = UpdateRetries(self._client_parts.connections, retry_s)
@@ -173,7 +176,7 @@ class BucketClient(SingleKeyRequests[T]):
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
         before = seen.value
-        kept = inherited_index_entries(seen.siblings, before, self._codec)
+        inheritance = Inheritance(seen.siblings, before, self._codec)
         changed = change(before)
         if changed is None:
             if not (seen or seen.reached_primary):
@@ -181,12 +184,8 @@ class BucketClient(SingleKeyRequests[T]):
             return None
         if self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
-        content_type = before.content_type if isinstance(before, Value) else None
-        value = encode_with(changed, self._codec, content_type)
-        if kept and not isinstance(changed, Value):
-            value = replace(value, indexes=(*value.indexes, *kept))
-        value = with_index_entries(value, indexes)
-        after = decode_with(value, self._codec)
+        value = with_index_entries(inheritance.encode(changed), indexes)
+        after = decode_with(value, self._codec, key)
         put, expires_at_s = options_declared_by(options, PutOptions), None
         if keep_ttl and seen:
             put["ttl_s"] = put["ttl_jitter"] = None
@@ -210,12 +209,12 @@ class BucketClient(SingleKeyRequests[T]):
         load: Callable[[], Awaitable[T | Value | bytes] | T | Value | bytes],
         **options: Unpack[UpdateOptions],
     ) -> T:
-        """The value of `key`; if it has none, store and return what `load()` returns.
+        """Return the value of `key`. If it has none, store and return the result of `load()`.
 
-        In one client, one caller at a time loads a key. The others wait up to `timeout_s` for its
-        result or its error. Other processes may load it too, so siblings raise no `Conflict`:
-        the newest is returned. The loaded value is not stored if only stand-ins answered and the
-        bucket keeps no siblings, since it could hide a value that the primaries have.
+        Within one client, only one caller loads a key at a time, and the others wait up to
+        `timeout_s` for its result or error. Other processes may load the key too, so this method
+        returns the newest sibling instead of raising `Conflict`. If only stand-ins responded and
+        the bucket does not keep siblings, the loaded value is not stored, since it could hide one.
         """
         check_options(options, UpdateOptions)
 
@@ -247,22 +246,22 @@ class BucketClient(SingleKeyRequests[T]):
             value = await self._client_parts.loads.join_or_load(
                 full_key, read_again_or_load, wait_s
             )
-        return decode_with(value, self._codec)
+        return decode_with(value, self._codec, key)
 
     def counter(self, key: Name) -> CounterKey:
-        """The counter of this key. The bucket's type must have the datatype `counter`."""
+        """Return the counter at `key`. The bucket type must have the datatype `counter`."""
         return CounterKey(self._requests, key)
 
     def set(self, key: Name) -> SetKey:
-        """The set of this key. The bucket's type must have the datatype `set` or `gset`."""
+        """Return the set at `key`. The bucket type must have the datatype `set` or `gset`."""
         return SetKey(self._requests, key)
 
     def map(self, key: Name) -> MapKey:
-        """The map of this key. The bucket's type must have the datatype `map`."""
+        """Return the map at `key`. The bucket type must have the datatype `map`."""
         return MapKey(self._requests, key)
 
     def hll(self, key: Name) -> HllKey:
-        """The HyperLogLog of this key. The bucket's type must have the datatype `hll`."""
+        """Return the HyperLogLog at `key`. The bucket type must have the datatype `hll`."""
         return HllKey(self._requests, key)
 
     async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:

@@ -17,15 +17,17 @@ from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
-from dynamo.client.answers import JsonObject, expect_status, parse_json_object
+from dynamo.client.addresses import endpoint_urls
+from dynamo.client.answers import Json, JsonObject, expect_status, parse_json_object
 from dynamo.client.bucket_requests import (
     LISTING_S,
     BucketRequestSender,
     OnReceipt,
     SharedClientState,
 )
+from dynamo.client.bucket_types import BucketTypeSetup
 from dynamo.client.buckets import BucketClient
-from dynamo.client.codecs import NO_CODEC, Codec, T
+from dynamo.client.codecs import DEFAULT_CODEC, Codec, T, codec_for
 from dynamo.client.errors import Unavailable
 from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections, LoopConnections
@@ -33,9 +35,10 @@ from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import HEDGE_S
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, bucket_type_path, name_bytes
+from dynamo.client.properties import put_properties, unwrap_properties
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
-from dynamo.client.usage_warnings import warn_of_misspelt_properties
+from dynamo.client.usage_warnings import warn_of_unknown_properties
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
@@ -44,24 +47,24 @@ from dynamo.errors import BadRequest, ConfigError
 
 
 class Client:
-    """Connections to one cluster, to be used with `async with`.
+    """An asyncio client for one cluster. Use it in an `async with` block.
 
-    Blocks of `async with` may overlap; the last one to end closes the connections. Each event loop
-    and each process needs a block of its own.
+    Blocks may overlap, and the last one to exit closes the connections. Each event loop and each
+    process needs its own block.
 
-    Reports such as `stats`, `members` and `ring` come from one node and show its own view. To ask a
-    certain node, use a client with only that endpoint.
+    Reports such as `stats`, `members` and `ring` show the view of the node that responds. To query
+    a specific node, create a client with only that endpoint.
 
     Attributes:
-        users: manages users and grants.
-        regions: links the cluster with other regions.
+        users: Manages users and grants.
+        regions: Manages replication to other regions.
     """
 
     _connections_type: ClassVar[type[Connections]] = LoopConnections
 
     def __init__(
         self,
-        endpoints: Sequence[str],
+        endpoints: str | Sequence[str] | None = None,
         *,
         timeout_s: float = 10.0,
         rest_s: float = 2.0,
@@ -73,34 +76,36 @@ class Client:
         login_file: File | None = None,
         ca_file: File | None = None,
     ) -> None:
-        """Create a client. Sends nothing yet.
+        """Create a client. It does not connect until the first request.
 
         Args:
-            endpoints: `http://host:port` or `https://host:port` of one or more nodes.
-            timeout_s: the limit for one operation, over all attempts and endpoints.
-            rest_s: pause before a failed or slow endpoint is checked for recovery.
-            hedge_s: the shortest wait before a read is also sent to another endpoint, and before
-                an endpoint is avoided as slow. The wait grows with the other endpoints' response
-                times. None disables both. Writes are never hedged.
-            direct: prefer endpoints that are primaries of a request's key; if False, use all in
-                turn.
-            all_members: also send requests to primaries that are not in `endpoints`, at the
-                addresses that they advertise. They get the login too.
-            user: for a cluster with logins. By default from the environment; "" for no login.
-            password: the user's; by default DYNAMO_PASSWORD.
-            login_file: replaces `user` and `password`: a private file with `user:password`.
-            ca_file: the CA certificate to trust for the nodes; by default DYNAMO_CA_FILE, or else
-                the system's CAs.
+            endpoints: The URL of a node, such as `http://host:8098`, or several URLs as a list or
+                separated by commas. Defaults to the environment variable `DYNAMO_NODES`, or else
+                to `http://127.0.0.1:8098`.
+            timeout_s: The time limit for one operation, including all attempts.
+            rest_s: The interval between recovery checks of a failed or slow endpoint.
+            hedge_s: The minimum wait before a read is also sent to another endpoint, and before an
+                endpoint is avoided as slow. The wait grows with the other endpoints' response
+                times. None disables both behaviours. Writes are never hedged.
+            direct: Prefer endpoints that are primaries for the request's key. If False, use the
+                endpoints in round-robin order.
+            all_members: Also send requests, including credentials, to primaries that are not in
+                `endpoints`, at their advertised addresses.
+            user: The user name. Defaults to `DYNAMO_USER`; pass "" to send no credentials.
+            password: The password. Defaults to `DYNAMO_PASSWORD`.
+            login_file: A private file that contains `user:password`, instead of those arguments.
+            ca_file: The CA certificate that signed the nodes' certificates. Defaults to
+                `DYNAMO_CA_FILE`, or else to the system's trust store.
 
         Raises:
-            ConfigError: an endpoint is not such a URL, or there is none; `all_members` is
-                combined with `direct=False`; the login or the CA file cannot be used; or the
-                password would go to another machine without TLS.
+            ConfigError: An endpoint is invalid, the list is empty, `all_members` is combined with
+                `direct=False`, the credentials or CA file are unusable, or the password would be
+                sent to another machine without TLS.
             BadRequest: `timeout_s` or `hedge_s` is not a finite positive number.
         """
         if hedge_s is not None:
             checked_timeout_s(hedge_s, "hedge_s (None disables hedging)")
-        known = EndpointSelector(endpoints, rest_s=rest_s)
+        known = EndpointSelector(endpoint_urls(endpoints), rest_s=rest_s)
         if all_members and not direct:
             raise ConfigError("all_members needs direct=True")
         credentials = find_credentials(user, password, login_file, ca_file)
@@ -141,7 +146,7 @@ class Client:
         __exit__ = __enter__
 
     async def close(self) -> None:
-        """Close the connections now, without waiting for the end of all `with` blocks."""
+        """Close the connections now, even if a `with` block is still open."""
         await self._client_parts.connections.close()
 
     def bucket(
@@ -149,70 +154,68 @@ class Client:
         name: Name,
         *,
         bucket_type: Name = DEFAULT_BUCKET_TYPE,
-        codec: Codec[T] = NO_CODEC,
+        codec: Codec[T] | type[T] = DEFAULT_CODEC,  # type: ignore[assignment]
         resolve: Resolver[T] | None = None,
         on_receipt: OnReceipt | None = None,
     ) -> BucketClient[T]:
-        """A client for one bucket.
+        """Return a client for one bucket. This sends no request.
 
         Args:
-            name: the name of the bucket.
-            bucket_type: its type, which has its default properties.
-            codec: `TEXT`, `JSON` or your own, to write and read objects instead of bytes.
-            resolve: makes one value of several siblings; without it they raise `Conflict`. Only
-                buckets with `allow_mult` keep siblings; in others the first update warns.
-            on_receipt: called with the receipt of each request for an object. Such requests wait
-                for all replicas and not only for the quorum.
+            name: The name of the bucket.
+            bucket_type: The bucket type, which provides the bucket's default properties.
+            codec: How to convert values: `TEXT`, `JSON`, a dataclass, a msgspec struct, a pydantic
+                model or a custom `Codec`. By default, writes take bytes and reads return a `Value`.
+            resolve: A function that merges siblings into one value. Without it, accessing the value
+                of a key with siblings raises `Conflict`. The first update warns if the bucket does
+                not keep siblings (`allow_mult`).
+            on_receipt: A function that receives the `Receipt` of each request for a key. These
+                requests then wait for all replicas instead of a quorum.
 
         Raises:
-            BadRequest: a name is empty or too long, or `codec` is no `Codec`.
+            BadRequest: A name is empty or too long, or `codec` is not supported.
         """
-        if not isinstance(codec, Codec):
-            raise BadRequest(
-                f"codec must be dynamo.JSON, dynamo.TEXT or a Codec, not {codec!r:.80}"
-            )
         bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
         return BucketClient(
-            BucketRequestSender(self._client_parts, bucket, on_receipt), codec, resolve
+            BucketRequestSender(self._client_parts, bucket, on_receipt), codec_for(codec), resolve
         )
 
     def list_buckets(
         self, *, bucket_type: Name = DEFAULT_BUCKET_TYPE, timeout_s: float = LISTING_S
     ) -> AsyncIterator[str]:
-        """The buckets of a type that have a value, in no order. Costly: it asks all nodes."""
+        """Iterate over a type's non-empty buckets, in no particular order. This scans all nodes."""
         return self._client_parts.stream_listing(
             bucket_type_path(name_bytes(bucket_type)), "buckets", timeout_s
         )
 
     async def ping(self) -> None:
-        """Check that a node answers."""
+        """Check that a node responds, and raise an error if none does."""
         request = ClientRequest(method="GET", path="/ping")
         expect_status(await self._client_parts.exchange(request), 200, read=True)
 
     async def stats(self) -> JsonObject:
-        """The statistics of a node, with Riak's names."""
+        """Return a node's statistics, under the names that Riak uses."""
         return await self._get_report("/stats")
 
     async def members(self) -> JsonObject:
-        """The members of the cluster."""
+        """Return the members of the cluster."""
         return await self._get_report("/admin/members")
 
     async def gossip(self) -> JsonObject:
-        """Whether a node sees each member as up, and the last changes that it learned by gossip."""
+        """Return a node's view of which members are up, and the latest changes it has learned."""
         return await self._get_report("/admin/gossip")
 
     async def hints(self) -> JsonObject:
-        """The hints that a node holds for other nodes."""
+        """Return the hints that a node holds for other nodes."""
         return await self._get_report("/admin/hints")
 
     async def each(self, report: Literal["stats", "hints", "tombstones", "gossip"]) -> JsonObject:
-        """Fetch `report` from every member. Returns it by node name; None if one did not answer."""
+        """Return every member's `report` by node name, with None for nodes that did not respond."""
         return await self._get_report(f"/admin/each/{report}")
 
     async def wait_for_hints(self, wait_s: float) -> bool:
-        """Wait until the current hints of a node are gone. Returns False if `wait_s` was too short.
+        """Wait until a node has delivered its current hints. Return False after `wait_s` seconds.
 
-        The client's own `timeout_s` must be longer than `wait_s`.
+        The client's `timeout_s` must be longer than `wait_s`.
         """
         option: tuple[Option, ...] = (("timeout_s", f"{wait_s:.3f}"),)
         request = ClientRequest(method="POST", path="/admin/hints/wait", options=option)
@@ -226,58 +229,58 @@ class Client:
         return True
 
     async def ring(self) -> JsonObject:
-        """The owner of each partition."""
+        """Return the owner of each partition."""
         return await self._get_report("/admin/ring")
 
     async def placement(self) -> JsonObject:
-        """The nodes that serve each partition, and their addresses."""
+        """Return the nodes that serve each partition, and their addresses."""
         return await self._get_report("/admin/placement")
 
     async def health(self) -> JsonObject:
-        """The cluster's health: whether data is safe, what to do if not, and each node's state."""
+        """Return whether the data is safe, any recommended actions, and the state of each node."""
         return await self._get_report("/admin/health")
 
     async def hidden_writes(self) -> JsonObject:
-        """The buckets in which last-write-wins has hidden concurrent writes, and the remedies."""
+        """Return the buckets in which last-write-wins has hidden concurrent writes."""
         return await self._get_report("/admin/hidden-writes")
 
     async def cluster(self) -> JsonObject:
-        """Each node's share of the data, and the progress of any rebalancing."""
+        """Return each node's share of the data, and the progress of any rebalancing."""
         return await self._get_report("/admin/cluster")
 
     async def plan_changes(self, changes: Mapping[str, object]) -> JsonObject:
-        """Preview a change of the members, such as `{"leave": ["n2"]}`. Nothing happens yet.
+        """Preview a membership change, such as `{"leave": ["n2"]}`, without applying it.
 
         Raises:
-            Refused: the change is impossible, or would lose data.
+            Refused: The change is impossible, or would lose data.
         """
         return await self._post("/admin/cluster/plans", changes, is_idempotent=True)
 
     async def commit_plan(self, plan: str) -> JsonObject:
-        """Start the plan whose id `plan_changes` returned in its field `"plan"`.
+        """Start a membership change. `plan` is the `"plan"` field that `plan_changes` returned.
 
         Raises:
-            Refused: there is no such plan, or the members have changed since.
+            Refused: The plan does not exist, or the membership has changed since it was made.
         """
         return await self._post("/admin/cluster/commit", {"plan": plan})
 
     async def abort_move(self) -> JsonObject:
-        """Cancel the unfinished partition moves of a rebalancing. Returns the same as `cluster`.
+        """Cancel the unfinished partition moves of a rebalancing, and return the `cluster` report.
 
         Raises:
-            Refused: nothing moves, or no majority of the members answers.
+            Refused: No partition is moving, or a majority of the members is unreachable.
         """
         return await self._post("/admin/cluster/abort", {})
 
     async def check_upgrade(self) -> JsonObject:
-        """The cluster's feature level, and the obstacles to an upgrade. Changes nothing."""
+        """Return the cluster's feature level, and anything that prevents an upgrade."""
         return await self._get_report("/admin/cluster/upgrade")
 
     async def upgrade(self) -> JsonObject:
-        """Raise the cluster's feature level. After that, no node can run an older release.
+        """Raise the cluster's feature level. Afterwards, no node can run an older release.
 
         Raises:
-            Refused: a member runs an older release, or does not answer.
+            Refused: A member runs an older release, or does not respond.
         """
         return await self._post("/admin/cluster/upgrade", {}, is_idempotent=True)
 
@@ -293,42 +296,76 @@ class Client:
         return parse_json_object(answer, read=False)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
-        """Whether the replicas of each partition are equal, and some of the keys that differ."""
+        """Return whether each partition's replicas agree, and up to `keys_max` keys that differ."""
         return await self._get_report("/admin/divergence", ("keys_max", str(keys_max)))
 
     async def tombstones(self) -> JsonObject:
-        """The number of deleted keys that a node holds, and why it cannot collect them yet."""
+        """Return how many tombstones a node holds, and why it cannot collect them yet."""
         return await self._get_report("/admin/tombstones")
 
     async def bucket_types(self) -> JsonObject:
-        """All bucket types, and whether they are active."""
+        """Return all bucket types, and whether each is active."""
         return await self._get_report("/admin/bucket-types")
 
     async def bucket_type(self, name: str) -> JsonObject:
-        """The status and properties of a bucket type.
+        """Return the status and properties of a bucket type.
 
         Raises:
-            Refused: there is no such type; `status` is 404.
+            Refused: The type does not exist (`status` is 404).
         """
         return await self._get_report(_admin_type_path(name))
 
-    async def create_bucket_type(
-        self, name: str, properties: JsonObject, *, allow_unknown: bool = False
+    async def ensure_bucket_type(
+        self,
+        name: str,
+        properties: Mapping[str, Json],
+        *,
+        allow_unknown: bool = False,
+        retry_s: float = 30.0,
     ) -> None:
-        """Create a bucket type, or replace one that is not active.
+        """Create and activate a bucket type, unless it already exists with these properties.
 
-        Warns if a property name looks like a misspelling of a known one, unless `allow_unknown`.
+        Call this at application startup. Any number of processes can call it at the same time,
+        through any nodes. It does not change an active type. All nodes must be up to activate a new
+        type, but not to check an active one.
+
+        Args:
+            name: The name of the bucket type.
+            properties: The required properties, with or without a `{"props": ...}` wrapper. An
+                existing type is compared on these, and on `consistent`, `datatype` and
+                `write_once`.
+            allow_unknown: Do not warn about properties that the store does not know.
+            retry_s: How long to keep retrying if another process interferes or a node is down.
 
         Raises:
-            Refused: the name or a property is invalid, or the type is active.
+            BucketTypeConflict: The type exists with different properties.
+            Refused: The name or a property is invalid, or a node was still down after `retry_s`.
         """
-        await self._put_properties(_admin_type_path(name), properties, allow_unknown)
+        _quoted_type(name)
+        requested = unwrap_properties(properties)
+        if not allow_unknown:
+            warn_of_unknown_properties(requested)
+        await BucketTypeSetup(self, name, requested).run(self._client_parts.connections, retry_s)
+
+    async def create_bucket_type(
+        self, name: str, properties: Mapping[str, Json], *, allow_unknown: bool = False
+    ) -> None:
+        """Create a bucket type, or replace an inactive one. See also `ensure_bucket_type`.
+
+        `properties` may have a `{"props": ...}` wrapper. Unknown properties cause a warning, unless
+        `allow_unknown` is true.
+
+        Raises:
+            Refused: The name or a property is invalid, or the type is already active.
+        """
+        path = _admin_type_path(name)
+        await put_properties(self._client_parts, path, properties, allow_unknown=allow_unknown)
 
     async def activate_bucket_type(self, name: str) -> bool:
-        """Activate a bucket type. Returns False if it was active already.
+        """Activate a bucket type. Return False if it was already active.
 
         Raises:
-            Refused: there is no such type, or not all nodes know it.
+            Refused: The type does not exist, or a node has not confirmed it.
         """
         path = f"{_admin_type_path(name)}/activate"
         request = ClientRequest(method="POST", path=path, is_idempotent=True)
@@ -336,32 +373,21 @@ class Client:
         return parse_json_object(answer, read=False).get("was_active") is not True
 
     async def update_bucket_type(
-        self, name: str, properties: JsonObject, *, allow_unknown: bool = False
+        self, name: str, properties: Mapping[str, Json], *, allow_unknown: bool = False
     ) -> None:
-        """Change properties of an active bucket type. Warns like `create_bucket_type`.
+        """Change properties of an active bucket type. The arguments match `create_bucket_type`.
 
         Raises:
-            Refused: the type is not active, or a change is not allowed.
+            Refused: The type is not active, or a change is not allowed.
         """
-        await self._put_properties(f"/types/{_quoted_type(name)}/props", properties, allow_unknown)
-
-    async def _put_properties(self, path: str, properties: JsonObject, allow_unknown: bool) -> None:
-        if not allow_unknown:
-            warn_of_misspelt_properties(properties)
-        request = ClientRequest(
-            method="PUT",
-            path=path,
-            headers={"Content-Type": "application/json"},
-            body=json.dumps({"props": properties}).encode(),
-            is_idempotent=True,
-        )
-        expect_status(await self._client_parts.exchange(request), 204, read=False)
+        path = f"/types/{_quoted_type(name)}/props"
+        await put_properties(self._client_parts, path, properties, allow_unknown=allow_unknown)
 
     async def remove(self, node: str, *, even_if_up: bool = False) -> None:
-        """Remove a node from the cluster for good.
+        """Remove a node from the cluster permanently.
 
         Raises:
-            Refused: it cannot be removed; or it is up and `even_if_up` is False.
+            Refused: The node cannot be removed, or it is up and `even_if_up` is False.
         """
         force: tuple[Option, ...] = (("force", "true"),) if even_if_up else ()
         path = f"/admin/members/{quote(node, safe='')}"

@@ -1,12 +1,17 @@
 """Conversions between an application's objects and stored values. Pure."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from email.message import Message
-from typing import TYPE_CHECKING, Any, Generic, cast
+from typing import TYPE_CHECKING, Any, Generic, cast, overload
 
+from dynamo.client.checked_values import checked_value
 from dynamo.client.errors import Undecodable
+from dynamo.client.models import ModelFormat
+from dynamo.client.paths import Name
+from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -20,47 +25,137 @@ else:
 
     T = TypeVar("T")
 
+_DECODE_ERRORS = (ValueError, LookupError, RecursionError, TypeError, AttributeError)
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(frozen=True, slots=True, init=False)
 class Codec(Generic[T]):
-    """How the objects of one bucket are stored.
+    """A pair of functions that convert between an application's objects and stored values.
+
+    The functions either work on the body, as in `Codec(json.dumps, json.loads)` and
+    `Codec(pickle.dumps, pickle.loads)`, or on a `Value`, which also lets them set the content type,
+    metadata and indexes.
 
     Attributes:
-        encode: makes a value of an object; raises TypeError or ValueError if it cannot.
-        decode: the inverse; raises ValueError if it cannot.
+        encode: Converts an object to `str`, `bytes` or a `Value`. It should raise `TypeError` or
+            `ValueError` for an object that it cannot convert.
+        decode: Converts the same type back to an object. It should raise `ValueError` for a value
+            that it cannot convert.
     """
 
     encode: Callable[[T], Value]
     decode: Callable[[Value], T]
 
+    @overload
+    def __init__(self, encode: Callable[[T], Value], decode: Callable[[Value], T]) -> None: ...
+    @overload
+    def __init__(self, encode: Callable[[T], str], decode: Callable[[str], T]) -> None: ...
+    @overload
+    def __init__(self, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> None: ...
+    def __init__(self, encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
+        object.__setattr__(self, "encode", encode)
+        object.__setattr__(self, "decode", decode)
+
+
+class ModelCodec(Codec[T]):
+    """The codec of a dataclass, a msgspec struct or a pydantic model."""
+
+    __slots__ = ()
+
+
+def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
+    """Convert the `codec` argument of `Client.bucket` to a `Codec`.
+
+    Raises:
+        BadRequest: it is neither a codec nor a supported class.
+    """
+    if isinstance(given, Codec):
+        return given
+    if not isinstance(given, type):
+        raise BadRequest(
+            "codec must be dynamo.JSON, dynamo.TEXT, a Codec, a dataclass, a msgspec struct or a"
+            f" pydantic model, got {given!r:.80}"
+        )
+    model = ModelFormat(given)
+    return ModelCodec(model.encode, model.decode)
+
 
 def encode_with(
     given: T | Value | bytes, codec: Codec[T], content_type: str | None = None
 ) -> Value:
-    """The value to store. A `Value` is stored as it is.
+    """Return the value to store. A `Value` bypasses the codec and keeps its content type.
 
     Raises:
-        BadRequest: the codec cannot encode it.
+        BadRequest: the codec cannot encode the object, or the value is malformed.
     """
     if isinstance(given, Value):
-        return given
+        if content_type and content_type != given.content_type:
+            warn_at_caller("content_type has no effect on a Value; set Value.content_type instead")
+        return checked_value(given)
     try:
-        value = codec.encode(cast("T", given))
-    except (TypeError, ValueError, RecursionError) as error:
+        value = _as_value(codec.encode(cast("T", given)), codec)
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise BadRequest(f"the value cannot be stored: {error}") from error
-    return replace(value, content_type=content_type) if content_type else value
+    return checked_value(replace(value, content_type=content_type) if content_type else value)
 
 
-def decode_with(value: Value, codec: Codec[T]) -> T:
-    """The object that a value holds.
+def _as_value(encoded: object, codec: Codec[T]) -> Value:
+    if isinstance(encoded, Value):
+        return encoded
+    if not isinstance(encoded, str | bytes):
+        kind = type(encoded).__name__
+        raise TypeError(f"the codec's encode must return str, bytes or a Value, got {kind}")
+    value = _from_text(encoded) if isinstance(encoded, str) else Value(body=encoded)
+    try:
+        codec.decode(value)
+    except _DECODE_ERRORS:
+        return value
+    # A function such as `str` accepts anything, so reads would silently convert the wrong thing.
+    raise TypeError(
+        f"the codec's encode returns {type(encoded).__name__}, but its decode accepts a Value;"
+        " make encode return a Value, and make decode read Value.body"
+    )
+
+
+def decode_with(value: Value, codec: Codec[T], key: Name | None = None) -> T:
+    """Return the object that a value holds. `key` is used only in the error.
+
+    Nothing says which type a custom `decode` expects. It is given the `Value` first, and the body
+    if it rejects that. Writes ensure that a function that expects the body does reject a `Value`.
 
     Raises:
         Undecodable: the codec cannot decode it.
     """
-    try:
-        return codec.decode(value)
-    except (ValueError, LookupError, RecursionError) as error:
-        raise Undecodable(value, error) from error
+    errors: list[Exception] = []
+    for argument in [value] if is_built_in(codec) else _forms_of(value):
+        try:
+            return codec.decode(cast("Value", argument))
+        except _DECODE_ERRORS as error:
+            errors.append(error)
+    # A TypeError or AttributeError usually means only that the argument had the wrong form.
+    reasons: Sequence[Exception] = [
+        error for error in errors if not isinstance(error, TypeError | AttributeError)
+    ]
+    reasons = reasons or [error for error in errors if isinstance(error, TypeError)] or errors
+    messages = dict.fromkeys(map(str, reasons))
+    reason = reasons[0] if len(messages) == 1 else ValueError("; ".join(messages))
+    raise Undecodable(value, reason, key) from reasons[0]
+
+
+def is_built_in(codec: Codec[T]) -> bool:
+    """Whether the codec's functions come from this package and not from the application."""
+    return codec is NO_CODEC or codec is JSON or codec is TEXT or isinstance(codec, ModelCodec)
+
+
+def _forms_of(value: Value) -> Iterator[Value | str | bytes]:
+    yield value
+    is_text = value.content_type.startswith("text/")
+    if not is_text:
+        yield value.body
+    with suppress(ValueError, LookupError):
+        yield _to_text(value)
+    if is_text:
+        yield value.body
 
 
 def _from_bytes(body: object) -> Value:
@@ -100,8 +195,11 @@ def _to_json(value: Value) -> object:
 NO_CODEC: Codec[Any] = Codec(_from_bytes, _as_stored)
 """The default codec: writes take bytes or a `Value`, and reads return a `Value`."""
 
+DEFAULT_CODEC: Codec[Value] = NO_CODEC
+"""`NO_CODEC` with its exact type, from which pyright infers the type of a plain bucket."""
+
 TEXT: Codec[str] = Codec(_from_text, _to_text)
-"""Strings: written as UTF-8, and read in the charset of their content type."""
+"""The codec for strings. It writes UTF-8, and reads the charset that the content type declares."""
 
 JSON: Codec[Any] = Codec(_from_json, _to_json)
-"""Dicts, lists, strings, numbers, booleans and None."""
+"""The codec for dicts, lists, strings, numbers, booleans and None."""

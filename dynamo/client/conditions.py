@@ -4,7 +4,7 @@ import re
 from typing import Any
 
 from dynamo.client.headers import VCLOCK
-from dynamo.client.values import Context, Found
+from dynamo.client.values import AbsentETag, Context, Found
 from dynamo.errors import BadRequest
 
 Expected = Found[Any] | str
@@ -24,13 +24,17 @@ def condition_headers(
     Raises:
         BadRequest: `if_match` has no valid ETag, or is combined with `if_none_match`.
     """
-    if if_match is not None and if_none_match:
-        raise BadRequest("if_match and if_none_match exclude each other: give one of them")
     if isinstance(if_match, Found):
-        if if_match.exists and if_match.etag is None:
-            raise BadRequest("a result of get_many or get_each has no ETag: read the key with get")
-        context, if_none_match = context or if_match.context, not if_match.exists
-        if_match = if_match.etag if if_match.exists else None
+        context = context or if_match.context
+        if_match = if_match.etag if if_match.exists else AbsentETag()
+    if isinstance(if_match, AbsentETag):
+        if_match, if_none_match = None, True
+    if if_match is not None and if_none_match:
+        raise BadRequest("if_match and if_none_match are mutually exclusive; pass only one of them")
+    if if_match == "":
+        raise BadRequest(
+            "if_match is an empty ETag, as in results of get_many and get_each; use get instead"
+        )
     headers = {} if context is None else {VCLOCK: str(context)}
     if if_match is not None:
         headers["if-match"] = _quote_etag(if_match)

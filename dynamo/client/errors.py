@@ -5,6 +5,7 @@
     |   |-- Conflict          unresolved siblings: see `.siblings` (definite)
     |   |-- BulkError         some of many keys failed: see `.results` and `.errors`
     |   |-- Undecodable       the bucket's codec cannot read a value: see `.value` (definite)
+    |   |-- BucketTypeConflict  an existing bucket type has other properties (definite)
     |   |-- Unsupported       a node of an older release lacks expiry, sessions or data types
     |   |-- Unreachable       no connection, so nothing was sent (definite)
     |   |-- Lost              the connection ended before the answer came
@@ -29,6 +30,7 @@ If several endpoints failed, the most informative error is raised, and the other
 """
 
 import pickle
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
@@ -42,10 +44,10 @@ class ClientError(DynamoError):
 
 
 class Conflict(ClientError):
-    """There are several siblings, and the bucket has no resolver to make one value of them.
+    """A key has several siblings, and the bucket has no resolver to merge them.
 
     Attributes:
-        siblings: all siblings, tombstones included.
+        siblings: All siblings, including tombstones.
     """
 
     definite = True
@@ -91,24 +93,52 @@ def _picklable(result: Any) -> object:  # noqa: ANN401 - importing `Found` would
     return result
 
 
+class FieldError(ValueError):
+    """The cause of an `Undecodable` error when JSON does not match a model class."""
+
+    def __init__(self, field: str, reason: str) -> None:
+        super().__init__(f"field {field!r:.200}: {reason}" if field else reason)
+        self.field = field
+
+
 class Undecodable(ClientError):
-    """The bucket's codec cannot read a stored value.
+    """The bucket's codec cannot decode a stored value.
 
     Attributes:
-        value: as it is stored.
+        value: The value as it is stored.
+        key: The value's key, or None if it is not known.
+        field: The field that does not match the codec's class, such as `lines[0].price`, or None
+            if the error is not about one field.
     """
 
     definite = True
 
-    def __init__(self, value: "Value", reason: Exception) -> None:
+    def __init__(self, value: "Value", reason: Exception, key: str | bytes | None = None) -> None:
+        subject = "a value" if key is None else f"the value of key {key!r:.200}"
         super().__init__(
-            f"the bucket's codec cannot read a value of {value.content_type}: {reason}"
+            f"the bucket's codec cannot read {subject} ({value.content_type}): {reason}"
         )
         self.value = value
+        self.key = key
+        self.field = reason.field or None if isinstance(reason, FieldError) else None
+
+
+class BucketTypeConflict(ClientError):
+    """`ensure_bucket_type` found an existing bucket type with different properties.
+
+    Attributes:
+        differences: Maps each differing property to its existing and its requested value.
+    """
+
+    definite = True
+
+    def __init__(self, text: str, differences: Mapping[str, tuple[object, object]]) -> None:
+        super().__init__(text)
+        self.differences = differences
 
 
 class Unsupported(ClientError):
-    """A node of an older release does not know the request, or ignored a part of it."""
+    """A node runs an older release, and rejected the request or ignored part of it."""
 
     def __init__(self, text: str, *, definite: bool = False) -> None:
         super().__init__(f"{text}: the node runs an older release; finish the cluster's upgrade")
@@ -116,13 +146,13 @@ class Unsupported(ClientError):
 
 
 class Unreachable(ClientError):
-    """The endpoint accepted no connection, so nothing was sent."""
+    """The client could not connect, so nothing was sent."""
 
     definite = True
 
 
 class Lost(ClientError):
-    """The connection ended after all or part of the request was sent, and before the answer."""
+    """The connection closed after the request was at least partly sent, but before the response."""
 
     def __init__(self, text: str, *, definite: bool) -> None:
         super().__init__(text)
@@ -130,11 +160,11 @@ class Lost(ClientError):
 
 
 class Unavailable(ClientError):
-    """The server answered that it could not do the request.
+    """The server is temporarily unable to complete the request.
 
     Attributes:
-        status: the HTTP status, 500 or more.
-        acks: the number of replicas that acknowledged a write anyway; None if unknown.
+        status: The HTTP status, 500 or higher.
+        acks: The number of replicas that acknowledged the write anyway, or None if unknown.
     """
 
     def __init__(self, status: int, text: str, *, acks: int | None, definite: bool) -> None:
@@ -145,7 +175,7 @@ class Unavailable(ClientError):
 
 
 class BadAnswer(ClientError):
-    """The answer is malformed: the endpoint is not a node of a cluster, or has a bug."""
+    """The response is malformed. The endpoint is probably not a node of this store."""
 
     def __init__(self, text: str, *, definite: bool = False) -> None:
         super().__init__(text)
@@ -153,7 +183,7 @@ class BadAnswer(ClientError):
 
 
 class NoAnswer(DeadlineExceeded):
-    """An endpoint may have received the request and did not answer in time."""
+    """An endpoint may have received the request, but did not respond in time."""
 
 
 class Refused(BadRequest):
@@ -169,7 +199,7 @@ class Refused(BadRequest):
 
 
 class ConditionFailed(Refused):
-    """The key is not as a conditional write, or a write to a consistent bucket, expected."""
+    """The condition of a write did not hold, so the key is unchanged."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -184,10 +214,10 @@ class Denied(Refused):
 
 
 class RateLimited(Refused):
-    """The user has made too many requests, or this address has tried too many wrong passwords.
+    """The user exceeded a rate limit, or this address sent too many incorrect passwords.
 
     Attributes:
-        retry_after_s: how long to wait before the next request.
+        retry_after_s: How long to wait before the next request.
     """
 
     def __init__(self, text: str, retry_after_s: float) -> None:

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
-from dynamo.client.codecs import NO_CODEC, Codec, T, encode_with
 from dynamo.client.errors import BadAnswer
 from dynamo.client.paths import index_query_path, name_bytes
 from dynamo.client.requests import ClientRequest
@@ -63,20 +62,6 @@ def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
                 )
             entries.append((field, text))
     return replace(value, indexes=tuple(dict.fromkeys(entries)))
-
-
-def inherited_index_entries(
-    siblings: Iterable[Value], value: T | None, codec: Codec[T]
-) -> list[tuple[str, str]]:
-    """The index entries that an update carries over from the siblings that it replaces.
-
-    Fields that the codec derives from the old `value` are left out, since it sets them anew.
-    """
-    entries = [entry for sibling in siblings for entry in sibling.indexes]
-    if entries and value is not None and codec is not NO_CODEC:
-        own = {field for field, _ in encode_with(value, codec).indexes}
-        entries = [entry for entry in entries if entry[0] not in own]
-    return [*dict.fromkeys(entries)]
 
 
 def _field(field: object) -> str:

@@ -10,13 +10,13 @@ from dynamo.errors import BadRequest
 
 
 class KeyOptions(TypedDict, total=False):
-    """The options of every request for a key. If one is not given, the bucket's property applies.
+    """Keyword options of every request for a key. Omitted ones default to the bucket's properties.
 
     Attributes:
-        sloppy_quorum: whether stand-in (fallback) nodes count towards the quorum.
-        timeout_s: the limit for all attempts together; by default the client's.
-        session: a read shows at least what this session has written or read before.
-        request_id: the nodes log the request under this id.
+        sloppy_quorum: Whether stand-in (fallback) nodes count towards the quorum.
+        timeout_s: The time limit for all attempts together. Defaults to the client's.
+        session: Makes reads reflect everything that this session has already written or read.
+        request_id: An ID under which the nodes log the request.
     """
 
     sloppy_quorum: bool | None
@@ -26,7 +26,15 @@ class KeyOptions(TypedDict, total=False):
 
 
 class ReadOptions(KeyOptions, total=False):
-    """How many replicas must answer a read, by Riak's names."""
+    """Keyword options of a read, in addition to `KeyOptions`.
+
+    Attributes:
+        r: The number of replicas that must respond.
+        pr: The number of primaries that must respond.
+        node_confirms: The number of distinct nodes that must respond.
+        basic_quorum: Whether to report a key as missing as soon as a majority does.
+        notfound_ok: Whether a replica that lacks the key counts towards `r`.
+    """
 
     r: Quorum | None
     pr: Quorum | None
@@ -36,7 +44,14 @@ class ReadOptions(KeyOptions, total=False):
 
 
 class WriteOptions(KeyOptions, total=False):
-    """How many replicas must have stored a write, by Riak's names."""
+    """Keyword options of a write, in addition to `KeyOptions`.
+
+    Attributes:
+        w: The number of replicas that must acknowledge the write.
+        pw: The number of primaries that must acknowledge it.
+        dw: The number of replicas that must store it durably.
+        node_confirms: The number of distinct nodes that must acknowledge it.
+    """
 
     w: Quorum | None
     pw: Quorum | None
@@ -64,7 +79,7 @@ class PutOptions(WriteOptions, total=False):
 
 
 class UpdateOptions(ReadOptions, PutOptions, total=False):
-    """For operations that read a key and then write it."""
+    """Keyword options of an operation that reads a key and then writes it."""
 
 
 _O = TypeVar("_O", bound=KeyOptions)

@@ -29,7 +29,7 @@ class RegionAdmin:
         self._client_parts = shared
 
     async def status(self) -> Regions:
-        """The replication lag of each other region, and the buckets and channels shared with it."""
+        """Return each other region's replication lag, and what is shared with it."""
         return await self._ask(ClientRequest(method="GET", path="/admin/regions"), Regions)
 
     async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:

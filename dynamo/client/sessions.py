@@ -11,18 +11,19 @@ _BETWEEN = ":"
 
 
 class Session:
-    """Gives read-your-writes and monotonic reads to the requests that pass it as `session=`.
+    """Provides read-your-writes and monotonic reads to requests that pass it as `session=`.
 
-    This holds for the last 16 keys, through any node and with any quorums. A read that cannot reach
-    an up-to-date replica fails. To go on in another process, send `session.token` along, in a
-    cookie for example, and make `Session(token)` there. Threads and tasks may share a session.
+    The guarantee covers the 16 most recently used keys, through any node and with any quorums. A
+    read fails if it cannot reach an up-to-date replica. To continue in another process, pass it
+    `session.token`, for example in a cookie, and call `Session(token)` there. Threads and tasks can
+    share a session.
     """
 
     def __init__(self, token: str | None = None) -> None:
-        """Begin a session, or go on with the `token` of one.
+        """Start a new session, or resume one from its `token`.
 
         Raises:
-            BadRequest: the token is malformed.
+            BadRequest: The token is malformed.
         """
         # Usually one server token. Parallel requests leave several; the next request sends them
         # all, and gets one merged token back.

@@ -44,14 +44,16 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         self._resolve = resolve
 
     async def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
-        """Read `key`. A missing key is not an error, and its result is falsy.
+        """Read `key`. A missing key does not raise an exception; it returns a falsy result.
 
-        With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
+        With `pr=1`, the read fails if no primary responds. Otherwise, see `Found.reached_primary`.
         """
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_path(full_key), headers=_ACCEPT)
         answer = await self._requests.send_request(full_key, request, options, ReadOptions)
-        return parse_get_result(answer, read=True, resolve=self._resolve, codec=self._codec)
+        return parse_get_result(
+            answer, read=True, resolve=self._resolve, codec=self._codec, key=key
+        )
 
     async def put(
         self,
@@ -65,20 +67,28 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         indexes: Indexes | None = None,
         **options: Unpack[PutOptions],
     ) -> None:
-        """Store `value` and replace everything that `context` covers.
+        """Store a value.
 
-        Without a context, the write is concurrent with existing values. A `Value` is stored as it
-        is, with its own content type. `indexes`, such as `{"user_bin": "ann"}`, are for `query`.
+        Of several racing conditional writes, one succeeds. Outside a consistent bucket, however,
+        two can succeed during a network partition, or when a node fails or stalls.
 
-        With `if_none_match`, the key must have no value. With `if_match`, it must be as that read
-        found it, or have that ETag. Of racing writes one succeeds, but outside a consistent bucket
-        two can, if the network is partitioned or a node fails or stalls. In a consistent bucket
-        `context` is a condition too, and a write that names no version only creates a missing key.
+        Args:
+            key: The key to write.
+            value: An object for the bucket's codec, or a `Value`, which is stored as it is.
+            content_type: Overrides the codec's content type.
+            context: The context of a read, whose values this write replaces. Without one, the write
+                is concurrent with the stored value. In a consistent bucket, the context is also a
+                condition, and a write without any version can only create the key.
+            if_match: Write only if the key is unchanged. Accepts the result of `get`, its `etag`,
+                or `"*"` for any existing value.
+            if_none_match: Write only if the key has no value.
+            indexes: Secondary index terms for `query`, such as `{"user_bin": "ann"}`.
+            **options: The write quorum, TTL and other options.
 
         Raises:
-            ConditionFailed: the key is not as expected, and stays as it is.
-            QuorumError: also if `if_none_match` was given, only stand-ins say that there is no
-                value, and the bucket keeps no siblings.
+            ConditionFailed: The condition does not hold, and the key is unchanged.
+            QuorumError: Too few replicas responded. Also raised for `if_none_match` if only
+                stand-ins report the key as missing and the bucket does not keep siblings.
         """
         written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
@@ -99,11 +109,13 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         indexes: Indexes | None = None,
         **options: Unpack[PutOptions],
     ) -> Found[T]:
-        """Like `put`, but return the state after the write, with the context for the next one."""
+        """Like `put`, but return the key's new state, including the context for the next write."""
         written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         answer = await self._write(key, written, conditions, options, returns=True)
-        return parse_get_result(answer, read=False, resolve=self._resolve, codec=self._codec)
+        return parse_get_result(
+            answer, read=False, resolve=self._resolve, codec=self._codec, key=key
+        )
 
     async def delete(
         self,
@@ -113,17 +125,17 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         if_match: Expected | None = None,
         **options: Unpack[DeleteOptions],
     ) -> bool:
-        """Delete everything that `context` covers; without a context, all that the server finds.
+        """Delete the values that `context` covers or, without a context, all current values.
 
-        `if_match`, and in a consistent bucket `context`, are conditions as for `put`.
+        `if_match` is a condition, as for `put`. So is `context` in a consistent bucket, but a key
+        that was never written has no context, so prefer `if_match`.
 
         Returns:
-            False if there was no value, or the context was read from another key.
+            False if there was no value, or if the context belongs to another key.
 
         Raises:
-            ConditionFailed: the key is not as expected, and stays as it is.
-            QuorumError: too few replicas answered; or no primary did, and the stand-ins have no
-                value.
+            ConditionFailed: The condition does not hold, and the key is unchanged.
+            QuorumError: Too few replicas responded, or only stand-ins did and they have no value.
         """
         full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
@@ -134,13 +146,15 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         return was_there
 
     async def touch(self, key: Name, **options: Unpack[UpdateOptions]) -> bool:
-        """Let the value expire `ttl_s` from now; with 0, never. It undoes no delete or write.
+        """Make the value expire `ttl_s` seconds from now, or never if `ttl_s` is 0.
+
+        A touch never undoes a concurrent write or delete.
 
         Returns:
-            False if there is no value, or it has expired.
+            False if the key has no value, or has already expired.
 
         Raises:
-            QuorumError: as for `delete`.
+            QuorumError: Too few replicas responded, or only stand-ins did and they have no value.
         """
         full_key = self._requests.key(key)
         request = ClientRequest(

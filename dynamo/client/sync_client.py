@@ -1,35 +1,51 @@
-"""The client for programs without asyncio: blocking versions of the methods of `Client`.
+"""The blocking client, for programs that do not use asyncio.
 
-    with SyncClient(["http://127.0.0.1:8098", "http://127.0.0.1:8099"]) as client:
+    with SyncClient("http://127.0.0.1:8098") as client:
         users = client.bucket("users", codec=JSON)
         users.put("alice", {"city": "Oslo"})
         print(users.get("alice").value)
 
-Each method here is made from its asynchronous namesake, and has its signature and docstring.
-`network/blocking.py` says how it runs without an event loop.
+Each method runs its asynchronous counterpart, and has the same parameters and docstring.
+`network/blocking.py` explains how it does so without an event loop.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from dynamo.client.bucket_requests import OnReceipt
-from dynamo.client.buckets import BucketClient
+from dynamo.client.buckets import BucketClient, KeyName
+from dynamo.client.bulk.writes import Put
 from dynamo.client.client import Client
-from dynamo.client.codecs import NO_CODEC, Codec, T
+from dynamo.client.codecs import DEFAULT_CODEC, Codec, T
+from dynamo.client.conditions import Expected
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
+from dynamo.client.indexes import Indexes
 from dynamo.client.network.blocking import BlockingConnections, iterate_blocking, run_blocking
 from dynamo.client.network.health import HEDGE_S
+from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.paths import Name
 from dynamo.client.regions import RegionAdmin
+from dynamo.client.retries import RETRY_S
 from dynamo.client.users import Users
-from dynamo.client.values import Resolver
+from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.core.values import Value
 from dynamo.credentials import File
+from dynamo.errors import DynamoError
 
 _A = TypeVar("_A")
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
+_F = TypeVar("_F", bound=Callable[..., object])
 
 
 class _Wrapper(Generic[_A]):
@@ -63,15 +79,23 @@ def _iterator_method(
     return _wrap_method(method, iterate_blocking)
 
 
+def _documented_like(original: Callable[..., object]) -> Callable[[_F], _F]:
+    def copy_docstring(method: _F) -> _F:
+        method.__doc__ = original.__doc__
+        return method
+
+    return copy_docstring
+
+
 class SyncCounterKey(_Wrapper[CounterKey]):
-    """A counter; see `CounterKey`."""
+    """The blocking version of `CounterKey`."""
 
     get = _blocking_method(CounterKey.get)
     increment = _blocking_method(CounterKey.increment)
 
 
 class SyncSetKey(_Wrapper[SetKey]):
-    """A set; see `SetKey`."""
+    """The blocking version of `SetKey`."""
 
     get = _blocking_method(SetKey.get)
     contains = _blocking_method(SetKey.contains)
@@ -82,7 +106,7 @@ class SyncSetKey(_Wrapper[SetKey]):
 
 
 class SyncMapKey(_Wrapper[MapKey]):
-    """A map; see `MapKey`."""
+    """The blocking version of `MapKey`."""
 
     get = _blocking_method(MapKey.get)
     fields = _blocking_method(MapKey.fields)
@@ -92,26 +116,127 @@ class SyncMapKey(_Wrapper[MapKey]):
 
 
 class SyncHllKey(_Wrapper[HllKey]):
-    """A HyperLogLog; see `HllKey`."""
+    """The blocking version of `HllKey`."""
 
     get = _blocking_method(HllKey.get)
     add = _blocking_method(HllKey.add)
 
 
 class SyncBucketClient(_Wrapper[BucketClient[T]]):
-    """One bucket of a cluster; see `BucketClient`. Created by `SyncClient.bucket`."""
+    """The blocking version of `BucketClient`, returned by `SyncClient.bucket`."""
 
-    get = _blocking_method(BucketClient[T].get)
-    put = _blocking_method(BucketClient[T].put)
-    put_returning = _blocking_method(BucketClient[T].put_returning)
+    # Methods whose signatures mention `T` are written out, because pyright does not substitute a
+    # class's type parameter in a generated attribute.
+
+    @_documented_like(BucketClient.get)
+    def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
+        return run_blocking(self._wrapped.get(key, **options))
+
+    @_documented_like(BucketClient.put)
+    def put(
+        self,
+        key: Name,
+        value: T | Value | bytes,
+        *,
+        content_type: str | None = None,
+        context: Context | None = None,
+        if_match: Expected | None = None,
+        if_none_match: bool = False,
+        indexes: Indexes | None = None,
+        **options: Unpack[PutOptions],
+    ) -> None:
+        write = self._wrapped.put(
+            key,
+            value,
+            content_type=content_type,
+            context=context,
+            if_match=if_match,
+            if_none_match=if_none_match,
+            indexes=indexes,
+            **options,
+        )
+        run_blocking(write)
+
+    @_documented_like(BucketClient.put_returning)
+    def put_returning(
+        self,
+        key: Name,
+        value: T | Value | bytes,
+        *,
+        content_type: str | None = None,
+        context: Context | None = None,
+        if_match: Expected | None = None,
+        if_none_match: bool = False,
+        indexes: Indexes | None = None,
+        **options: Unpack[PutOptions],
+    ) -> Found[T]:
+        write = self._wrapped.put_returning(
+            key,
+            value,
+            content_type=content_type,
+            context=context,
+            if_match=if_match,
+            if_none_match=if_none_match,
+            indexes=indexes,
+            **options,
+        )
+        return run_blocking(write)
+
+    @_documented_like(BucketClient.get_many)
+    def get_many(self, keys: Iterable[Name], **options: Unpack[ReadOptions]) -> list[Found[T]]:
+        return run_blocking(self._wrapped.get_many(keys, **options))
+
+    @_documented_like(BucketClient.get_each)
+    def get_each(
+        self, keys: Iterable[KeyName], **options: Unpack[ReadOptions]
+    ) -> Iterator[tuple[KeyName, Found[T] | DynamoError]]:
+        return iterate_blocking(self._wrapped.get_each(keys, **options))
+
+    @_documented_like(BucketClient.put_many)
+    def put_many(
+        self,
+        values: Mapping[str, T | Value | bytes]
+        | Mapping[bytes, T | Value | bytes]
+        | Iterable[tuple[Name, T | Value | bytes] | Put],
+        **options: Unpack[PutOptions],
+    ) -> None:
+        run_blocking(self._wrapped.put_many(values, **options))
+
+    @_documented_like(BucketClient.update)
+    def update(
+        self,
+        key: Name,
+        change: Callable[[T | None], T | Value | bytes | None],
+        *,
+        keep_ttl: bool | None = None,
+        indexes: Indexes | None = None,
+        conditional: bool = False,
+        retry_s: float = RETRY_S,
+        **options: Unpack[UpdateOptions],
+    ) -> T | None:
+        update = self._wrapped.update(
+            key,
+            change,
+            keep_ttl=keep_ttl,
+            indexes=indexes,
+            conditional=conditional,
+            retry_s=retry_s,
+            **options,
+        )
+        return run_blocking(update)
+
+    @_documented_like(BucketClient.get_or_load)
+    def get_or_load(
+        self,
+        key: Name,
+        load: Callable[[], Awaitable[T | Value | bytes] | T | Value | bytes],
+        **options: Unpack[UpdateOptions],
+    ) -> T:
+        return run_blocking(self._wrapped.get_or_load(key, load, **options))
+
     delete = _blocking_method(BucketClient.delete)
-    get_many = _blocking_method(BucketClient[T].get_many)
-    get_each = _iterator_method(BucketClient[T].get_each)
-    put_many = _blocking_method(BucketClient[T].put_many)
     delete_many = _blocking_method(BucketClient.delete_many)
     touch = _blocking_method(BucketClient.touch)
-    update = _blocking_method(BucketClient[T].update)
-    get_or_load = _blocking_method(BucketClient[T].get_or_load)
     counter = _wrap_method(BucketClient.counter, SyncCounterKey)
     set = _wrap_method(BucketClient.set, SyncSetKey)
     map = _wrap_method(BucketClient.map, SyncMapKey)
@@ -130,7 +255,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
 
 
 class SyncRegions(_Wrapper[RegionAdmin]):
-    """The regions of a cluster; see `RegionAdmin`."""
+    """The blocking version of `RegionAdmin`."""
 
     status = _blocking_method(RegionAdmin.status)
     card = _blocking_method(RegionAdmin.card)
@@ -142,7 +267,7 @@ class SyncRegions(_Wrapper[RegionAdmin]):
 
 
 class SyncUsers(_Wrapper[Users]):
-    """The users of a cluster; see `Users`."""
+    """The blocking version of `Users`."""
 
     all = _blocking_method(Users.all)
     get = _blocking_method(Users.get)
@@ -160,19 +285,20 @@ class _BlockingClient(Client):
 
 
 class SyncClient(_Wrapper[Client]):
-    """Connections to one cluster, for any number of threads; see `Client`.
+    """A blocking, thread-safe client for one cluster, with the same methods as `Client`.
 
-    It connects at the first request, and again in a forked process, so it can be a global variable
-    of a web application. `close()`, or the end of the last `with` block, waits for the requests in
-    progress and frees the connections and the client's thread. A later request connects again.
+    It connects on the first request, and reconnects in a forked process, so a web application can
+    keep it in a global variable. Calling `close()` or leaving the last `with` block waits for
+    requests in progress, and then releases the connections and the client's thread. A later
+    request reconnects.
 
-    Resolvers, loaders and other callbacks run in the caller's thread. Requests work in `atexit`
-    functions; one from `__del__` while Python shuts down raises `Unreachable`.
+    Resolvers, loaders and other callbacks run in the calling thread. Requests work in `atexit`
+    handlers, but a request from `__del__` during interpreter shutdown raises `Unreachable`.
     """
 
     def __init__(
         self,
-        endpoints: Sequence[str],
+        endpoints: str | Sequence[str] | None = None,
         *,
         timeout_s: float = 10.0,
         rest_s: float = 2.0,
@@ -184,7 +310,7 @@ class SyncClient(_Wrapper[Client]):
         login_file: File | None = None,
         ca_file: File | None = None,
     ) -> None:
-        """Create a client. Sends nothing yet. The arguments are those of `Client`."""
+        """Create a client without connecting. It takes the same arguments as `Client`."""
         client = _BlockingClient(
             endpoints,
             timeout_s=timeout_s,
@@ -215,16 +341,16 @@ class SyncClient(_Wrapper[Client]):
 
         __aexit__ = __aenter__
 
+    @_documented_like(Client.bucket)
     def bucket(
         self,
         name: Name,
         *,
         bucket_type: Name = DEFAULT_BUCKET_TYPE,
-        codec: Codec[T] = NO_CODEC,
+        codec: Codec[T] | type[T] = DEFAULT_CODEC,  # type: ignore[assignment]
         resolve: Resolver[T] | None = None,
         on_receipt: OnReceipt | None = None,
     ) -> SyncBucketClient[T]:
-        """A client for one bucket; see `Client.bucket`."""
         bucket = self._wrapped.bucket(
             name, bucket_type=bucket_type, codec=codec, resolve=resolve, on_receipt=on_receipt
         )
@@ -253,6 +379,7 @@ class SyncClient(_Wrapper[Client]):
     tombstones = _blocking_method(Client.tombstones)
     bucket_types = _blocking_method(Client.bucket_types)
     bucket_type = _blocking_method(Client.bucket_type)
+    ensure_bucket_type = _blocking_method(Client.ensure_bucket_type)
     create_bucket_type = _blocking_method(Client.create_bucket_type)
     activate_bucket_type = _blocking_method(Client.activate_bucket_type)
     update_bucket_type = _blocking_method(Client.update_bucket_type)

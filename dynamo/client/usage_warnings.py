@@ -1,6 +1,7 @@
 """Warns of likely mistakes that the server accepts silently, as Riak does."""
 
 import inspect
+import re
 import warnings
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -14,15 +15,18 @@ UNDELETED: Final = "an older value may outlive the delete"
 UNREPLACED: Final = "the write is stored, but is concurrent with any older value"
 """The warning for a put that has reached no primary."""
 
+_BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")
+_IGNORED_PROPERTY: Final = re.compile(r"ignored-property: (\S*)")
+
 
 class UsageWarning(UserWarning):
     """The request is valid, but probably does not do what its author meant."""
 
 
 class StandInWarning(UserWarning):
-    """Only stand-ins answered a call, so its result may be incomplete.
+    """Only stand-ins responded to a request, so its result may be incomplete.
 
-    It is issued by calls whose result has no `reached_primary` field to say so.
+    Methods issue this warning if their result has no `reached_primary` attribute.
     """
 
 
@@ -32,14 +36,26 @@ def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
     return {name: probably_meant_name(str(name), known) for name in names if name not in known}
 
 
-def warn_of_misspelt_properties(names: Iterable[str]) -> None:
-    """Warn of each property whose name is a near miss of a known one."""
+def warn_of_unknown_properties(names: Iterable[str]) -> None:
+    """Warn about each property that the store does not know, and suggest a similar name."""
     for name, suspected in unknown_properties(names).items():
-        if suspected is not None:
-            warn_at_caller(
-                f"the property {name!r} is stored, but has no effect. Did you mean {suspected}?"
-                " If not, pass allow_unknown=True"
-            )
+        advice = f"Did you mean {suspected}? If not," if suspected else "If that is intended,"
+        warn_at_caller(
+            f"the property {name!r} is stored, but has no effect. {advice} pass allow_unknown=True"
+        )
+
+
+def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
+    """Issue each warning in a response's `X-Dynamo-Warning` header.
+
+    Unknown properties are left to `warn_of_unknown_properties`, which also works with older nodes
+    and which the caller can disable.
+    """
+    if text := headers.get("x-dynamo-warning"):
+        for warning in _BEFORE_WARNING_CODE.split(text):
+            ignored = _IGNORED_PROPERTY.match(warning)
+            if not (ignored and unknown_properties([ignored[1]])):
+                warn_at_caller(warning)
 
 
 def why_no_siblings(properties: Mapping[str, object]) -> str | None:

@@ -18,22 +18,22 @@ _T = TypeVar("_T")
 
 
 class Users:
-    """The users of a cluster; this is `Client.users`.
+    """Manages the users of a cluster. Available as `Client.users`.
 
-    Methods that change a user return a `UserChanged`. It has the user, any generated `password`,
-    and `unaware`, the nodes that have not confirmed the change. All methods raise `Refused` if
-    there is no such user (`status` is 404), or the change is invalid.
+    Methods that change a user return a `UserChanged`, which contains the user, any generated
+    `password`, and the nodes that have not confirmed the change (`unaware`). All methods raise
+    `Refused` if the user does not exist (`status` is 404) or the change is invalid.
     """
 
     def __init__(self, shared: SharedClientState) -> None:
         self._client_parts = shared
 
     async def all(self) -> list[UserInfo]:
-        """All users, by name."""
+        """Return all users, sorted by name."""
         return (await self._ask(ClientRequest(method="GET", path="/admin/users"), UserList)).users
 
     async def get(self, name: str) -> UserInfo:
-        """The grants and the rate limit of a user."""
+        """Return a user's grants and rate limit."""
         return await self._ask(ClientRequest(method="GET", path=_path(name)), UserInfo)
 
     async def add(
@@ -57,7 +57,7 @@ class Users:
         return await self._change(name, UserChange(drop_old_password=True))
 
     async def limit(self, name: str, requests_per_s: int) -> UserChanged:
-        """Limit the user's requests a second at each node; 0 for no limit."""
+        """Limit the user's requests per second on each node. Pass 0 to remove the limit."""
         return await self._change(name, UserChange(requests_per_s=requests_per_s))
 
     async def grant(
@@ -70,7 +70,7 @@ class Users:
     async def revoke(
         self, name: str, permissions: Iterable[str], bucket_type: str = "", bucket: str = ""
     ) -> UserChanged:
-        """Take permissions away, exactly as they were granted."""
+        """Revoke permissions. The bucket type and bucket must match those of the grant."""
         grants = grants_of(permissions, bucket_type, bucket)
         return await self._change(name, UserChange(revoke=grants))
 

@@ -13,6 +13,7 @@ from typing import Generic, cast
 
 from dynamo.client.codecs import NO_CODEC, Codec, T, decode_with
 from dynamo.client.errors import Conflict
+from dynamo.client.paths import Name
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -24,12 +25,21 @@ which deletes should win must use `Found.siblings` and no resolver.
 """
 
 
+class AbsentETag(str):
+    """The empty ETag of a missing key. As a condition, it requires that the key is still missing.
+
+    It is not None, because `if_match=None` means that a write has no condition.
+    """
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class Context:
-    """A causal context: the versions that a read has seen. Pass it to the write based on it.
+    """The versions that a read has seen. Pass it to a write to replace those versions.
 
     Attributes:
-        token: opaque bytes from the server.
+        token: Opaque bytes from the server.
     """
 
     token: bytes
@@ -54,18 +64,20 @@ class Context:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found(Generic[T]):
-    """The result of a read. It is true if the key `exists`, whatever its value is.
+    """The result of a read. It is truthy if the key exists, regardless of its value.
 
     Attributes:
-        siblings: all siblings as they are stored, tombstones included. Normally one; none if the
-            key was never written or only a tombstone is left.
-        context: covers exactly these siblings; None if the key was never written.
-        etag: names this version, for `if_match`; None without a value, and in a bulk read.
-        reached_primary: False if only stand-ins answered. They have only what was written while the
-            primaries were unreachable, so a key that they do not have may exist.
-        resolve: merges several values; without it, `value` raises `Conflict`.
-        codec: decodes the siblings for `value` and `values`.
-        ttls_s: each sibling's remaining TTL at the time of the read; None if it does not expire.
+        siblings: The stored siblings, including tombstones. There is normally one, and none if the
+            key was never written or only a tombstone remains.
+        context: The causal context of these siblings, or None if the key was never written.
+        etag: The version to pass as `if_match`. For a missing key it is empty, and requires that
+            the key is still missing. Bulk reads return an empty ETag that `if_match` rejects.
+        reached_primary: False if only stand-ins responded. They store only what was written while
+            the primaries were unreachable, so a key that they report as missing may exist.
+        resolve: The function that merges siblings for `value`.
+        codec: The codec that decodes siblings for `value` and `values`.
+        ttls_s: Each sibling's remaining TTL at the time of the read, or None if it does not expire.
+        key: The key that was read.
     """
 
     siblings: tuple[Value, ...]
@@ -75,6 +87,11 @@ class Found(Generic[T]):
     resolve: Resolver[T] | None = field(default=None, compare=False, repr=False)
     codec: Codec[T] = field(default=NO_CODEC, compare=False, repr=False)
     ttls_s: tuple[float | None, ...] = field(default=(), compare=False)
+    key: Name | None = field(default=None, compare=False, repr=False)
+
+    def __post_init__(self) -> None:
+        if self.etag is None:
+            object.__setattr__(self, "etag", "" if self.exists else AbsentETag())
 
     def __bool__(self) -> bool:
         return self.exists
@@ -86,12 +103,12 @@ class Found(Generic[T]):
 
     @property
     def value(self) -> T | None:
-        """The single or merged value; None if there is none.
+        """The decoded value, after merging any siblings, or None if the key does not exist.
 
         Raises:
-            Conflict: there are several siblings and no resolver.
-            BadRequest: the resolver did not return a `Value`.
-            Undecodable: the codec cannot read a value.
+            Conflict: There are several siblings, and the bucket has no resolver.
+            BadRequest: The bucket has no codec, and the resolver did not return a `Value`.
+            Undecodable: The codec cannot decode a sibling.
         """
         if len(self.siblings) > 1 and self.resolve is None:
             raise Conflict(self.siblings)
@@ -106,8 +123,9 @@ class Found(Generic[T]):
 
     @property
     def values(self) -> tuple[T, ...]:
-        """The siblings that are not tombstones, as the codec reads them."""
-        return tuple(decode_with(each, self.codec) for each in self.siblings if not each.deleted)
+        """The decoded siblings, excluding tombstones."""
+        live = (sibling for sibling in self.siblings if not sibling.deleted)
+        return tuple(decode_with(sibling, self.codec, self.key) for sibling in live)
 
     @property
     def ttl_s(self) -> float | None:
@@ -124,5 +142,5 @@ class Found(Generic[T]):
         return None if longest_s == math.inf else longest_s
 
     def as_stored(self) -> "Found[Value]":
-        """The same result without the bucket's resolver and codec."""
+        """Return the same result without the bucket's resolver and codec."""
         return cast("Found[Value]", replace(self, resolve=None, codec=NO_CODEC))

@@ -138,7 +138,7 @@ async def get(
         siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
         context = None if found.context is None else str(found.context)
         shown: dict[str, Json] = {"context": context, "siblings": siblings}
-        if found.etag is not None:
+        if found.etag:
             shown["etag"] = found.etag
         print_json(shown | {"reached_primary": found.reached_primary})
     elif not found.values:

@@ -44,6 +44,7 @@ def make_bulk_read_call(
             reached_primary=result.primaries != 0,
             resolve=resolve,
             codec=codec,
+            key=result.key or result.key_base64,
         )
 
     operation: BulkOperation[_Key, Found[T]] = BulkOperation(

@@ -101,7 +101,7 @@ class DataTypeKey(Generic[_V]):
         self._path = key_path(self._key, "counters" if self._is_plain else "datatypes")
 
     async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
-        """Read the key. A missing key is not an error, and its result is falsy."""
+        """Read the key. A missing key does not raise an exception; it returns a falsy result."""
         return await self._get([], options)
 
     async def _get(self, query: list[Option], options: KeyOptions) -> Fetched[_V]:
@@ -193,17 +193,17 @@ class DataTypeKey(Generic[_V]):
 
 
 class CounterKey(DataTypeKey[int]):
-    """A whole number of 64 bits."""
+    """A 64-bit integer counter, returned by `BucketClient.counter`."""
 
     _kinds = ("counter",)
     _empty = 0
     _read = staticmethod(decode_count_value)
 
     async def increment(self, by: int = 1, **options: Unpack[UpdateOptions]) -> int:
-        """Add `by`, which may be negative, and return the sum.
+        """Add `by`, which may be negative, and return the new total.
 
-        The sum is not a unique id: during a network partition, two clients can get the same sum.
-        After an error that is not `definite`, the increment may have been counted.
+        The total is not a unique ID, because two clients can get the same one during a network
+        partition. After an error that is not `definite`, the increment may have been applied.
         """
         answer = await self._update(counter_operation(by), options, returns=True)
         return _warn_if_only_stand_ins(
@@ -215,7 +215,7 @@ class CollectionKey(DataTypeKey[_V]):
     """A set or map. `get` is refused for one with more than 10,000 members or fields."""
 
     async def count(self, **options: Unpack[ReadOptions]) -> int:
-        """The number of members or fields."""
+        """Return the number of members or fields."""
         page = _warn_if_only_stand_ins(
             await self.page(max_results=1, **options), "the count may be too low"
         )
@@ -228,9 +228,9 @@ class CollectionKey(DataTypeKey[_V]):
         max_results: int = 1000,
         **options: Unpack[ReadOptions],
     ) -> Fetched[_V]:
-        """One page of members or fields, in no order. A small key fits in one page.
+        """Return one page of members or fields, in no particular order.
 
-        A member that exists throughout the paging appears on one of the pages.
+        Every member that exists throughout the iteration appears on one of the pages.
         """
         return await self._get(
             [("max_results", max_results), ("continuation", continuation)], options
@@ -238,20 +238,20 @@ class CollectionKey(DataTypeKey[_V]):
 
 
 class SetKey(CollectionKey[frozenset[str]]):
-    """A set of texts. In a bucket type with the datatype `gset`, it can only grow."""
+    """A set of strings, returned by `BucketClient.set`. A `gset` does not support removal."""
 
     _kinds = ("set", "gset")
     _empty: ClassVar[Json] = []
     _read = staticmethod(decode_set_value)
 
     async def contains(self, member: str, **options: Unpack[ReadOptions]) -> bool:
-        """Whether the set has a member. Only that one is read."""
+        """Return whether the set contains `member`, without reading the whole set."""
         _require_strings("contains", (member,))
         seen = await self._get([("member", member)], options)
         return member in _warn_if_only_stand_ins(seen, "members may be missing").value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
-        """Add members. Safe to repeat."""
+        """Add members. This is safe to retry."""
         await self._apply(
             set_operation(Members(add=_require_strings("add", members))), None, options
         )
@@ -274,14 +274,14 @@ class SetKey(CollectionKey[frozenset[str]]):
 
 
 class HllKey(DataTypeKey[int]):
-    """A HyperLogLog: an estimate of how many different texts were added, in constant space."""
+    """A HyperLogLog, which estimates the number of distinct strings in constant space."""
 
     _kinds = ("hll",)
     _empty = 0
     _read = staticmethod(decode_count_value)
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
-        """Count members. Safe to repeat."""
+        """Add members to the estimate. This is safe to retry."""
         await self._apply(
             set_operation(Members(add=_require_strings("add", members))), None, options
         )
@@ -300,7 +300,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
     async def fields(
         self, name: str, *more: str, **options: Unpack[ReadOptions]
     ) -> Fetched[dict[str, Any]]:
-        """As `get`, with only the fields that have these names."""
+        """Like `get`, but read only the named fields."""
         names = _require_strings("fields", (name, *more))
         typed = [f"{one}_{kind}" for one in names for kind in FIELD_KINDS.values()]
         return await self._get([("member", one) for one in typed], options)

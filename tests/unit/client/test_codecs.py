@@ -1,8 +1,12 @@
 """A bucket with a codec writes and reads the application's objects."""
 
+import json
+import pickle
+from datetime import date
+
 import pytest
 
-from dynamo import JSON, TEXT, Client, Value
+from dynamo import JSON, TEXT, Client, Codec, UsageWarning, Value
 from dynamo.client.codecs import decode_with, encode_with
 from dynamo.client.errors import Undecodable
 from dynamo.errors import BadRequest
@@ -14,6 +18,81 @@ from tests.unit.client.scripted import STORED, node, says, shows
 )
 def test_what_is_written_is_read(codec, data):
     assert decode_with(encode_with(data, codec), codec) == data
+
+
+@pytest.mark.parametrize(
+    ("codec", "data"),
+    [
+        (Codec(json.dumps, json.loads), [1, "é"]),
+        (Codec(pickle.dumps, pickle.loads), {1, 2}),
+        (Codec(date.isoformat, date.fromisoformat), date(2020, 1, 2)),
+        (Codec(str.lower, lambda text: text.upper()), "TEA"),
+        (Codec(bytes.lower, lambda body: body.upper()), b"TEA"),
+        (Codec(lambda n: Value(body=bytes([n])), lambda value: value.body[0]), 7),
+    ],
+    ids=["json", "pickle", "date", "str", "bytes", "value"],
+)
+def test_custom_codec_can_work_on_text_bytes_or_values(codec, data):
+    assert decode_with(encode_with(data, codec), codec) == data
+
+
+@pytest.mark.parametrize("codec", [Codec(list, tuple), Codec(str, str)], ids=["list", "ambiguous"])
+def test_unusable_codec_is_rejected_before_anything_is_stored(codec):
+    with pytest.raises(BadRequest, match="Value"):
+        encode_with("a", codec)
+
+
+def test_decoding_error_of_a_body_codec_reports_the_real_cause():
+    with pytest.raises(Undecodable, match=r"'k'.*: Expecting value") as failed:
+        decode_with(Value(body=b"?"), Codec(json.dumps, json.loads), "k")
+    assert isinstance(failed.value.__cause__, json.JSONDecodeError)
+
+
+def test_value_attributes_are_accepted_in_their_natural_forms():
+    indexes = {"n_int": 1, "tag_bin": ["a", "b"]}
+    given = Value(body="é", meta={"id": "7"}, indexes=indexes, links=[("b", "k", "t")])
+    assert encode_with(given, JSON) == Value(
+        body="é".encode(),
+        meta=(("id", "7"),),
+        indexes=(("n_int", "1"), ("tag_bin", "a"), ("tag_bin", "b")),
+        links=((b"b", b"k", b"t"),),
+    )
+
+
+@pytest.mark.parametrize(
+    "attributes",
+    [
+        {"body": {"a": "b"}},
+        {"body": "\udcff"},
+        {"meta": ("id", "no")},
+        {"meta": {"id": 7}},
+        {"meta": 7},
+        {"indexes": {"n_int": None}},
+        {"links": ("abc",)},
+        {"content_type": None},
+        {"content_encoding": 1},
+    ],
+    ids=ascii,
+)
+def test_malformed_value_is_rejected_whether_given_or_made_by_a_codec(attributes):
+    value = Value(**{"body": b""} | attributes)
+    for given, codec in ((value, JSON), (1, Codec(lambda _: value, id))):
+        with pytest.raises(BadRequest, match=next(iter(attributes))):
+            encode_with(given, codec)
+
+
+@pytest.mark.parametrize(
+    ("attributes", "content_type"),
+    [
+        ({"expires_at_ms": 1}, None),
+        ({"deleted": True}, None),
+        ({"meta": {"a": "1", "A": "2"}}, None),
+        ({}, "text/html"),
+    ],
+)
+def test_input_that_a_write_ignores_causes_a_warning(attributes, content_type):
+    with pytest.warns(UsageWarning, match="Value"):
+        encode_with(Value(body=b"", **attributes), JSON, content_type)
 
 
 def test_the_name_of_a_codec_is_not_taken_for_one():

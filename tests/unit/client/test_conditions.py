@@ -53,6 +53,19 @@ async def test_a_write_can_require_what_a_read_has_found(read, conditions):
     assert [*map(conditions_of, one.requests[1:])] == [conditions] * 2
 
 
+@pytest.mark.parametrize("read", [MISSING, DELETED], ids=["missing", "deleted"])
+async def test_etag_of_a_missing_key_requires_that_it_is_still_missing(read):
+    async with node(read, STORED) as one, Client([one.url]) as client:
+        bucket = client.bucket("b")
+        etag = pickle.loads(pickle.dumps((await bucket.get("k")).etag))
+        assert not etag
+        await bucket.put("k", b"", if_match=etag)
+        await bucket.put("k", b"", if_match=etag, if_none_match=True)
+        await bucket.delete("k", if_match=etag)
+        await bucket.put("k", b"", if_match=None)
+    assert [*map(conditions_of, one.requests[1:])] == [[None, "*", None]] * 3 + [[None] * 3]
+
+
 @pytest.mark.parametrize(("given", "sent"), [("a1", '"a1"'), ('"a1"', '"a1"'), ("*", "*")])
 async def test_an_etag_is_sent_in_quotes(given, sent):
     async with node(STORED) as one, Client([one.url]) as client:
@@ -68,6 +81,7 @@ async def test_an_etag_is_sent_in_quotes(given, sent):
         {"if_match": True},
         {"if_match": CONTEXT},
         {"if_match": Found(siblings=(HELLO,), context=CONTEXT)},
+        {"if_match": Found(siblings=(HELLO,), context=CONTEXT).etag},
         {"if_match": "a", "if_none_match": True},
     ],
 )

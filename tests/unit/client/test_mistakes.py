@@ -29,9 +29,39 @@ async def test_a_misspelt_property_is_stored_with_a_warning_that_names_the_right
         with pytest.warns(UserWarning, match="alow_mult.*allow_mult") as warned:
             await change(client, {"alow_mult": True})
         await change(client, {"alow_mult": True}, allow_unknown=True)
-        await change(client, {"allow_mult": True, "name": "b", "owner": "me"})
+        await change(client, {"allow_mult": True, "name": "b"})
     assert [warning.filename for warning in warned] == [__file__]
     assert json.loads(one.bodies[0]) == {"props": {"alow_mult": True}}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+async def test_properties_are_accepted_with_or_without_the_props_wrapper(change):
+    async with node(STORED) as one, Client([one.url]) as client:
+        await change(client, {"n_val": 2})
+        await change(client, {"props": {"n_val": 2}})
+        for wrong in ({"props": {"n_val": 2}, "r": 1}, {"n_val": {2}}, "n_val=2", None):
+            with pytest.raises(BadRequest):
+                await change(client, wrong)
+    assert [*map(json.loads, one.bodies)] == [{"props": {"n_val": 2}}] * 2
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize(("allow_unknown", "owner_warnings"), [(False, 1), (True, 0)])
+async def test_each_property_without_effect_warns_once(change, allow_unknown, owner_warnings):
+    header = "ignored-property: owner has no effect (a; b); ignored-property: backend has no effect"
+    async with node(says(204, X_Dynamo_Warning=header)) as one, Client([one.url]) as client:
+        with pytest.warns(UserWarning, match="has no effect") as warned:
+            await change(client, {"owner": "me", "backend": "x"}, allow_unknown=allow_unknown)
+    texts = [str(warning.message) for warning in warned]
+    assert sum("owner" in text for text in texts) == owner_warnings
+    assert texts[owner_warnings:] == ["ignored-property: backend has no effect"]
+
+
+async def test_server_warnings_are_issued_for_requests_without_a_key():
+    async with node(says(200, b"{}", X_Dynamo_Warning="a-b: c")) as one, Client(one.url) as client:
+        with pytest.warns(UserWarning, match="a-b: c") as warned:
+            await client.stats()
+    assert warned[0].filename == __file__
 
 
 async def test_a_misspelt_parameter_is_refused_with_the_right_one():

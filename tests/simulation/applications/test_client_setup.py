@@ -1,0 +1,121 @@
+"""The real client against simulated nodes: bucket type setup, and warnings about the cluster."""
+
+import asyncio
+import warnings
+
+import pytest
+
+from chaos.simulation.application import application
+from chaos.simulation.front_ends import serve_clients, url
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo import BucketTypeConflict, Client, Refused, UsageWarning
+from dynamo.core.cluster.levels import LEVEL_MAX
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+OPTIONS = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(base_s=(0.001, 0.05)))
+
+
+def run(program, seed=0, level=LEVEL_MAX):
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = level
+        serve_clients(world)
+        await world.start_all()
+        with application(world):
+            return await program(world)
+
+    return in_world(seed, OPTIONS, scenario)
+
+
+async def ensure(node, properties, **options):
+    async with Client(url(node)) as client:
+        await client.ensure_bucket_type("t", properties, **options)
+
+
+def n_vals(world):
+    """The n_val with which each node uses the type; None where it is not active."""
+    found = (node.properties.properties_of((b"t", b"")) for node in world.running_nodes())
+    return {properties and properties.n_val for properties in found}
+
+
+@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("requested", [[2] * 6, [1, 2] * 3], ids=["equal", "conflicting"])
+def test_racing_workers_succeed_exactly_if_their_definition_is_active_everywhere(seed, requested):
+    async def program(world):
+        async def worker(node, n_val, delay_s):
+            await asyncio.sleep(delay_s)
+            try:
+                await ensure(node, {"n_val": n_val})
+            except BucketTypeConflict:
+                return None
+            assert n_vals(world) == {n_val}
+            return n_val
+
+        rng = world.rng("workers")
+        delays_s = [rng.uniform(0, 0.1 * (seed % 4)) for _ in requested]
+        outcomes = await asyncio.gather(*map(worker, world.names * 2, requested, delays_s))
+        [active] = n_vals(world)
+        assert active is not None
+        assert outcomes == [n_val if n_val == active else None for n_val in requested]
+
+    run(program, seed)
+
+
+def test_activation_known_to_one_node_is_spread_before_the_call_returns():
+    async def program(world):
+        async with Client(url("n1")) as client:
+            await client.create_bucket_type("t", {"n_val": 2})
+        node = world.node("n1")
+        node.view.merge_fact(node.properties.type_activation_fact(b"t", node.view.me))
+        await ensure("n1", {"n_val": 2})
+        assert n_vals(world) == {2}
+
+    run(program)
+
+
+def test_existing_type_is_compared_on_requested_and_fixed_properties():
+    async def program(world):
+        await ensure("n1", {"props": {"consistent": "true", "n_val": 2}})
+        world.crash("n3")
+        await ensure("n2", {"consistent": True})
+        with pytest.raises(BucketTypeConflict) as conflict:
+            await ensure("n2", {"n_val": 3})
+        assert conflict.value.differences == {"consistent": (True, False), "n_val": (2, 3)}
+
+    run(program)
+
+
+def test_invalid_definition_fails_at_once_and_a_down_node_at_the_deadline():
+    async def program(world):
+        clock_s = asyncio.get_running_loop().time
+        began_s = clock_s()
+        with pytest.raises(Refused, match="n_val"):
+            await ensure("n1", {"n_val": "many"})
+        assert clock_s() - began_s < 2
+        world.crash("n3")
+        with pytest.raises(Refused, match="n3"):
+            await ensure("n1", {}, retry_s=3)
+        await world.start("n3")
+        await ensure("n1", {})
+        assert n_vals(world) == {3}
+
+    run(program)
+
+
+@pytest.mark.parametrize(("level", "expected"), [(5, 3), (6, 0)])
+def test_conditional_writes_warn_only_if_the_cluster_cannot_serialize_them(level, expected):
+    async def program(_world):
+        async with Client(url("n1")) as client:
+            bucket = client.bucket("b")
+            with warnings.catch_warnings(record=True, action="always") as warned:
+                await bucket.put("other", b"")
+                await bucket.put("k", b"1", if_none_match=True)
+                await bucket.update("k", lambda _: b"2", conditional=True)
+                await bucket.delete("k", if_match="*")
+        return [str(one.message) for one in warned if one.category is UsageWarning]
+
+    texts = run(program, level=level)
+    assert ["dynamo cluster upgrade" in text for text in texts] == [True] * expected

@@ -1,0 +1,78 @@
+"""`update` preserves whatever its function did not change."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from dynamo import JSON, TEXT, Client, Codec, UsageWarning, Value
+from dynamo.client.codecs import NO_CODEC, decode_with
+from dynamo.client.inheritance import Inheritance
+from tests.unit.client.scripted import STORED, node, says
+
+DESCRIBED = Value(
+    body=b"1",
+    content_type="application/vnd.shop+json",
+    content_encoding="identity",
+    meta=(("author", "ann"),),
+    links=((b"books", b"b1", b"about"),),
+    indexes=(("stars_int", "5"),),
+)
+
+
+def updated(codec, changed, *siblings):
+    return Inheritance(siblings, decode_with(siblings[0], codec), codec).encode(changed)
+
+
+@pytest.mark.parametrize(
+    ("codec", "changed"),
+    [(NO_CODEC, b"2"), (JSON, 2), (TEXT, "2"), (Codec(json.dumps, json.loads), 2)],
+    ids=["none", "json", "text", "custom"],
+)
+def test_only_the_body_changes(codec, changed):
+    assert updated(codec, changed, DESCRIBED) == replace(DESCRIBED, body=b"2")
+
+
+def test_returned_value_replaces_everything():
+    assert updated(JSON, Value(body=b"2"), DESCRIBED) == Value(body=b"2")
+
+
+def test_metadata_that_cannot_be_sent_is_dropped_with_a_warning():
+    stored = Value(body=b"1", meta=(("latin", "\udce9"), ("id", "7")))
+    with pytest.warns(UsageWarning, match="'latin'"):
+        assert updated(JSON, 2, stored).meta == (("id", "7"),)
+
+
+def test_charset_describes_the_new_body():
+    stored = Value(body=b"\xe9", content_type="text/html; charset=latin-1")
+    assert updated(TEXT, "é", stored).content_type == "text/html; charset=utf-8"
+    assert updated(NO_CODEC, b"\xe8", stored).content_type == stored.content_type
+
+
+def test_newest_sibling_wins_only_where_siblings_differ():
+    older = replace(DESCRIBED, meta=(("author", "ann"), ("lang", "en")))
+    newer = Value(body=b"1", meta=(("author", "bob"),), modified_at_ms=1)
+    tombstone = Value(body=b"", content_type="", deleted=True, modified_at_ms=2)
+    value = updated(JSON, 2, newer, older, tombstone)
+    assert dict(value.meta) == {"author": "bob", "lang": "en"}
+    assert (value.links, value.content_type) == (older.links, newer.content_type)
+
+
+def test_custom_codec_keeps_control_of_its_format_and_derived_metadata():
+    def encode(number):
+        meta = {"odd": "yes"} if number % 2 else {}
+        return Value(body=b"<%d>" % number, content_type="text/x-new", meta=meta)
+
+    stored = replace(DESCRIBED, meta=(("author", "ann"), ("odd", "yes")))
+    value = updated(Codec(encode, lambda value: int(value.body.strip(b"<>"))), 2, stored)
+    assert (value.content_type, value.content_encoding) == ("text/x-new", "")
+    assert value.meta == (("author", "ann"),)
+
+
+async def test_update_sends_the_inherited_attributes():
+    link = '</buckets/books/keys/b1>; riaktag="about"'
+    headers = {"Content-Type": "a/b", "Content-Encoding": "x", "X-Riak-Meta-A": "b", "Link": link}
+    stored = says(200, b"1", X_Riak_Vclock="AQI=", **headers)
+    async with node(stored, STORED) as one, Client(one.url) as client:
+        await client.bucket("b").update("k", lambda _: b"2")
+    assert {name: one.requests[1].headers.get(name) for name in headers} == headers
