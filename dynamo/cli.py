@@ -81,12 +81,12 @@ _DECLARED_IN = {
 
 _HELP_SECTIONS = {
     "Commands": "demo up put get delete status chaos",  # scripts look for click's usual heading
-    "Watch the mechanisms": "locate hints gossip divergence tombstones",
+    "Diagnostics": "locate hints gossip divergence tombstones",
     "Keys and buckets": "keys touch buckets bucket bucket-type",
     "Data types": "counter set map hll",
-    "Run a cluster": "prepare config serve cluster remove region bench",
+    "Cluster administration": "prepare config serve cluster remove region bench",
     "Users and certificates": "user grant revoke cert",
-    "Back up and move data": "dump restore import export backup detach compact",
+    "Backup, migration and storage": "dump restore import export backup detach compact",
 }
 """The section headings of `dynamo --help`, each with the names of its commands."""
 
@@ -110,12 +110,11 @@ class LazyCommandGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.list_commands(ctx)))
-        limit = formatter.width - width - 6  # 6 columns are click's indent and gap
         for heading, names in _HELP_SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl(
                     [
-                        (name.ljust(width), command.get_short_help_str(limit))
+                        (name.ljust(width), command.get_short_help_str(limit=sys.maxsize))
                         for name in names.split()
                         if (command := self.get_command(ctx, name))
                     ]
@@ -208,8 +207,9 @@ def _examples(*lines: str) -> str:
 def main() -> None:
     """A leaderless, highly available key-value store based on Amazon's Dynamo, with a chaos lab.
 
-    `dynamo demo` starts a cluster that you can split, and `dynamo up` a plain one. `dynamo prepare`
-    writes the files for a cluster on several machines. Most other commands use a running cluster.
+    `dynamo demo` starts a local cluster into which you can inject network partitions and other
+    faults. `dynamo up` starts an ordinary local cluster, and `dynamo prepare` generates the files
+    for a deployment on several machines. Most other commands connect to a running cluster.
     """
 
 
@@ -227,52 +227,58 @@ def main() -> None:
 @click.option(
     "--nodes",
     type=click.IntRange(1, 100),
-    help="Number of nodes; by default as many as the data directory has, 5 if it is new. More than"
-    " it has are added to the cluster. A cluster that begins with fewer than 3 has as many replicas"
-    " of each key as it has nodes then, unless the settings say otherwise.",
+    metavar="N",
+    help="Number of nodes. Defaults to the size of the existing cluster, or 5 for a new cluster. A"
+    " larger number adds nodes to an existing cluster. A cluster created with fewer than 3"
+    " nodes defaults to one replica for each of its initial nodes.",
 )
 @click.option(
     "--base-port",
     type=click.IntRange(1, 65535),
     default=8098,
     show_default=True,
-    help="The HTTP port of n1; the other nodes take the next ones. Each node serves its peers 1000"
-    " ports higher, and Redis clients 2000.",
+    metavar="PORT",
+    help="HTTP port of n1. The other nodes use consecutive ports. A node's RPC port is its HTTP"
+    " port plus 1000, and its Redis port is its HTTP port plus 2000.",
 )
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
     default=DATA_DIR_DEFAULT,
     show_default=True,
-    help="Directory for the settings, logs and data of the nodes.",
+    help="Directory for the nodes' settings, logs and data.",
 )
 @click.option(
-    "--fresh", is_flag=True, help="Delete an earlier cluster in that directory, settings included."
+    "--fresh",
+    is_flag=True,
+    help="Delete any existing cluster in the data directory, including its settings.",
 )
 @click.option(
     "--config",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Settings shared by all nodes, such as bucket types (TOML). They are stored in the data"
-    " directory and stay in force until others are given.",
+    help="TOML file with settings for all nodes, such as bucket types. The settings are saved in"
+    " the data directory and apply until you specify new ones.",
 )
 @click.option(
     "--secure",
     is_flag=True,
-    help="Use TLS and require logins: makes certificates and the user admin. The cluster stays"
-    " secure at later starts.",
+    help="Enable TLS and require authentication. Generates certificates and a user named admin."
+    " The cluster remains secured on later starts.",
 )
 @click.option(
     "--regions",
     metavar="NAMES",
-    help="Start a cluster for each of these names, such as eu,us, and link them. Each has a"
-    " directory of its name, ports 25 above those of the one before, and by default 3 nodes.",
+    help="Start and link one cluster per region, such as eu,us. Each region has its own"
+    " subdirectory and 3 nodes by default. Its ports are 25 higher than those of the previous"
+    " region.",
 )
 @click.option(
     "--delay-ms",
     type=click.IntRange(0, 400),
     default=0,
-    help="With --regions: the time that bytes take from one to another.",
+    metavar="MS",
+    help="One-way network delay between regions, in milliseconds. Requires --regions.",
 )
 def up(
     nodes: int | None,
@@ -284,11 +290,11 @@ def up(
     regions: str | None,
     delay_ms: int,
 ) -> None:
-    """Start a cluster of node processes on this machine.
+    """Start a local cluster, with one process per node.
 
-    The nodes listen on 127.0.0.1 unless the settings say otherwise. Ctrl-C or SIGTERM stops them
-    all, with exit status 0, and the next start continues with their data. A node that dies is not
-    restarted; the command that starts it again is shown.
+    The nodes listen on 127.0.0.1 unless configured otherwise. Ctrl-C or SIGTERM stops all nodes,
+    and the command exits with status 0. Data is kept for the next start. A node that crashes is not
+    restarted automatically; the command prints instructions for restarting it.
     """
     import asyncio
 
@@ -324,27 +330,33 @@ def up(
     type=click.Path(path_type=Path),
     metavar="FILE",
     required=True,
-    help="The node's settings (TOML).",
+    help="The node's settings file (TOML).",
 )
 @click.option(
     "--stop-on-eof",
     is_flag=True,
-    help="Also stop when standard input ends, so that the node ends with its parent process.",
+    help="Also stop when standard input is closed, so that the node exits with its parent process.",
 )
 @click.option(
     "--processes",
     type=click.IntRange(1, PROCESSES_MAX),
-    help="Run so many nodes, best one for each core, and restart those that exit. The first is the"
-    " node of the settings; the others are named ID-2, ID-3, ... and take the next ports.",
+    metavar="N",
+    help="Run N nodes, ideally one per CPU core, and restart any that exit. The first uses the"
+    " configured node ID and ports. The others are named ID-2, ID-3 and so on, and use"
+    " consecutive ports.",
 )
 @click.option(
-    "--process", type=click.IntRange(1), hidden=True, help="For the supervisor: which one this is."
+    "--process",
+    type=click.IntRange(1),
+    hidden=True,
+    help="Index of this process. Set by the supervisor.",
 )
 def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int | None) -> None:
-    """Run one node, or one per core, until SIGTERM or Ctrl-C.
+    """Run a node in the foreground.
 
-    Each prints one line on standard output when it is ready to serve. The log goes to standard
-    error.
+    The node runs until it receives SIGTERM or Ctrl-C. It prints one line to standard output when it
+    is ready to accept requests, and logs to standard error. Use --processes to run one node per CPU
+    core.
     """
     if process is not None and process > (processes or 0):
         raise click.UsageError("the option is called --processes")
@@ -373,15 +385,18 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
     type=click.Path(path_type=Path),
     default=DATA_DIR_DEFAULT,
     show_default=True,
-    help="Directory to copy: that of `dynamo up`, or the `data_dir` of one node.",
+    help="Directory to copy: a node's `data_dir`, or the data directory of `dynamo up`.",
 )
-@click.option("--compact", is_flag=True, help="Leave out unused space in the files; takes longer.")
+@click.option(
+    "--compact", is_flag=True, help="Omit unused space from the copied files. This takes longer."
+)
 @click.argument("directory", type=click.Path(path_type=Path))
 def backup(data_dir: Path, compact: bool, directory: Path) -> None:
-    """Copy the data of nodes on this machine, which may be running.
+    """Take a snapshot of a local data directory.
 
-    DIRECTORY gets a snapshot of the data directory. To restore it, start a node or `dynamo up` on
-    it. Do not copy with `cp` while a node runs: that copy would be damaged.
+    Writes the snapshot to DIRECTORY. The nodes can keep running. To restore the snapshot, use it as
+    the data directory of a node or of `dynamo up`. Do not use `cp` on the data directory of a
+    running node, because the copy would be corrupt.
     """
     from dynamo.commands.backup import back_up
 
@@ -398,13 +413,14 @@ def backup(data_dir: Path, compact: bool, directory: Path) -> None:
     "--data-dir",
     type=click.Path(path_type=Path),
     required=True,
-    help="The copy: of the directory of `dynamo up`, or of one node's `data_dir`.",
+    help="The copy of a node's `data_dir`, or of the data directory of `dynamo up`.",
 )
 def detach(data_dir: Path) -> None:
-    """Make a copy of a cluster's data independent of the original.
+    """Make a copied data directory independent of its cluster.
 
-    A node does not start on a copy of a data directory while the original cluster runs. Detach the
-    copies of all nodes to run both clusters. Copies made by `dynamo backup` are detached already.
+    A node cannot start from a copy of a data directory while the original cluster is running. To
+    run both clusters, detach the copy of every node. Snapshots taken with `dynamo backup` are
+    already detached.
     """
     from dynamo.commands.detach import detach as run
 

@@ -88,10 +88,10 @@ _name = click.argument("name", metavar="TYPE", callback=_type_name)
     "  curl http://127.0.0.1:8098/types/carts/buckets/b/props",
 )
 def bucket_type() -> None:
-    """Create, show and change bucket types.
+    """Manage bucket types.
 
-    A type holds the default properties of its buckets. Create it first, then activate it. All nodes
-    must be up for the activation.
+    A bucket type defines the default properties of its buckets. A type must be created and then
+    activated before it can be used. Activation requires all nodes to be up.
     """
 
 
@@ -101,10 +101,11 @@ def bucket_type() -> None:
 @_name
 @click.argument("properties", callback=parse_properties, default="{}", metavar="[PROPERTIES]")
 def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObject) -> None:
-    """Create a type.
+    """Create a bucket type.
 
-    PROPERTIES is a JSON object with the properties that differ from the defaults, or @FILE to read
-    it from a file. A type that is not active yet can be created again with other properties.
+    PROPERTIES is a JSON object containing the properties that differ from the defaults, or @FILE to
+    read that object from a file. Until a type is activated, you can create it again with different
+    properties.
     """
     if not allow_unknown:
         check_property_names(properties)
@@ -115,10 +116,10 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
 @with_node_options
 @_name
 def activate(urls: list[str], name: str) -> None:
-    """Activate a type, so that buckets can use it.
+    """Activate a bucket type so that it can be used.
 
-    All nodes of the cluster must confirm that they know the type. An active type cannot be created
-    again or removed.
+    Every node must confirm that it has received the type. An active type cannot be recreated or
+    removed.
     """
     _run(_activate(urls, name))
 
@@ -129,13 +130,13 @@ def activate(urls: list[str], name: str) -> None:
 @_name
 @click.argument("properties", callback=parse_properties)
 def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObject) -> None:
-    """Change properties of an active type.
+    """Update the properties of an active bucket type.
 
-    PROPERTIES is a JSON object with the properties to change, or @FILE to read it from a file. The
-    change applies to all buckets of the type that do not set the property themselves.
+    PROPERTIES is a JSON object containing the properties to change, or @FILE to read that object
+    from a file. The change applies to every bucket of the type that does not override the property.
 
-    Use the type `default` for buckets without a type. Types that the settings define can be updated
-    too: the update takes precedence over the settings, and needs no restart.
+    Use the type `default` for untyped buckets. You can also update types that are defined in the
+    settings file. The update takes precedence over the file and does not require a restart.
     """
     if not allow_unknown:
         check_property_names(properties)
@@ -147,9 +148,9 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
 @options.as_json
 @_name
 def status(urls: list[str], as_json: bool, name: str) -> None:
-    """Show whether a type is active, and its properties.
+    """Show the status and properties of a bucket type.
 
-    The exit status is 5 if the type cannot be activated yet, and 4 if it does not exist.
+    Exits with status 4 if the type does not exist, or 5 if it cannot be activated yet.
     """
     _run(_status(urls, name, as_json=as_json))
 
@@ -158,7 +159,7 @@ def status(urls: list[str], as_json: bool, name: str) -> None:
 @with_node_options
 @options.as_json
 def list_types(urls: list[str], as_json: bool) -> None:
-    """List all types and whether they are active."""
+    """List all bucket types and whether they are active."""
     _run(_list(urls, as_json=as_json))
 
 

@@ -52,8 +52,13 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
 @with_node_options
 @options.bucket_type
 @options.prefix
-@options.index_option("Only the keys with this term in a secondary index.")
-@click.option("--to", "last", metavar="TERM", help="With --index: all terms up to and with this.")
+@options.index_option("List only keys that have this secondary index entry.")
+@click.option(
+    "--to",
+    "last",
+    metavar="TERM",
+    help="Match the range from the --index term to this term, inclusive.",
+)
 @options.timeout_option(LISTING_S)
 @options.as_json
 @_name
@@ -67,11 +72,11 @@ def keys(
     as_json: bool,
     name: str,
 ) -> None:
-    """List the keys of a bucket, or find some.
+    """List or search the keys in a bucket.
 
-    Prints them one to a line; a key with unprintable characters as a JSON string. Without --prefix
-    or --index this reads the whole bucket, in no order. If the exit status is not 0, the list is
-    incomplete.
+    Prints one key per line. A key that contains unprintable characters is printed as a JSON string.
+    Without --prefix or --index, the command scans the whole bucket and the output is unordered. A
+    nonzero exit status means that the list is incomplete.
     """
     entries = [(field, term) for field, terms in indexes.items() for term in terms]
     if len(entries) + (prefix is not None) > 1:
@@ -93,9 +98,10 @@ def keys(
 @options.timeout_option(LISTING_S)
 @options.as_json
 def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) -> None:
-    """List the buckets that have a value.
+    """List non-empty buckets.
 
-    Prints those of one bucket type, like `dynamo keys`. `dynamo bucket-type list` shows the types.
+    Lists the buckets of one bucket type, in the same format as `dynamo keys`. To list the types,
+    use `dynamo bucket-type list`.
     """
     with SyncClient(urls, **given_credential_options()) as client:
         listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
@@ -114,9 +120,10 @@ def _print_names(names: Iterable[str], *, as_json: bool) -> None:
     epilog=help_examples("dynamo bucket show fruit", "dynamo bucket update cache '{\"ttl_s\":60}'")
 )
 def bucket() -> None:
-    """Manage a bucket's properties, or count or flush its keys.
+    """Configure, count or flush a bucket.
 
-    A bucket need not be created. It has the properties of its type, unless they are changed here.
+    Buckets do not need to be created. A bucket inherits the properties of its type unless you
+    override them with `dynamo bucket update`.
     """
 
 
@@ -141,9 +148,10 @@ def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
 def update(
     urls: list[str], bucket_type: str, allow_unknown: bool, name: str, properties: JsonObject
 ) -> None:
-    """Change properties of a bucket, and keep the others.
+    """Update the properties of a bucket.
 
-    PROPERTIES is a JSON object with the properties to change, or @FILE to read it from a file.
+    PROPERTIES is a JSON object containing the properties to change, or @FILE to read that object
+    from a file. Other properties keep their values.
     """
     if not allow_unknown:
         check_property_names(properties)
@@ -163,7 +171,10 @@ def update(
 @options.bucket_type
 @_name
 def reset(urls: list[str], bucket_type: str, name: str) -> None:
-    """Give a bucket the properties of its type again. Its keys stay."""
+    """Reset a bucket's properties to those of its type.
+
+    The bucket's keys are not affected.
+    """
     with SyncClient(urls, **given_credential_options()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
     click.echo(f"{as_one_line(name)} has the properties of its type")
@@ -177,7 +188,10 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 @options.timeout_option(LISTING_S)
 @_name
 def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
-    """Print the number of keys in a bucket. The nodes read all of it."""
+    """Count the keys in a bucket.
+
+    This scans the whole bucket.
+    """
     with SyncClient(urls, **given_credential_options()) as client:
         click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
 
@@ -187,13 +201,14 @@ def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> Non
 )
 @with_node_options
 @options.bucket_type
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @_name
 def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
-    """Remove all keys of a bucket, after a question. Its properties stay.
+    """Delete all keys in a bucket.
 
-    This takes the same short time at any size, and holds in all regions that share the bucket. Only
-    a dump brings the keys back.
+    Prompts for confirmation. The bucket's properties are kept. A flush is fast regardless of the
+    bucket's size, and applies to every region that replicates the bucket. The keys can be recovered
+    only from a dump.
     """
     named = f"{as_one_line(name)} (type {as_one_line(bucket_type)})"
     with SyncClient(urls, **given_credential_options()) as client:

@@ -20,31 +20,39 @@ from dynamo.tls.names import CA_FILE
 
 @click.group()
 def cert() -> None:
-    """Make and renew certificates for TLS."""
+    """Create and renew TLS certificates."""
 
 
 @cert.command(
     epilog="""\b
 Examples:
   dynamo cert create certs --cluster shop n1=10.0.0.1,db.example n2=10.0.0.2,db.example
-  dynamo cert create certs n3=10.0.0.3      # a further node
-  dynamo cert create certs                  # renew all"""
+  dynamo cert create certs n3=10.0.0.3      # add a node
+  dynamo cert create certs                  # renew all certificates"""
 )
-@click.option("--cluster", help="The [cluster] name in the settings; needed the first time.")
+@click.option(
+    "--cluster",
+    metavar="NAME",
+    help="Cluster name, as set in the [cluster] settings. Required on the first run.",
+)
 @click.option(
     "--processes",
     type=click.IntRange(1, PROCESSES_MAX),
     default=1,
-    help="Also for the further processes of `dynamo serve --processes`, in the node's folder.",
+    metavar="N",
+    help="Also create certificates for the additional nodes of `dynamo serve --processes N`, in"
+    " each node's subdirectory.",
 )
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
 @click.argument("nodes", nargs=-1, metavar="[NODE[=HOST,...]]...")
 def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence[str]) -> None:
     """Create or renew node certificates, creating a CA if needed.
 
-    Each node gets a folder in DIRECTORY: copy it to that node, and set certs_dir to it. A running
-    node takes up new files by itself. HOSTs are the names and addresses by which clients reach the
-    node, including that of a load balancer. A node without HOSTs keeps those that it has.
+    Creates a subdirectory of DIRECTORY for each NODE. Copy it to that node and point the certs_dir
+    setting at it. Running nodes reload their certificates automatically.
+
+    Each HOST is a host name or IP address that clients use to reach the node, including that of a
+    load balancer. If you omit a node's hosts, its certificate keeps the existing ones.
     """
     wanted = dict(map(_node, nodes))
     if long := [node for node in wanted if not is_node_id(process_node_id(node, processes))]:

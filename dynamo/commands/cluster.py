@@ -26,7 +26,7 @@ from dynamo.terminal.options import (
 TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.5
 
-_json_option = click.option("--json", "as_json", is_flag=True, help="Print the answer as JSON.")
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 
 
 def _parse_names(_ctx: click.Context, _option: click.Parameter, given: Sequence[str]) -> list[str]:
@@ -72,7 +72,7 @@ def _parse_weights(
 
 @click.group()
 def cluster() -> None:
-    """Add, replace, retire and upgrade nodes without downtime."""
+    """Add, replace, remove and upgrade nodes without downtime."""
 
 
 cluster.add_command(upgrade)
@@ -91,56 +91,62 @@ Examples:
     metavar="NODES",
     multiple=True,
     callback=_parse_names,
-    help="Add these nodes, which wait to join.",
+    help="Add these nodes, which must be waiting to join.",
 )
 @click.option(
     "--leave",
     metavar="NODES",
     multiple=True,
     callback=_parse_names,
-    help="Decommission these nodes: they hand over their data, and exit.",
+    help="Decommission these nodes. Each node transfers its data and then exits.",
 )
 @click.option(
     "--replace",
     metavar="OLD=NEW",
     multiple=True,
     callback=_parse_successors,
-    help="NEW takes the partitions of OLD, which leaves, or counts as dead if it does not answer.",
+    help="Transfer the partitions of OLD to NEW. OLD leaves the cluster, or is treated as dead if"
+    " it does not respond.",
 )
 @click.option(
     "--dead",
     metavar="NODES",
     multiple=True,
     callback=_parse_names,
-    help="Remove these nodes, which will never return; the others take over their partitions.",
+    help="Remove these permanently failed nodes, and reassign their partitions to the remaining"
+    " nodes.",
 )
 @click.option(
     "--weight",
     metavar="NODE=NUMBER",
     multiple=True,
     callback=_parse_weights,
-    help="How much data it holds relative to other nodes; 0 makes it a gateway.",
+    help="Set a node's share of the data, relative to other nodes. A weight of 0 makes the node a"
+    " gateway.",
 )
 @click.option(
     "--zone",
     metavar="NODE=ZONE",
     multiple=True,
     callback=_parse_pairs,
-    help="The new zone of its machine.",
+    help="Move a node's machine to a different zone.",
 )
 @click.option(
     "--accept-loss",
     metavar="PARTITIONS",
     type=click.IntRange(0),
     default=0,
-    help="Give up the keys that only dead nodes have, in so many partitions.",
+    help="Accept the loss of keys that are stored only on dead nodes, in this many partitions.",
 )
-@click.option("--commit", "plan", metavar="PLAN", help="Begin a plan that was shown before.")
+@click.option(
+    "--commit", "plan", metavar="PLAN", help="Execute a plan that this command printed earlier."
+)
 @_json_option
 def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) -> None:
-    """Show what some changes would do, or begin them with --commit.
+    """Plan or commit membership changes.
 
-    All changes of one command are planned together. Without any, the plan rebalances the ring.
+    Prints a plan that combines all the specified changes. Nothing is changed until you pass the
+    plan's ID to --commit. If you do not specify any changes, the plan rebalances the ring.
     """
     if plan is None:
         answer = _ask(urls, lambda client: client.plan_changes(changes))
@@ -162,7 +168,9 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 @click.option(
     "--wait-s",
     type=FiniteRange(min=0),
-    help="Wait at most so long until nothing moves, joins, leaves or refills; else exit with 5.",
+    metavar="SECONDS",
+    help="Wait up to this long for all rebalances, joins, departures and rebuilds to finish. Exits"
+    " with status 5 on timeout.",
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
@@ -180,10 +188,11 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
 @cluster.command()
 @with_node_options
 def abort(urls: list[str]) -> None:
-    """Give up the current move.
+    """Abort the current rebalance.
 
-    Partitions that have moved stay where they are, and so do new weights and zones. Copies of dead
-    nodes and for a changed n_val are made anyway.
+    Partitions that have already been transferred stay on their new nodes, and new weights and zones
+    remain in effect. Transfers that replace the replicas of dead nodes or apply a changed n_val
+    still take place.
     """
     now = parse_report(_ask(urls, Client.abort_move), MoveStatus)
     click.echo(

@@ -26,13 +26,14 @@ from dynamo.storage.disk.lmdb_compact import compact_store
     "--data-dir",
     type=click.Path(path_type=Path),
     required=True,
-    help="The `data_dir` of one node, or the directory of `dynamo up`.",
+    help="A node's `data_dir`, or the data directory of `dynamo up`.",
 )
 def compact(data_dir: Path) -> None:
-    """Shrink the store of a stopped node.
+    """Reclaim unused disk space on a stopped node.
 
-    A node uses the space of deleted and moved keys again, but its file never gets smaller. This
-    rewrites the file, and needs free space for the data that is left. It is safe to interrupt.
+    A node reuses the space freed by deleted and transferred keys, but its data file never shrinks.
+    This command rewrites the file, and requires enough free space for a copy of the remaining data.
+    It is safe to interrupt.
     """
     homes = sorted(data_dir.glob(f"n*/{DATA}")) if (data_dir / MARKER).exists() else [data_dir]
     homes += other_process_directories(data_dir).values()

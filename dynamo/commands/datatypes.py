@@ -46,7 +46,8 @@ def _command_group(kind: str, summary: str, *uses: str) -> click.Group:
     create = f'dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\''
     group = click.Group(
         kind,
-        help=f"{summary}\n\nThe bucket's type needs this datatype. `dynamo delete` deletes a key.",
+        help=f"{summary}\n\nThe bucket type must have the matching `datatype` property. To delete a"
+        " key, use `dynamo delete`.",
         epilog=help_examples(create, f"dynamo bucket-type activate {kind}s", *uses),
     )
 
@@ -55,7 +56,10 @@ def _command_group(kind: str, summary: str, *uses: str) -> click.Group:
     @options.r
     @options.as_json
     def get(target: KeyTarget, r: Quorum | None, as_json: bool) -> None:
-        """Print the value. The exit status is 4 if the key does not exist."""
+        """Print the value of a key.
+
+        Exits with status 4 if the key is not found.
+        """
         with _open_bucket(target) as bucket:
             _print(getattr(bucket, kind)(target.key).get(r=r), as_json=as_json)
 
@@ -92,7 +96,7 @@ def _as_json(value: Any) -> Json:  # noqa: ANN401  the value of any data type
 
 counter = _command_group(
     "counter",
-    "Read and change a counter.",
+    "Read and update counters.",
     "dynamo counter increment --type counters visits home",
     "dynamo counter get --type counters visits home",
 )
@@ -102,7 +106,10 @@ counter = _command_group(
 @_update_options
 @_amount
 def increment(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
-    """Add AMOUNT, 1 by default, and print the sum."""
+    """Increment a counter and print its new value.
+
+    AMOUNT defaults to 1.
+    """
     with _open_bucket(target) as bucket:
         click.echo(bucket.counter(target.key).increment(amount, **put_options_of_flags(w, ttl_s)))
 
@@ -111,7 +118,10 @@ def increment(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: 
 @_update_options
 @_amount
 def decrement(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
-    """Subtract AMOUNT, 1 by default, and print the rest."""
+    """Decrement a counter and print its new value.
+
+    AMOUNT defaults to 1.
+    """
     with _open_bucket(target) as bucket:
         click.echo(bucket.counter(target.key).increment(-amount, **put_options_of_flags(w, ttl_s)))
 
@@ -120,7 +130,7 @@ def decrement(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: 
 
 set_ = _command_group(
     "set",
-    "Read and change a set, or a grow-only set (gset).",
+    "Read and update sets and grow-only sets (gset).",
     "dynamo set add --type sets carts alice milk bread",
     "dynamo set get --type sets carts alice",
 )
@@ -130,7 +140,7 @@ set_ = _command_group(
 @_update_options
 @_members
 def add(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
-    """Add members."""
+    """Add members to a set."""
     with _open_bucket(target) as bucket:
         bucket.set(target.key).add(*members, **put_options_of_flags(w, ttl_s))
 
@@ -141,14 +151,17 @@ def add(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Seque
 def remove(
     target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]
 ) -> None:
-    """Remove members. One that is missing is no error."""
+    """Remove members from a set.
+
+    Members that are not in the set are ignored.
+    """
     with _open_bucket(target) as bucket:
         bucket.set(target.key).remove(*members, **put_options_of_flags(w, ttl_s))
 
 
 hll = _command_group(
     "hll",
-    "Estimate a number of different members (HyperLogLog).",
+    "Estimate distinct counts with HyperLogLog.",
     "dynamo hll add --type hlls visitors home alice bob",
     "dynamo hll get --type hlls visitors home",
 )
@@ -158,7 +171,10 @@ hll = _command_group(
 @_update_options
 @_members
 def count(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
-    """Count members; each only once."""
+    """Add members to a HyperLogLog.
+
+    Adding the same member again does not change the estimate.
+    """
     with _open_bucket(target) as bucket:
         bucket.hll(target.key).add(*members, **put_options_of_flags(w, ttl_s))
 
@@ -167,7 +183,7 @@ def count(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Seq
 
 map_ = _command_group(
     "map",
-    "Read and change a map of registers, flags, counters and sets.",
+    "Read and update maps of registers, flags, counters and sets.",
     "dynamo map update --type maps users alice --assign address.city Oslo --increment visits 1",
     "dynamo map get --type maps users alice",
 )
@@ -179,17 +195,26 @@ map_ = _command_group(
 @click.option("--enable", multiple=True, metavar="FIELD", help="Set a flag to true.")
 @click.option("--disable", multiple=True, metavar="FIELD", help="Set a flag to false.")
 @click.option(
-    "--increment", type=(str, int), multiple=True, metavar="FIELD N", help="Add to a counter."
+    "--increment",
+    type=(str, int),
+    multiple=True,
+    metavar="FIELD N",
+    help="Increment a counter by N.",
 )
-@click.option("--add", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Add to a set.")
-@click.option("--remove", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Remove from a set.")
+@click.option(
+    "--add", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Add a member to a set."
+)
+@click.option(
+    "--remove", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Remove a member from a set."
+)
 @click.option("--delete", multiple=True, metavar="FIELD", help="Remove a field.")
 def update(
     target: KeyTarget, ttl_s: float | None, w: Quorum | None, **given: Sequence[Any]
 ) -> None:
-    """Change fields, all or none of them.
+    """Update the fields of a map atomically.
 
-    Each option may be repeated. A FIELD such as `address.city` is a field of a nested map.
+    Each option can be repeated. Use a dotted name such as `address.city` for a field of a nested
+    map.
     """
     changes = _nest_changes(_map_changes(given))
     if not changes:

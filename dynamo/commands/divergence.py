@@ -32,14 +32,15 @@ PARTITIONS_SHOWN_MAX: Final = 10
     type=click.IntRange(0, 1000),
     default=20,
     show_default=True,
-    help="The most keys to list.",
+    metavar="N",
+    help="Maximum number of divergent keys to list.",
 )
 @options.as_json
 def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
-    """Show whether the replicas of every partition are equal.
+    """Check whether the replicas of each partition are in sync.
 
-    One node compares the replicas of all others. The exit status is 0 if all replicas answer and
-    are equal, else 5.
+    The node that you connect to compares the replicas on all nodes. Exits with status 0 if all
+    replicas respond and are identical, and with status 5 otherwise.
     """
     report = asyncio.run(_ask(urls, keys_max))
     seen = parse_report(report, Divergence)

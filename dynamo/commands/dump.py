@@ -82,12 +82,12 @@ class _DumpProgress:
 )
 @with_node_options
 @with_dump_options
-@click.option("--resume", is_flag=True, help="Continue an interrupted dump, from FILE.partial.")
+@click.option("--resume", is_flag=True, help="Resume an interrupted dump from FILE.partial.")
 @click.option(
     "--best-effort",
     is_flag=True,
-    help="If too many nodes are down to be sure of every acknowledged write, dump what the others"
-    " have instead of failing.",
+    help="Dump the available data instead of failing when too many nodes are down to guarantee"
+    " that every acknowledged write is included.",
 )
 @click.option(
     "--verify/--no-verify",
@@ -106,10 +106,11 @@ def dump(
     verify: bool,
     file: Path,
 ) -> None:
-    """Back up a running cluster to one file.
+    """Back up a running cluster to a single file.
 
-    FILE gets every write that was acknowledged before, with bucket types and properties, but no
-    users. `-` is standard output. `dynamo restore` reads it into any cluster.
+    The dump contains every write that was acknowledged before it started, as well as bucket types
+    and properties. It does not contain users. If FILE is `-`, the dump is written to standard
+    output. Use `dynamo restore` to load it into any cluster.
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
     written = _DumpProgress(DumpVerifier() if verify else None)

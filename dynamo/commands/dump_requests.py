@@ -47,13 +47,19 @@ retry_option = click.option(
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long to try again while nodes fail.",
+    help="How long to keep retrying failed requests.",
 )
 
 _OPTIONS: Final = (
-    click.option("--type", "bucket_type", metavar="TYPE", help="Only keys of this bucket type."),
-    click.option("--bucket", metavar="BUCKET", help="Only keys of this bucket."),
-    click.option("--prefix", metavar="TEXT", help="Only keys of --bucket that begin with this."),
+    click.option(
+        "--type", "bucket_type", metavar="TYPE", help="Include only keys of this bucket type."
+    ),
+    click.option("--bucket", metavar="BUCKET", help="Include only keys in this bucket."),
+    click.option(
+        "--prefix",
+        metavar="TEXT",
+        help="Include only keys that start with this prefix. Requires --bucket.",
+    ),
     retry_option,
 )
 

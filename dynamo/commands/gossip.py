@@ -38,20 +38,26 @@ _Reports = Mapping[NodeId, GossipReport]
 @click.command(
     epilog=options.help_examples("dynamo gossip", "dynamo gossip --node db1:8098,db4:8098")
 )
-@partial(with_node_options, several="are all asked")
+@partial(with_node_options, several="are all queried")
 @click.option(
-    "--last", type=click.IntRange(min=1), default=5, show_default=True, help="Changes to show."
+    "--last",
+    type=click.IntRange(min=1),
+    default=5,
+    show_default=True,
+    metavar="N",
+    help="Number of recent changes to show.",
 )
 @options.as_json
 def gossip(urls: list[str], last: int, as_json: bool) -> None:
-    """Show who believes whom up, and how the last changes spread.
+    """Show each node's view of its peers, and recent gossip.
 
-    Each node forms its opinions from its own heartbeats. Gossip spreads the changes of members,
-    ring, buckets and users. Times are by each node's wall clock; "known" means that the node has
-    the change, but no record of when it came, and "?" that its records do not go back so far.
+    Each node determines the status of its peers from its own heartbeats. Changes to the membership,
+    ring, buckets and users are propagated by gossip, and the command shows when each node received
+    them, according to that node's wall clock. "known" means that the node has the change but did
+    not record when it arrived. "?" means that the node's history does not go back far enough.
 
-    To see both sides of a split, give a node of each. All nodes of a local cluster are asked
-    anyway.
+    To see both sides of a network partition, specify a node from each side with --node. In a local
+    cluster, all nodes are queried automatically.
     """
     reports = asyncio.run(_ask([*urls_of_local_cluster(urls).values()] or urls))
     nodes = _in_order(one.node for report in reports.values() for one in report.members)

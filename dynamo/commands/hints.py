@@ -41,9 +41,10 @@ _Counts = Mapping[NodeId, int]
 @options.as_json
 @click.pass_context
 def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
-    """Show the hints that nodes hold for other nodes.
+    """Show writes that are waiting for hinted handoff.
 
-    A write that cannot reach a node is kept as a hint on another until it returns.
+    When a replica is unreachable, another node stores the write as a hint and delivers it after the
+    replica recovers.
     """
     if ctx.invoked_subcommand is not None:
         if as_json or typed_connection_options():
@@ -106,12 +107,13 @@ def _print(each: _HintsByNode) -> None:
     type=FiniteRange(min=0.001, max=3600),
     default=60.0,
     show_default=True,
-    help="Seconds to wait.",
+    metavar="SECONDS",
+    help="Maximum time to wait.",
 )
 def wait(urls: list[str], timeout_s: float) -> None:
-    """Wait until all current hints are delivered.
+    """Wait until all current hints have been delivered.
 
-    The exit status is 5 if some are left after the timeout, or a node does not answer.
+    Exits with status 5 if hints remain after the timeout, or if a node does not respond.
     """
     left = asyncio.run(_wait(urls, timeout_s))
     if held := [

@@ -28,7 +28,7 @@ from dynamo.terminal.console import plain_console
 @options.r
 @options.pr
 @options.strict
-@click.option("--clocks", is_flag=True, help="Show each sibling's dot, and the vector clock.")
+@click.option("--clocks", is_flag=True, help="Show each sibling's dot and the key's vector clock.")
 @options.trace
 @options.as_json
 def get(
@@ -36,11 +36,11 @@ def get(
 ) -> None:
     """Print the value of a key.
 
-    Prints the value of KEY in BUCKET: unchanged to a pipe or a file, and with control characters
-    escaped to a terminal. If it expires, the time left goes to standard error.
+    The value is written unchanged to a pipe or file. On a terminal, control characters are escaped.
+    If the value has a TTL, the remaining time is printed to standard error.
 
-    If concurrent writes left siblings, prints all of them and the context that a write needs to
-    replace them; the exit status is 3. If there is no value, it is 4.
+    If concurrent writes have created siblings, prints all of them, along with the context needed to
+    replace them, and exits with status 3. Exits with status 4 if the key is not found.
     """
     read = get_clocks if clocks else key_requests.get
     raise SystemExit(asyncio.run(read(target, r=r, as_json=as_json, trace=trace)))
@@ -57,20 +57,24 @@ def get(
 )
 @options.key_target_options
 @click.argument("value", required=False)
-@click.option("--file", type=click.File("rb"), help="Store the content of this file.")
+@click.option(
+    "--file", type=click.File("rb"), metavar="FILE", help="Read the value from this file."
+)
 @click.option(
     "--content-type",
     metavar="TYPE",
-    help="Default: by the file's name, text/plain for VALUE, else application/octet-stream.",
+    help="Media type of the value. Defaults to text/plain for VALUE, a type guessed from the file"
+    " name for --file, and application/octet-stream otherwise.",
 )
 @options.index_option(
-    "An entry for `dynamo keys --index`; FIELD ends in _bin or _int. Can be repeated."
+    "Add a secondary index entry, which `dynamo keys --index` can query. FIELD must end in _bin or"
+    " _int. Can be repeated."
 )
 @options.ttl
 @options.ttl_jitter
 @options.context
 @options.if_match
-@click.option("--if-absent", is_flag=True, help="Only if the key has no value.")
+@click.option("--if-absent", is_flag=True, help="Succeed only if the key does not have a value.")
 @options.w
 @options.pw
 @options.strict
@@ -91,13 +95,13 @@ def put(
 ) -> None:
     """Store a value under a key.
 
-    Stores VALUE, standard input (`-`), or a file under KEY in BUCKET.
+    Specify the value as VALUE, as `-` to read standard input, or with --file.
 
-    Without a context, the write is concurrent with existing values. In a bucket that keeps
-    siblings, it becomes another sibling. In a consistent bucket, a write needs the key's current
-    context or ETag, or else only creates the key.
+    A write without --context is concurrent with any existing values, so it adds a sibling in a
+    bucket that keeps siblings. In a consistent bucket, overwriting a key requires its current
+    context or ETag; without one, the write succeeds only if the key does not exist.
 
-    The exit status is 7 if a condition does not hold, and then nothing is changed.
+    If a condition fails, nothing is changed and the command exits with status 7.
     """
     if if_absent and if_match is not None:
         raise click.UsageError("give either --if-match or --if-absent")
@@ -133,9 +137,9 @@ def put(
 def touch(
     target: KeyTarget, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None
 ) -> None:
-    """Change when a key expires.
+    """Change the TTL of a key.
 
-    The value of KEY in BUCKET stays as it is. The exit status is 4 if there is none.
+    The value is not modified. Exits with status 4 if the key is not found.
     """
     raise SystemExit(
         asyncio.run(key_requests.touch(target, ttl_s=ttl_s, ttl_jitter=ttl_jitter, w=w))
@@ -170,7 +174,8 @@ def delete(
     untyped bucket with default properties, newer values are deleted too; use --if-match to prevent
     this.
 
-    Exits with status 4 if the key had no value, or 7 if a condition failed.
+    Exits with status 7 if a condition fails. Exits with status 4 if the key is not found or, with
+    --context, if the context belongs to a different key.
     """
     work = key_requests.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
     raise SystemExit(asyncio.run(work))
@@ -180,8 +185,9 @@ def delete(
 @options.key_target_options
 @options.as_json
 def locate(target: KeyTarget, as_json: bool) -> None:
-    """Show which nodes hold a key.
+    """Show which nodes store a key.
 
-    Lists the primaries of KEY in BUCKET, then the nodes that can stand in for them.
+    Lists the key's primaries, followed by the stand-ins (fallback nodes) that are used when a
+    primary is unreachable.
     """
     raise SystemExit(asyncio.run(key_requests.locate(target, plain_console(), as_json=as_json)))

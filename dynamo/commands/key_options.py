@@ -84,15 +84,18 @@ def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> C
     return plain_console(stderr=True) if given else None
 
 
-as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+as_json = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
 bucket_type = click.option(
     "--type",
     "bucket_type",
     default=DEFAULT_BUCKET_TYPE.decode(),
     show_default=True,
-    help="The bucket's type.",
+    metavar="TYPE",
+    help="Bucket type.",
 )
-prefix = click.option("--prefix", metavar="TEXT", help="Only the keys that begin with this.")
+prefix = click.option(
+    "--prefix", metavar="TEXT", help="Include only keys that start with this prefix."
+)
 context = click.option(
     "--context",
     metavar="TOKEN",
@@ -102,55 +105,61 @@ if_match = click.option(
     "--if-match",
     metavar="ETAG",
     callback=_reject_empty,
-    help="Only if the key still has this ETag, from `dynamo get --json`; `*` for any value.",
+    help="Succeed only if the key still has this ETag, as shown by `dynamo get --json`. `*`"
+    " matches any existing value.",
 )
 r = click.option(
     "-r",
     callback=_parse_quorum,
     metavar="QUORUM",
-    help="Number of replicas that must answer; default: the bucket's.",
+    help="Number of replicas that must respond to the read: a number, one, quorum or all."
+    " Defaults to the bucket's setting.",
 )
 w = click.option(
     "-w",
     callback=_parse_quorum,
     metavar="QUORUM",
-    help="Number of replicas that must have stored it on disk; default: the bucket's.",
+    help="Number of replicas that must store the write durably: a number, one, quorum or all."
+    " Defaults to the bucket's setting.",
 )
 strict = click.option(
     "--strict",
     is_flag=True,
-    help="Count only the key's primaries, and fail rather than use stand-ins.",
+    help="Count only the key's primaries towards the quorum, and fail instead of using stand-ins"
+    " (fallback nodes).",
 )
 pr = click.option(
     "--pr",
     callback=_parse_quorum,
     metavar="QUORUM",
-    help="Number of primaries that must answer; default: the bucket's.",
+    help="Number of primaries that must respond to the read. Defaults to the bucket's setting.",
 )
 pw = click.option(
     "--pw",
     callback=_parse_quorum,
     metavar="QUORUM",
-    help="Number of primaries that must have stored it; default: the bucket's.",
+    help="Number of primaries that must store the write. Defaults to the bucket's setting.",
 )
 trace = click.option(
     "--trace",
     is_flag=True,
     callback=_trace_console,
-    help="Wait for all replicas, and print what each did to standard error.",
+    help="Wait for all replicas, and print each replica's response to standard error.",
 )
 ttl = click.option(
     "--ttl",
     "ttl_s",
     callback=_parse_seconds,
-    metavar="TIME",
-    help="Expire after this time: seconds, or 30m, 12h, 7d; 0 for never. Default: the bucket's.",
+    metavar="DURATION",
+    help="Time to live, in seconds or with a unit (30m, 12h, 7d). 0 disables expiry. Defaults to"
+    " the bucket's setting.",
 )
 ttl_jitter = click.option(
     "--ttl-jitter",
     type=FiniteRange(min=0, max=1, max_open=True),
     metavar="FRACTION",
-    help="Vary the TTL by this fraction: 0.1 turns 60 s into 54 to 66 s. Default: the bucket's.",
+    help="Randomize the TTL by up to this fraction. For example, 0.1 turns 60 seconds into 54 to"
+    " 66 seconds. Defaults to the bucket's setting.",
 )
 
 
@@ -161,7 +170,8 @@ def timeout_option(default_s: float) -> Callable[[Command], Command]:
         type=FiniteRange(min=0.001),
         default=default_s,
         show_default=True,
-        help="Seconds for the whole command.",
+        metavar="SECONDS",
+        help="Timeout for the whole command.",
     )
 
 

@@ -53,7 +53,8 @@ def _read_file(file: str) -> str:
 allows_unknown = click.option(
     "--allow-unknown",
     is_flag=True,
-    help="Store unknown properties without a warning, also if they look like misspelt known ones.",
+    help="Store unknown properties without a warning, even if they look like misspellings of known"
+    " properties.",
 )
 
 

@@ -43,27 +43,36 @@ def _not_empty(_ctx: click.Context, _param: click.Parameter, name: str | None) -
 
 
 _type = click.option(
-    "--type", "bucket_type", callback=_not_empty, help="The bucket type.  [default: default]"
+    "--type",
+    "bucket_type",
+    callback=_not_empty,
+    metavar="TYPE",
+    help="Bucket type.  [default: default]",
 )
-_bucket = click.option("--bucket", callback=_not_empty, help="One bucket of it; by default all.")
+_bucket = click.option(
+    "--bucket",
+    callback=_not_empty,
+    metavar="BUCKET",
+    help="Apply to this bucket only, instead of all buckets of the type.",
+)
 _channels = click.option(
     "--channels",
     "prefix",
     callback=_not_empty,
     metavar="PREFIX",
-    help="Instead of buckets: the Redis channels that begin so.",
+    help="Apply to the Redis channels that start with this prefix, instead of to buckets.",
 )
-_yes = click.option("--yes", is_flag=True, help="Do not ask.")
+_yes = click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 _other = click.argument("name", callback=validate_region_name)
 
 
 @click.group()
 def region() -> None:
-    """Replicate buckets between clusters, all of which take writes.
+    """Manage active-active replication between clusters.
 
-    Each command acts on the region that it asks, so most are run once in every region. Changes need
-    the login of an administrator, even while logins are off; on the machine of a node, --config
-    with its settings file is enough.
+    Each subcommand affects only the region that it connects to, so most must be run once in every
+    region. Changes require administrator credentials, even if authentication is disabled. On a
+    node's machine, you can pass that node's settings file with --config instead.
     """
 
 
@@ -118,14 +127,15 @@ def _warn(report: Regions, confirmed: set[str]) -> None:
     "addresses",
     multiple=True,
     metavar="HOST:PORT",
-    help="Where other regions reach a link_port, if not at the addresses that the nodes advertise."
-    " Can be given up to 8 times.",
+    help="Address at which other regions can reach a link_port, if it differs from the addresses"
+    " that the nodes advertise. Can be specified up to 8 times.",
 )
 @click.argument("name", callback=validate_region_name)
 def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
-    """Name this cluster as a region, and print its card for the others.
+    """Set this cluster's region name and print its card.
 
-    A card has the region's name, certificate authority and addresses. It holds no secret.
+    A card contains the region's name, CA certificate and addresses, and no secrets. Pass it to
+    `dynamo region add` in the other regions.
     """
     print_json(msgspec.to_builtins(_ask(urls, lambda regions: regions.card(name, addresses))))
 
@@ -134,7 +144,11 @@ def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
 @with_node_options
 @click.argument("file", type=click.File("rb"))
 def add(urls: list[str], file: BinaryIO) -> None:
-    """Link with the region of a card. A newer card of the same region replaces its addresses."""
+    """Link to another region using its card.
+
+    FILE is the output of `dynamo region card` in that region. Adding a newer card for a linked
+    region updates its addresses.
+    """
     try:
         theirs = msgspec.json.decode(read_text(file, CARD_BYTES_MAX), type=Card)
     except (msgspec.DecodeError, RecursionError, NotTextError) as error:
@@ -180,20 +194,21 @@ def _share_name(bucket_type: str, bucket: str) -> str:
     required=True,
     callback=validate_region_names,
     metavar="NAMES",
-    help="All its regions.",
+    help="Comma-separated list of all participating regions.",
 )
 @click.option(
     "--claims",
     default="",
     metavar="REGION|each",
-    help="Who decides conditional writes (claims) such as SET NX: one region, and the others refuse"
-    " them; or each region for itself. Required for Redis databases.",
+    help="Region that handles conditional writes (claims) such as SET NX; the other regions reject"
+    " them. With `each`, every region handles them independently. Required for Redis"
+    " databases.",
 )
 @click.option(
     "--deletes",
     type=click.Choice(["lose", "win"]),
-    help="Whether a delete in this region wins against concurrent updates of what it deletes."
-    "  [default: what the share has; lose for a new one]",
+    help="Whether a delete in this region wins or loses against concurrent updates to the deleted"
+    " data.  [default: the current setting, or lose for a new share]",
 )
 @_yes
 def share(
@@ -208,11 +223,12 @@ def share(
 ) -> None:
     """Set which regions replicate a bucket, bucket type or channels.
 
-    Run it in each of these regions, first in the one that has the data. In the others the bucket
-    must be empty, and answers 503 until it is filled.
+    Run this command in each of the regions, starting with the one that has the data. In the other
+    regions, the bucket must be empty, and it responds with 503 until the initial sync is complete.
 
-    On a terminal it asks before it leaves a region out, or takes the claims from a paused one. In a
-    script the first gives a warning, and the second needs --yes.
+    On a terminal, the command prompts for confirmation before it drops a region or takes over the
+    claims of a paused region. In a script, dropping a region prints a warning, and taking over
+    claims requires --yes.
     """
     if prefix:
         _share_channels(urls, prefix, among, bucket_type, bucket, claims, deletes)
@@ -252,10 +268,11 @@ def share(
 @_channels
 @_yes
 def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bool) -> None:
-    """Stop sharing a bucket, a bucket type or channels. What has crossed stays where it is.
+    """Stop replicating a bucket, bucket type or channels.
 
-    To share it again, this region must first delete its keys, so on a terminal the command asks. In
-    a restored region it lets the bucket take writes again.
+    Data that has already been replicated is kept. To replicate the bucket again, you must first
+    delete its keys in this region, so the command prompts for confirmation on a terminal. In a
+    restored region, this command makes the bucket writable again.
     """
     if prefix:
         _share_channels(urls, prefix, (), bucket_type, bucket)
@@ -278,7 +295,8 @@ def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bo
 def pause(urls: list[str], name: str) -> None:
     """Pause replication to a region during a long outage.
 
-    This allows new tombstones to be collected. Run it in all other regions. No write is lost.
+    Pausing allows new tombstones to be collected, and does not lose any writes. Run this command in
+    all other regions.
     """
     click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} has paused {name}")
 
@@ -287,7 +305,10 @@ def pause(urls: list[str], name: str) -> None:
 @with_node_options
 @_other
 def resume(urls: list[str], name: str) -> None:
-    """End the pause of a region. Both catch up by themselves."""
+    """Resume replication to a paused region.
+
+    Both regions catch up automatically.
+    """
     click.echo(f"{_ask(urls, lambda it: it.turn(name, 'linked')).name} has resumed {name}")
 
 
@@ -296,7 +317,10 @@ def resume(urls: list[str], name: str) -> None:
 @_yes
 @_other
 def remove(urls: list[str], yes: bool, name: str) -> None:
-    """Give a region up for good. Run it in all other regions."""
+    """Permanently remove a region.
+
+    Run this command in all remaining regions.
+    """
     if not yes:
         click.echo(f"Writes that only {name} has are lost, and it can never be linked again.")
         click.confirm(f"Remove {name}?", abort=True)
@@ -311,11 +335,16 @@ def remove(urls: list[str], yes: bool, name: str) -> None:
     type=click.IntRange(1, 3600),
     default=60,
     show_default=True,
-    help="In seconds.",
+    metavar="SECONDS",
+    help="Maximum time to wait.",
 )
 @_other
 def wait(urls: list[str], timeout_s: int, name: str) -> None:
-    """Wait until a region has all that was acknowledged here. All nodes here must be up."""
+    """Wait until another region has caught up with this one.
+
+    Waits until region NAME has received every write that this region has acknowledged. All nodes in
+    this region must be up.
+    """
     here = _ask(urls, lambda regions: regions.wait(name, timeout_s)).name
     click.echo(f"{name} has all that was acknowledged in {here}")
 
@@ -326,12 +355,12 @@ def wait(urls: list[str], timeout_s: int, name: str) -> None:
 def status(urls: list[str], as_json: bool) -> None:
     """Show replication lag and the state of each replicated bucket.
 
-    "compared" is the time since the last anti-entropy with a region. Clients can use a shared
-    bucket once its stage is "serving". "dead keys" are tombstones and expired keys that are not
-    collected yet.
+    "compared" is the time since the last anti-entropy exchange with a region. Clients can use a
+    replicated bucket once its stage is "serving". "dead keys" are tombstones and expired keys that
+    have not been collected yet.
 
-    The exit status is 5 if a region cannot be reached, its clock or authority needs attention, a
-    key is stuck, or a share is not in order.
+    Exits with status 5 if a region is unreachable, its clock or CA needs attention, a key cannot be
+    replicated, or a replicated bucket has a problem.
     """
     report = _ask(urls, RegionAdmin.status)
     if as_json:

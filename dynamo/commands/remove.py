@@ -24,18 +24,23 @@ class _RingReport(msgspec.Struct):
 
 @click.command(epilog="\b\nExample:\n  dynamo remove n3")
 @with_node_options
-@click.option("--force", is_flag=True, help="Also if it is up; data that only it has is lost.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Remove the node even if it is up. Data stored only on that node is lost.",
+)
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @click.argument("node")
 def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
-    """Remove a node from the cluster for good.
+    """Permanently remove a failed node from the cluster.
 
-    Use this for a machine that is gone. Other nodes take over its partitions and copy them from the
-    remaining replicas. The name NODE cannot be used again: to serve again, the machine needs a new
-    node_id and an empty data directory. A node that still runs should hand its data over instead:
-    `dynamo cluster change --leave NODE`.
+    The other nodes take over its partitions and copy the data from the remaining replicas. The name
+    NODE cannot be reused: to rejoin, the machine needs a new node_id and an empty data directory.
+    If the node is still running, use `dynamo cluster change --leave NODE` instead, which transfers
+    its data first.
 
-    This needs no majority. If keys are lost it only warns; `dynamo cluster change --dead` refuses.
+    This command does not require a majority of the nodes. If the removal loses keys, it only prints
+    a warning, whereas `dynamo cluster change --dead` fails.
     """
     asyncio.run(_warn_of_loss(urls, node))
     if not yes:

@@ -60,16 +60,21 @@ _NONE_SELECTED: Final = "it has no key of this --type, --bucket and --prefix"
 )
 @with_node_options
 @with_dump_options
-@click.option("--undelete", is_flag=True, help="Also bring back keys that were deleted since.")
 @click.option(
-    "--replace", "replaces", is_flag=True, help="Overwrite the keys that are in conflict."
+    "--undelete", is_flag=True, help="Also restore keys that were deleted after the dump was taken."
 )
+@click.option("--replace", "replaces", is_flag=True, help="Overwrite conflicting keys.")
 @click.option(
     "--keep-properties",
     is_flag=True,
-    help="Set no properties in bucket types that exist, and accept that theirs differ.",
+    help="Leave the properties of existing bucket types unchanged, even if they differ from those"
+    " in the dump.",
 )
-@click.option("--check", is_flag=True, help="Only check that the dump is whole; ask no cluster.")
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Only verify the integrity of the dump, without connecting to a cluster.",
+)
 @click.argument("file", type=click.File("rb"))
 def restore(
     urls: list[str],
@@ -83,13 +88,14 @@ def restore(
     check: bool,
     file: BinaryIO,
 ) -> None:
-    """Merge a file of `dynamo dump` into a running cluster.
+    """Restore a dump into a running cluster.
 
-    The cluster can have any size, and other data. No newer value is overwritten and no key is
-    deleted, so after an interruption, run the command again. `-` is standard input.
+    FILE is the output of `dynamo dump`, or `-` for standard input. The cluster can be of any size
+    and may already contain data. The dump is merged without overwriting newer values or deleting
+    keys, so you can safely run the command again after an interruption.
 
-    A key that cannot be merged without a loss stays as it is, and is named. The exit status is
-    then 3.
+    Keys that cannot be merged without losing data are left unchanged and listed, and the command
+    exits with status 3.
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
     if file.isatty():

@@ -42,15 +42,16 @@ def read_sample(file: str) -> str:
     metavar="[NAME]",
 )
 def config(name: str) -> None:
-    """Print sample settings, or a file for a deployment.
+    """Print a sample configuration or deployment file.
 
-    The default is `node`: all settings of one node, with defaults and meanings. `cluster` is for
-    `dynamo up`. `three-nodes/n1` to `three-nodes/n3` are for three nodes that form a cluster.
+    The default, `node`, lists every setting of a node with its default value and description.
+    `cluster` is a settings file for `dynamo up`. `three-nodes/n1` to `three-nodes/n3` configure a
+    three-node cluster.
 
-    For a deployment there are `dynamo.service` (systemd), `haproxy.cfg`, `prometheus.yml`,
+    The deployment files are `dynamo.service` (systemd), `haproxy.cfg`, `prometheus.yml`,
     `alerts.yml`, `dashboard.json` (Grafana), `dump.sh` (cron), `kubernetes.yaml`, `Containerfile`
-    with its `constraints.txt`, and `compose/compose.yaml`. `dynamo prepare` fills in the addresses
-    of your machines.
+    and its `constraints.txt`, and `compose/compose.yaml`. To generate files that contain the
+    addresses of your machines, use `dynamo prepare`.
     """
     file = f"{name}.toml" if name in NAMES else _SHORT.get(name, name)
     click.echo(read_sample(file).encode(), nl=False)

@@ -59,19 +59,24 @@ class _StatusReports(NamedTuple):
     )
 )
 @with_node_options
-@click.option("--check", is_flag=True, help="Exit with 0 if all is well, 5 on a warning, 6 if bad.")
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Report the health status as the exit status: 0 if healthy, 5 for a warning, 6 if bad.",
+)
 @click.option(
     "--wait-s",
     type=FiniteRange(min=0),
-    help="Wait at most so long until all is well; implies --check.",
+    metavar="SECONDS",
+    help="Wait up to this long for the cluster to become healthy. Implies --check.",
 )
 @options.as_json
 def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) -> None:
     """Show node health, data safety and the impact on clients.
 
-    One node is asked, and it asks the others. "level" is the feature level, which `dynamo cluster
-    upgrade` raises. "replicas" counts the partitions of which a node holds a replica, and "hints"
-    the writes that it keeps for other nodes.
+    The node that you connect to collects the status of all other nodes. "level" is the feature
+    level, which `dynamo cluster upgrade` raises. "replicas" is the number of partition replicas on
+    a node, and "hints" is the number of writes that it is holding for other nodes.
     """
     seen = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
     if as_json:

@@ -19,10 +19,11 @@ from dynamo.terminal.options import with_node_options
 @with_node_options
 @options.as_json
 def tombstones(urls: list[str], as_json: bool) -> None:
-    """Show how many deleted and expired keys are kept, and why.
+    """Show deleted and expired keys that await collection.
 
-    A tombstone is collected when every replica has it and nothing can bring the value back. For
-    each key, one node takes care of this.
+    Reports how many keys are retained, and why. A tombstone is collected once every replica has it
+    and the deleted value can no longer be resurrected. For each key, one node is responsible for
+    collection.
     """
     reports = asyncio.run(_ask(urls))
     each = parse_report(reports, dict[str, Tombstones | None])

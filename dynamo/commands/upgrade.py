@@ -19,12 +19,12 @@ TIMEOUT_S: Final = 30.0
 
 @click.command(epilog="\b\nExample:\n  dynamo cluster upgrade --yes")
 @with_node_options
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 def upgrade(urls: list[str], yes: bool) -> None:
     """Enable a new version's features once every node runs it.
 
-    Until then each node can go back to the old version. The cluster serves throughout. If the
-    command is interrupted, run it again.
+    Until you run this command, any node can be rolled back to the previous version. The cluster
+    remains available throughout. If the command is interrupted, run it again.
     """
     status = _ask(urls, Client.check_upgrade)
     if status.level_max < LEVEL_MAX:

@@ -32,24 +32,26 @@ from dynamo.terminal.options import (
 _choose = click.option(
     "--choose",
     is_flag=True,
-    help="Ask for the password, or read it from standard input. By default it is generated.",
+    help="Prompt for the password, or read it from standard input, instead of generating one.",
 )
 _save = click.option(
     "--save",
     type=OutputPath(),
     metavar="FILE",
-    help="Write a new login file instead of printing the password.",
+    help="Save the credentials to a new login file instead of printing the password.",
 )
 _PERMISSIONS = "\n\n\b\nPermissions:\n  " + "\n  ".join(Permission)
 
 
 @click.group()
 def user() -> None:
-    """Add, change and remove users.
+    """Manage users.
 
-    This needs the login of an administrator, even while logins are off. On the machine of a node,
-    --config with its settings file is enough. If a node has not heard of a change, the command
-    names it and exits with status 5; the node learns of the change when it is reached again.
+    These commands require administrator credentials, even if authentication is disabled. On a
+    node's machine, you can pass that node's settings file with --config instead.
+
+    If a change has not reached every node, the command lists the remaining nodes and exits with
+    status 5. Those nodes receive the change when they become reachable again.
     """
 
 
@@ -59,12 +61,16 @@ def user() -> None:
     )
 )
 @with_node_options
-@click.option("--admin", is_flag=True, help="Grant all permissions on everything.")
+@click.option("--admin", is_flag=True, help="Grant all permissions on all resources.")
 @_choose
 @_save
 @click.argument("name")
 def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str) -> None:
-    """Add a user, and print its password once. It may do nothing before `dynamo grant`."""
+    """Create a user.
+
+    The generated password is printed only once. A new user has no permissions until you run `dynamo
+    grant`, unless you specify --admin.
+    """
     chosen = _prepare_password(choose, save)
     with _users_client(urls) as users:
         changed = users.add(name, password=chosen, permissions=Permission if admin else ())
@@ -83,14 +89,18 @@ def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str
 @_choose
 @_save
 @click.option(
-    "--keep-old", is_flag=True, help="The present password stays valid too, until --drop-old."
+    "--keep-old", is_flag=True, help="Keep the current password valid until you use --drop-old."
 )
-@click.option("--drop-old", is_flag=True, help="Only end the password that --keep-old kept.")
+@click.option(
+    "--drop-old",
+    is_flag=True,
+    help="Invalidate the password retained by --keep-old, without setting a new one.",
+)
 @click.argument("name")
 def password(
     urls: list[str], choose: bool, save: Path | None, keep_old: bool, drop_old: bool, name: str
 ) -> None:
-    """Give a user a new password."""
+    """Change a user's password."""
     if drop_old and (choose or save or keep_old):
         raise click.UsageError("--drop-old sets no password: leave out the other options")
     chosen = _prepare_password(choose, save)
@@ -110,7 +120,10 @@ def password(
 @click.argument("name")
 @click.argument("requests", type=click.IntRange(0, RATE_MAX))
 def limit(urls: list[str], name: str, requests: int) -> None:
-    """Limit a user to REQUESTS a second at each node; 0 for no limit."""
+    """Set a user's rate limit.
+
+    REQUESTS is the maximum number of requests per second on each node. 0 removes the limit.
+    """
     with _users_client(urls) as users:
         _report_change(f"{name} has {_limit_text(requests)}", users.limit(name, requests))
 
@@ -119,7 +132,7 @@ def limit(urls: list[str], name: str, requests: int) -> None:
 @with_node_options
 @click.argument("name")
 def remove(urls: list[str], name: str) -> None:
-    """Remove a user with its passwords and grants."""
+    """Remove a user, including the user's passwords and grants."""
     with _users_client(urls) as users:
         _report_change(f"{name} is removed", users.remove(name))
 
@@ -149,7 +162,7 @@ def list_users(urls: list[str], as_json: bool) -> None:
 @as_json
 @click.argument("name")
 def show(urls: list[str], as_json: bool, name: str) -> None:
-    """Show the grants and the limit of a user."""
+    """Show a user's grants and rate limit."""
     with _users_client(urls) as users:
         found = users.get(name)
     if as_json:
@@ -181,7 +194,11 @@ def grant(urls: list[str], words: Sequence[str]) -> None:
 @with_node_options
 @click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] from USER")
 def revoke(urls: list[str], words: Sequence[str]) -> None:
-    """Take permissions away, exactly as they were granted. Prints the grants that are left."""
+    """Revoke permissions from a user.
+
+    Specify the permissions and scope exactly as they were granted. Prints the user's remaining
+    grants.
+    """
     name, permissions, scope = _parse_grant(words, "from")
     with _users_client(urls) as users:
         changed = users.revoke(name, permissions, *scope)

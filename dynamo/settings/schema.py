@@ -179,18 +179,20 @@ class ClusterConfig:
     """The settings that must be equal on all nodes of a cluster.
 
     Attributes:
-        name: the name of the cluster. Nodes of clusters with other names are refused.
-        partitions: number of equal parts of the key space, the unit of placement and transfer
-            (Dynamo 6.2). A power of two that can never change; about 50 for each expected node.
-        bucket_types: by type name, the default properties of its buckets where they differ from
-            Riak's. Their paths are `/types/NAME/buckets/...`.
-        bucket_defaults: properties of buckets without a type, where they differ from Riak's.
-            In a running cluster, use `dynamo bucket-type update default`, which takes precedence.
-        type_defaults: default properties of all bucket types. A type created while the cluster runs
-            keeps the defaults that it was created with.
-        stragglers_s_max: seconds after which no request or message has any effect any more.
-            Best several times `replica_timeout_s`: a replica that fails a write later than this is
-            not replaced, and gets no hint. Deleted keys are collected only after eight times this.
+        name: Cluster name. Nodes with a different cluster name are rejected.
+        partitions: Number of ring partitions: equal ranges of the key space that are the unit of
+            placement and transfer (Dynamo paper, section 6.2). It cannot be changed later. Choose
+            about 50 per expected node.
+        bucket_types: Bucket types by name, each with the properties that differ from Riak's
+            defaults. Their buckets are served at `/types/NAME/buckets/...`.
+        bucket_defaults: Properties of untyped buckets that differ from Riak's defaults. In a
+            running cluster, use `dynamo bucket-type update default`, which takes precedence.
+        type_defaults: Default properties for all bucket types. A type created at run time keeps the
+            defaults that were in effect when it was created.
+        stragglers_s_max: Time in seconds after which a delayed request or message can no longer
+            take effect. Set it to several times `replica_timeout_s`: if a replica fails a write
+            after this time, no stand-in is used and no hint is stored. Tombstones are kept for at
+            least eight times this long.
     """
 
     name: _Name = "dynamo"
@@ -253,101 +255,126 @@ class NodeConfig:
     """The settings of one node.
 
     Attributes:
-        node_id: the node's id, unique in its cluster. It can never change.
-        data_dir: directory of its data; relative to the directory of the settings file.
-        http_host: host on which it listens for clients.
-        http_port: port on which it listens for clients.
-        http_names: host names that clients may use for this node if `http_host` is on loopback,
-            besides addresses, `localhost`, `http_host` and `advertise_host`. Requests with other
-            names are refused, because a web page may have sent them: its own name can be made to
-            resolve to this machine (DNS rebinding).
-        http_origins: origins whose web pages may use buckets and keys (CORS), but not `/admin`.
-        redis_port: port of `http_host` on which it listens for Redis clients; 0 for none.
-        redis_advertise_host: the host that nodes, as Sentinels, name to Redis clients for this
-            node; "" for `advertise_host` or `http_host`. Set it behind address translation.
-        redis_advertise_port: the port that they name; 0 for `redis_port`.
-        rpc_host: host on which it listens for other nodes.
-        rpc_port: port on which it listens for other nodes.
-        link_port: port of `rpc_host` on which it listens for other regions; 0 for none. Needs
-            `certs_dir`, except on loopback.
-        link_queue_keys_max: the most written keys that wait in memory for one other region.
-            Comparisons find the others.
-        link_bytes_per_s_max: the most bytes per second that it sends to fill other regions and to
-            let them catch up; 0 for no limit. New writes are not limited.
-        advertise_host: host at which other nodes and clients can reach it; "" for `rpc_host` and
-            `http_host`. Required if either is a wildcard such as 0.0.0.0.
-        seeds: nodes to ask about the cluster when joining, written "id@host:port". Best the same
-            few on all nodes, including themselves. The one with the lowest id founds the cluster
-            and takes in others once a second seed answers. List two or more: a sole seed that loses
-            its disk may found a second cluster. Without seeds, a node founds a cluster of its own.
-        peer_addresses: by node id, addresses to dial instead of those that the nodes advertise.
-        zone: nodes of one zone may fail together (a rack, a room), so the replicas of a key are
-            spread over zones first.
-            Counts when the node joins; `dynamo cluster change --zone` changes it later.
-        machine: nodes of one machine fail together, so they hold different keys; "" if this node
-            has its machine to itself. `dynamo serve --processes` sets it. Needs level 2.
-        weight: this node's share of the data relative to other nodes; 0 for a gateway, which serves
-            clients and holds no partitions, and needs level 2. Counts when it joins;
-            `dynamo cluster change --weight` changes it later.
-        join: whether the cluster takes this node in by itself when it is new ("auto"), or waits for
-            `dynamo cluster change` ("ask"), for example to let it replace another node.
-        logins: whether clients need a user and a password. "off": only to manage users. "trial":
-            what would be refused is counted and logged, and served. "required": it is refused.
-        certs_dir: the node's folder from `dynamo cert create`; relative to the directory of the
-            settings file. With it, nodes prove themselves to each other, and the ports for clients
-            take TLS besides plain connections.
-        peer_tls: how a node with `certs_dir` talks to other nodes. "require": only with TLS.
-            "offer": it dials with TLS, and takes both. "accept": it dials without, and takes both.
-        http_cert: a PEM file with the certificates that clients are shown instead of the node's
-            own; relative like `certs_dir`.
-        http_key: the PEM file with the key of `http_cert`, unless that file has the key too.
-        durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
-            operating system has it, so it survives the end of the process, but not of the machine.
-        map_bytes_max: the largest size of the store, in bytes. The default leaves it to the disk.
-        queued_bytes_max: bytes of writes that may wait for the disk; further writes are refused. At
-            least `object_bytes_max`. While half of it is free, a write of any size is accepted.
-        heartbeat_interval_s: seconds between heartbeats to each peer.
-        gossip_interval_s: seconds between exchanges of cluster metadata with a random peer.
-        suspect_phi: how improbable a peer's silence must be before it is suspected, as -log10 of
-            the probability (phi-accrual).
-        replica_timeout_s: seconds after which a replica that does not answer counts as failed for a
-            request; at most `request_timeout_s`. If `stragglers_s_max` is lower, that is used.
-        hedge_delay_s: seconds after which a request routes around a replica that is much slower
-            than the others; 0 disables this. If `replica_timeout_s` is lower, that is used.
-        request_timeout_s: seconds for a whole client request that names no timeout.
-        object_bytes_max: the largest object, in bytes, including its metadata.
-        siblings_max: the most siblings of one key; a write that would exceed this is refused.
-        siblings_bytes_max: the most bytes of all siblings of one key; a write that would exceed
-            this is refused. Simultaneous writes can exceed it anyway. Nodes then send such a
-            key in parts of this size.
-        requests_in_flight_max: the most client requests in progress; further ones are refused.
-        queue_s_max: the longest that a client request should wait, in seconds. When the node has
-            been overloaded for twice this time, it refuses requests that would wait longer.
-        hinted_handoff: whether hints are delivered; they are stored in any case.
-        handoff_interval_s: seconds between checks for hints whose target is reachable again.
-        hints_bytes_max: the most bytes of hints; further hints are refused. When three quarters are
-            used, the oldest hints are dropped, but only if all other primaries of their keys have
-            the data.
-        hint_age_s_max: seconds after which an undelivered hint is dropped, under the same
-            condition. The node must also have run for this time, because its clock may have been
-            wrong before.
-        read_repair: whether a read updates replicas that are behind.
-        anti_entropy: whether replicas compare their data and repair differences.
-        anti_entropy_interval_s: seconds between comparisons with a peer.
-        tombstone_collection: whether tombstones that all replicas hold are collected.
-        foreground_p99_ms_min: background work does not slow down while the 99th percentile of
-            client requests is below this, in milliseconds. Raise it for faster moves and repair.
-        foreground_p99_ms_max: background work slows down while the 99th percentile of client
-            requests is above this, in milliseconds, or above 1.5 times its value without such work
-            (2.5 times while partitions move).
-        refill_bytes_per_s_min: the rate at which this node sends or receives lost replicas however
-            slow requests get: in a refill, and when a dead node is replaced. 0: requests go first.
-        wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The
-            setting of the node that proposes the wave counts.
-        clock_offset_s: for experiments: seconds by which this node's wall clock is wrong. Timeouts
-            and intervals are not affected.
-        log_level: the lowest level that is logged.
-        log_format: "text", or "json" for one JSON object per line.
+        node_id: Node ID, which must be unique within the cluster. It cannot be changed later.
+        data_dir: Data directory. A relative path is resolved against the directory of the settings
+            file.
+        http_host: Address to listen on for client connections.
+        http_port: Port to listen on for HTTP clients.
+        http_names: Additional host names that clients may use when `http_host` is a loopback
+            address. IP addresses, `localhost`, `http_host` and `advertise_host` are always
+            accepted. Requests for other names are rejected to prevent DNS rebinding attacks from
+            web pages.
+        http_origins: Origins that may make cross-origin (CORS) requests for buckets and keys. They
+            cannot access `/admin`.
+        redis_port: Port on `http_host` to listen on for Redis clients. 0 disables the Redis
+            interface.
+        redis_advertise_host: Host that Sentinel replies give to Redis clients for this node. If
+            empty, `advertise_host` or `http_host` is used. Set it if the node is behind NAT.
+        redis_advertise_port: Port that Sentinel replies give to Redis clients for this node. If 0,
+            `redis_port` is used.
+        rpc_host: Address to listen on for connections from other nodes.
+        rpc_port: Port to listen on for connections from other nodes.
+        link_port: Port on `rpc_host` to listen on for connections from other regions. 0 disables
+            it. Requires `certs_dir` unless `rpc_host` is a loopback address.
+        link_queue_keys_max: Maximum number of written keys queued in memory for each remote region.
+            Keys that do not fit are replicated later by anti-entropy.
+        link_bytes_per_s_max: Maximum rate, in bytes per second, at which this node sends initial
+            sync and catch-up data to other regions. New writes are not throttled.
+        advertise_host: Host that other nodes and clients use to reach this node. If empty,
+            `rpc_host` and `http_host` are used. Required if either is a wildcard address such as
+            0.0.0.0.
+        seeds: Nodes to contact when joining the cluster. Use the same short list on all nodes,
+            including the seeds themselves. The seed with the lowest ID creates the cluster, and
+            admits other nodes once a second seed responds. List at least two, because a single seed
+            that loses its disk may create a second cluster. A node without seeds creates its own
+            cluster.
+        peer_addresses: Addresses to use for specific nodes instead of the addresses that they
+            advertise.
+        zone: Failure domain of this node, such as a rack or room. A key's replicas are placed in
+            different zones where possible. Applies when the node joins; to change it later, use
+            `dynamo cluster change --zone`.
+        machine: Name of the machine, if several nodes share it. Such nodes fail together, so they
+            are assigned different keys. Set automatically by `dynamo serve --processes`. Requires
+            feature level 2.
+        weight: This node's share of the data, relative to other nodes. 0 makes it a gateway, which
+            serves clients but stores no partitions and requires feature level 2. Applies when the
+            node joins; to change it later, use `dynamo cluster change --weight`.
+        join: How a new node joins the cluster. With "auto", it is admitted automatically. With
+            "ask", it waits for `dynamo cluster change`, for example so that it can replace another
+            node.
+        logins: Client authentication mode. With "off", credentials are needed only to manage users.
+            With "trial", unauthorized requests are counted and logged, but still served. With
+            "required", they are rejected.
+        certs_dir: This node's directory from `dynamo cert create`. A relative path is resolved
+            against the directory of the settings file. Enables mutual authentication between nodes,
+            and lets the client ports accept TLS as well as plaintext connections.
+        peer_tls: TLS mode for connections between nodes, if `certs_dir` is set. "require" allows
+            only TLS. "offer" uses TLS for outgoing connections, and "accept" uses plaintext; both
+            accept incoming connections with or without TLS.
+        http_cert: PEM file with the certificate chain to present to clients instead of the node's
+            own certificate. A relative path is resolved as for `certs_dir`.
+        http_key: PEM file with the private key for `http_cert`. Not needed if `http_cert` includes
+            the key.
+        durability: When a write is considered durable. With "fsync", it must have been flushed to
+            disk. With "os", it must have been passed to the operating system, so it survives a
+            process crash but not a machine crash or power failure.
+        map_bytes_max: Maximum size of the store, in bytes. By default, only the size of the disk
+            limits it.
+        queued_bytes_max: Maximum total size of the writes queued for the disk, in bytes. Further
+            writes are rejected, but a write of any size is accepted while at least half of the
+            queue is free. Must be at least `object_bytes_max`.
+        heartbeat_interval_s: Interval between heartbeats to each peer, in seconds.
+        gossip_interval_s: Interval between exchanges of cluster metadata with a random peer, in
+            seconds.
+        suspect_phi: Threshold of the phi accrual failure detector. A peer is suspected when the
+            probability of such a long gap between its heartbeats falls below 10 to the power of
+            minus this value.
+        replica_timeout_s: Time in seconds that a request waits for a replica before treating it as
+            failed. Must not exceed `request_timeout_s`, and is capped at `stragglers_s_max`.
+        hedge_delay_s: Time in seconds after which a request routes around a replica that is much
+            slower than the others. It is capped at `replica_timeout_s`. 0 disables hedging.
+        request_timeout_s: Timeout in seconds for client requests that do not specify their own.
+        object_bytes_max: Maximum size of an object, including its metadata, in bytes.
+        siblings_max: Maximum number of siblings per key. A write that would exceed it is rejected.
+        siblings_bytes_max: Maximum total size of a key's siblings, in bytes. A write that would
+            exceed it is rejected. Concurrent writes can still exceed the limit, in which case nodes
+            transfer the key in parts of this size.
+        requests_in_flight_max: Maximum number of concurrent client requests. Further requests are
+            rejected.
+        queue_s_max: Target for the maximum queueing delay of a client request, in seconds. Once the
+            node has been overloaded for twice this long, it rejects requests that would wait
+            longer.
+        hinted_handoff: Enables the delivery of hints. Hints are stored even if delivery is
+            disabled.
+        handoff_interval_s: Interval between checks for hints whose target has become reachable, in
+            seconds.
+        hints_bytes_max: Maximum total size of stored hints, in bytes. Further hints are rejected.
+            At 75% of this limit, the node drops the oldest hints, but only those whose data is on
+            all other primaries of the key.
+        hint_age_s_max: Age in seconds at which an undelivered hint is dropped, provided that its
+            data is on all other primaries of the key. The node must also have been running for this
+            long, in case its clock was wrong earlier.
+        read_repair: Enables read repair, which updates the stale replicas that a read finds.
+        anti_entropy: Enables anti-entropy, which compares replicas in the background and repairs
+            differences.
+        anti_entropy_interval_s: Interval between anti-entropy exchanges with a peer, in seconds.
+        tombstone_collection: Enables the collection of tombstones that have reached all replicas.
+        foreground_p99_ms_min: Background work is never throttled while the p99 latency of client
+            requests is below this value, in milliseconds. Increase it to speed up rebalancing and
+            repair.
+        foreground_p99_ms_max: Background work is throttled while the p99 latency of client requests
+            exceeds this value, in milliseconds, or exceeds 1.5 times the latency without background
+            work (2.5 times during a rebalance).
+        refill_bytes_per_s_min: Rate, in bytes per second, at which this node may send or receive
+            lost replicas regardless of client latency. Applies when a node is rebuilt or a dead
+            node is replaced. 0 always gives client requests priority.
+        wave_bytes_max: Amount of data that a node copies in one wave of a rebalance, in bytes. A
+            wave includes at least four partitions regardless of this limit. The value on the node
+            that proposes the wave applies.
+        clock_offset_s: Offset added to this node's wall clock, in seconds, to simulate clock skew
+            in experiments. Timeouts and intervals are not affected.
+        log_level: Minimum severity of logged messages.
+        log_format: Log format: "text", or "json" for one JSON object per line.
     """
 
     node_id: _NodeId

@@ -258,15 +258,17 @@ def _may_ask_for_password(user: str) -> bool:
 
 
 _CREDENTIAL_HELP = {
-    "--user": "Log in as this user, with DYNAMO_PASSWORD or a password that is asked for."
-    "  [variable: DYNAMO_USER]",
-    "--login-file": "Log in with the user:password in this file.  [variable: DYNAMO_LOGIN_FILE]",
-    "--ca-file": "Trust this certificate authority for https.  [variable: DYNAMO_CA_FILE]",
-    "--config": "Ask the node with this settings file, on this machine, as its local-admin.",
+    "--user": "Authenticate as this user. Prompts for the password unless DYNAMO_PASSWORD is set."
+    "  [env var: DYNAMO_USER]",
+    "--login-file": "Read credentials (user:password) from this file."
+    "  [env var: DYNAMO_LOGIN_FILE]",
+    "--ca-file": "CA certificate for verifying HTTPS connections.  [env var: DYNAMO_CA_FILE]",
+    "--config": "Connect to the local node that uses this settings file, and authenticate as its"
+    " local-admin user.",
 }
 
 
-def with_node_options(command: _F, *, several: str = "are tried in turn") -> _F:
+def with_node_options(command: _F, *, several: str = "are tried in order") -> _F:
     """Add `--node` and the login options.
 
     The command gets `urls`, and calls `given_credential_options`.
@@ -290,7 +292,8 @@ def with_node_options(command: _F, *, several: str = "are tried in turn") -> _F:
         envvar=NODES_VARIABLE,
         default=(URL_DEFAULT,),
         callback=_node_urls,
-        help="The node to ask, or its name in the local cluster, such as n3. Several, separated by"
-        f" commas, {several}. The variable {NODES_VARIABLE} sets the default."
-        f"  [default: {URL_DEFAULT}, or else the local cluster]",
+        help="Node to connect to: a URL, HOST:PORT, a local port, or the name of a node in the"
+        f" local cluster, such as n3. Multiple comma-separated nodes {several}."
+        f"  [env var: {NODES_VARIABLE}; default: {URL_DEFAULT},"
+        " falling back to the local cluster]",
     )(command)

@@ -46,20 +46,24 @@ _SLOW_PATH = "keys that took the slow path because "
 _ENVIRONMENT = """\
 ## Environment variables
 
-A variable replaces a setting of the file, so that one file or image serves all nodes. Its name is
-the setting in capitals after `DYNAMO_`, or for `[cluster]` after `DYNAMO_CLUSTER_`.
+Environment variables override the settings file, so all nodes can share one file or image. The
+variable name is the setting name in upper case, prefixed with `DYNAMO_` for `[node]` settings or
+`DYNAMO_CLUSTER_` for `[cluster]` settings.
 
-| kind | example |
+| Type | Example |
 |---|---|
-| text, without quotes | `DYNAMO_NODE_ID=n1`, `DYNAMO_CLUSTER_NAME=shop` |
-| number, switch | `DYNAMO_HTTP_PORT=8080`, `DYNAMO_READ_REPAIR=false` |
-| list, with commas | `DYNAMO_SEEDS=n1@10.0.0.1:9098,n2@10.0.0.2:9098` |
-| table, as in TOML | `DYNAMO_CLUSTER_BUCKET_DEFAULTS={ n_val = 1 }` |
+| String, without quotes | `DYNAMO_NODE_ID=n1`, `DYNAMO_CLUSTER_NAME=shop` |
+| Number or boolean | `DYNAMO_HTTP_PORT=8080`, `DYNAMO_READ_REPAIR=false` |
+| Comma-separated list | `DYNAMO_SEEDS=n1@10.0.0.1:9098,n2@10.0.0.2:9098` |
+| TOML inline table | `DYNAMO_CLUSTER_BUCKET_DEFAULTS={ n_val = 1 }` |
 
-An empty variable is ignored, and so is a port `tcp://...`, which Kubernetes sets for a service. The
-log names the variables that are used, and warns of unknown ones. Quotes and blanks around a text
-count as part of it, with a warning; a new data directory with such a name is refused.
-Commands with `--config` read them too. The nodes of `dynamo up` do not."""
+Empty variables are ignored, as are port values of the form `tcp://...`, which Kubernetes sets for
+services. A node logs the variables that it uses, and warns about unknown ones. Quotes or whitespace
+around a string are treated as part of the value and cause a warning; a node does not create a data
+directory with such a name.
+
+Commands that connect with `--config` also read these variables. Nodes started by `dynamo up` ignore
+them."""
 
 
 def _table(*rows):
@@ -96,21 +100,22 @@ def _settings(config):
         is_said = allowed in _USUAL_VALUES or (choices and all(one in meaning for one in choices))
         text = meaning if is_said else f"{meaning} Allowed: {allowed}."
         rows.append((f"`{field.name}`", _default(field), text))
-    return _table(("setting", "default", "meaning"), *rows)
+    return _table(("Setting", "Default", "Description"), *rows)
 
 
 def settings_page():
     return _page(
         "# Settings",
-        "A node reads these from the TOML file in `dynamo serve --config FILE`. `dynamo config`"
-        " prints such a file,\nand [Deployment](../operate/deployment.md) says which to set first.",
-        f"Unless its row says otherwise, a time is {_SECONDS},\nand a size {_BYTES}.\n"
-        "A port is from 1 to 65535. A host is a name or an address, without a port.",
+        "A node reads its settings from the TOML file passed to `dynamo serve --config FILE`."
+        " `dynamo config` prints a sample file,\nand [Deployment](../operate/deployment.md)"
+        " explains which settings to configure first.",
+        f"Unless stated otherwise, a duration must be {_SECONDS},\nand a size must be {_BYTES}.\n"
+        "Ports range from 1 to 65535. A host is a host name or IP address, without a port.",
         "## `[cluster]`",
-        "These must be equal on all nodes.",
+        "These settings must be identical on all nodes.",
         _settings(ClusterConfig),
         "## `[node]`",
-        "These may differ between nodes. A change takes effect at the next start.",
+        "These settings can differ between nodes. Changes take effect when the node restarts.",
         _settings(NodeConfig),
         _ENVIRONMENT,
     )
@@ -192,7 +197,7 @@ def _fault_verbs(contexts, common, inherited):
         parts = [context.command.get_short_help_str(200), shared and f"Options: {shared}."]
         parts += [f"{declaration}: {meaning}" for declaration, meaning in own]
         items.append((f"`{context.info_name} {_arguments(context)}`", " ".join(parts)))
-    return items and ["These verbs begin a [fault](faults.md):", _bullets(items)]
+    return items and ["These subcommands inject a [fault](faults.md):", _bullets(items)]
 
 
 def _sections(context, contexts, common, inherited=()):
@@ -208,7 +213,7 @@ def _sections(context, contexts, common, inherited=()):
     yield _text(command.help)
     yield _bullets(own)
     yield shared and f"Options: {_name_options(shared)}."
-    yield of_all and f"Options of each subcommand: {_name_options(of_all)}."
+    yield of_all and f"Options for all subcommands: {_name_options(of_all)}."
     yield _text(command.epilog)
     yield from _fault_verbs(below, common, of_all)
     for one in below:
@@ -229,10 +234,10 @@ def commands_page():
     )
     return _page(
         "# Commands",
-        "`dynamo COMMAND --help` prints the same, with examples.",
+        "`dynamo COMMAND --help` prints the same information, with examples.",
         _bullets(index),
         "## Common options",
-        "Each command below names those that it takes.",
+        "The entry for each command lists which of these options it accepts.",
         _bullets(common[name] for name in sorted(common) if name not in _CONNECTION_OPTIONS),
         "### Connection options",
         _bullets(common[name] for name in _CONNECTION_OPTIONS),

@@ -80,6 +80,13 @@ def test_every_command_explains_itself_with_an_example(command: str) -> None:
     assert f"    dynamo {command} " in shown.output or f"    dynamo {command}\n" in shown.output
 
 
+@pytest.mark.parametrize("name", ["", *sorted({*main.list_commands(None)} - {"chaos", "demo"})])
+def test_help_does_not_truncate_command_summaries(name: str) -> None:
+    shown = CliRunner().invoke(main, [*name.split(), "--help"], terminal_width=78)
+    assert shown.exit_code == 0
+    assert re.findall(r".*\.\.\.$", shown.output.partition("Commands:")[2], re.M) == []
+
+
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_option_is_explained(command: str) -> None:
     found = main.get_command(click.Context(main), command)

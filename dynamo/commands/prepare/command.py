@@ -57,7 +57,7 @@ def _port_options(command: _F) -> _F:
             f"--{port.replace('_', '-')}",
             type=click.IntRange(1024, 65535),
             metavar="PORT",
-            help=f"For {_PORT_OF[port]}.  [default: {default}]",
+            help=f"Port for connections from {_PORT_OF[port]}.  [default: {default}]",
         )(command)
     return command
 
@@ -67,7 +67,7 @@ def _port_options(command: _F) -> _F:
 Examples:
   dynamo prepare shop 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.10
   dynamo prepare shop db1=rack1 db2=rack2 db3=rack3 --partitions 1024
-  dynamo prepare shop 10.0.0.4      # a further node
+  dynamo prepare shop 10.0.0.4      # add a node
   dynamo prepare shop --without n2  # after n2 has left the cluster"""
 )
 @click.option(
@@ -75,19 +75,22 @@ Examples:
     "balancers",
     multiple=True,
     metavar="HOST",
-    help="Where clients reach a load balancer; goes into every certificate. Can be repeated.",
+    help="Host name or address of a load balancer, to include in every certificate. Can be"
+    " repeated.",
 )
 @click.option(
     "--partitions",
     type=_parse_partitions,
     metavar="NUMBER",
-    help=f"{_PARTITIONS_ADVICE} Without this option, a new cluster asks for it.",
+    help="Number of ring partitions. It cannot be changed later, and must be the same in linked"
+    " regions. Choose a power of two close to 50 per expected node: 256 for up to 10 nodes, or 1024"
+    " for 20. If omitted for a new cluster, the command prompts for it.",
 )
 @click.option(
     "--without",
     multiple=True,
     metavar="NODE",
-    help="Take a node that has left the cluster out of the lists. Can be repeated.",
+    help="Remove a node that has left the cluster from the node lists. Can be repeated.",
 )
 @_port_options
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path), metavar="NAME")
@@ -101,12 +104,13 @@ def prepare(
 ) -> None:
     """Generate deployment files with TLS and authentication.
 
-    The new directory NAME gets a folder for the node on each HOST, the first logins, and the files
-    for HAProxy, Prometheus and a nightly dump. No machine is contacted. A ZONE is what fails
-    together, such as a rack.
+    Creates the directory NAME, which contains a subdirectory for the node on each HOST, the initial
+    credentials, and configuration for HAProxy, Prometheus and a nightly dump. The command does not
+    connect to any machine. A ZONE is a failure domain, such as a rack.
 
-    Run it again with a further HOST to add a node. The lists of nodes gain it; the folders of the
-    other nodes and all secrets stay as they are. `dynamo cert create NAME` renews the certificates.
+    To add a node, run the command again with the new HOST. This updates the node lists, and leaves
+    the other nodes' subdirectories and all secrets unchanged. To renew the certificates, run
+    `dynamo cert create NAME`.
     """
     wish = PrepareArguments(
         machines=[*map(parse_machine, machines)],

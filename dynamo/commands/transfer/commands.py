@@ -72,7 +72,7 @@ class _InputPath(click.Path):
 
 
 def _format(default: str) -> Callable[[options.Command], options.Command]:
-    description = f"Default: by the file's name, else {default}."
+    description = f"File format. By default, it is inferred from the file extension, {default}."
     return click.option("--format", "form", type=click.Choice(["jsonl", "csv"]), help=description)
 
 
@@ -97,30 +97,58 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @with_node_options
 @options.bucket_type
 @click.option(
-    "--key", metavar="FIELD", help="Store each record as JSON, under this field or path a.b of it."
+    "--key",
+    metavar="FIELD",
+    help="Use this field, or a nested field such as a.b, as the key, and store the whole record as"
+    " JSON.",
 )
-@click.option("--value", metavar="FIELD", help="With --key: store only this field.")
-@click.option("--replace", is_flag=True, help="Overwrite keys that have a value, or siblings.")
-@click.option("--columns", metavar="NAME,NAME", help="Of a CSV file that has no header.")
 @click.option(
-    "--objects", is_flag=True, help="In a Redis database, store plain objects, which GET refuses."
+    "--value",
+    metavar="FIELD",
+    help="Store only this field instead of the whole record. Requires --key.",
 )
-@_format("by its first line")
-@click.option("--encoding", callback=_encoding, help="Of a file that is not UTF-8 or UTF-16.")
+@click.option(
+    "--replace", is_flag=True, help="Overwrite existing keys, including keys with siblings."
+)
+@click.option(
+    "--columns", metavar="NAME,NAME", help="Column names for a CSV file without a header row."
+)
+@click.option(
+    "--objects",
+    is_flag=True,
+    help="In a Redis database, store plain objects, which the Redis GET command cannot read.",
+)
+@_format("or else from the first line")
+@click.option(
+    "--encoding",
+    callback=_encoding,
+    metavar="NAME",
+    help="Character encoding of the file, if it is not UTF-8 or UTF-16.",
+)
 @options.ttl
 @options.w
 @retry_option
 @click.option(
-    "--from", "source", metavar="URL", help="Read Redis, Valkey or Kvrocks instead of a file."
+    "--from",
+    "source",
+    metavar="URL",
+    help="Import from a Redis, Valkey or Kvrocks server instead of a file.",
 )
-@click.option("--dry-run", is_flag=True, help="With --from: only tell what can move.")
 @click.option(
-    "--skip-unsupported", is_flag=True, help="With --from: go on if some keys cannot move."
+    "--dry-run",
+    is_flag=True,
+    help="Report what can be imported, without storing anything. Requires --from.",
+)
+@click.option(
+    "--skip-unsupported",
+    is_flag=True,
+    help="Continue even if some keys cannot be imported. Requires --from.",
 )
 @click.option(
     "--allow-incomplete",
     is_flag=True,
-    help="With --from: go on if the source lacks data, as a replica that is behind does.",
+    help="Continue even if the source is missing data, for example because it is a lagging"
+    " replica. Requires --from.",
 )
 @click.argument("name", metavar="[BUCKET]", required=False)
 @click.argument(
@@ -149,19 +177,22 @@ def import_(
     name: str | None,
     path: Path | None,
 ) -> None:
-    """Load keys from a JSON Lines or CSV file, or from Redis.
+    """Import keys from a JSON Lines or CSV file, or from Redis.
 
-    Each record of FILE (`-` for standard input) has a key and a value, as `dynamo export` writes
-    them. For any other records, name the key's field or column with --key.
+    BUCKET and FILE are required unless you use --from. If FILE is `-`, reads standard input. By
+    default, each record must contain a key and a value, in the format that `dynamo export` writes.
+    For other records, use --key to specify the field or column that contains the key.
 
-    Keys that have a value in BUCKET are skipped and counted, so an import can be run again. The
-    exit status is 3 if one has another value. A file is checked before anything is stored; a pipe
-    is stored up to its first wrong line. With --type redis, BUCKET is a database from 0 to 15, and
-    gets keys for Redis clients.
+    Keys that already exist in BUCKET are skipped and counted, so an import can safely be repeated.
+    Exits with status 3 if an existing key has a different value. A file is validated before
+    anything is stored, whereas input from a pipe is stored up to the first invalid line. With
+    --type redis, BUCKET is a database number from 0 to 15, and the keys are stored for use by Redis
+    clients.
 
-    With --from, all databases of a Redis server are checked, copied with their expiries, and
-    compared. A URL that ends in a number names one database, and BUCKET may give it another number.
-    Any node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
+    With --from, checks all databases on a Redis server, copies their keys and TTLs, and verifies
+    the result. To import a single database, end the URL with its number; BUCKET can then specify a
+    different destination database. The URL of any Redis Cluster node imports the whole cluster, and
+    the URL of a Sentinel imports from its master.
     """
     importer = partial(
         Importer, options=put_options_of_flags(w, ttl_s), replaces=replace, retry_s=retry_s
@@ -278,11 +309,11 @@ def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes
 @with_node_options
 @options.bucket_type
 @options.prefix
-@_format("jsonl")
+@_format("falling back to jsonl")
 @click.option(
     "--separator",
     type=click.Choice([",", ";", "tab"]),
-    help="Of CSV. Default: a comma, or a tab in a .tsv file.",
+    help="CSV field separator. Defaults to a tab for .tsv files, and a comma otherwise.",
 )
 @retry_option
 @_bucket
@@ -297,10 +328,11 @@ def export(
     name: str,
     path: Path,
 ) -> None:
-    """Save the keys of a bucket as JSON Lines or CSV.
+    """Export a bucket as JSON Lines or CSV.
 
-    FILE (`-` for standard output) gets a record for each value in BUCKET, in no order, and one for
-    each sibling. `dynamo import` reads it back. For a backup use `dynamo dump`.
+    Writes one record per value to FILE, or to standard output if FILE is `-`. Records are
+    unordered, and each sibling is a separate record. `dynamo import` can read the output. For
+    backups, use `dynamo dump` instead.
     """
     suffix, preamble = path.suffix.lower(), b""
     if suffix in (".xlsx", ".xls", ".ods", ".gz", ".zip") and form is None:
