@@ -291,6 +291,19 @@ async def test_warning_header_is_printed_regardless_of_python_warning_filters(no
     assert (result.exit_code, result.stdout, result.stderr) == (0, "", "Warning: ignored: x\n")
 
 
+@pytest.mark.parametrize(
+    ("words", "route"),
+    [
+        (["bucket", "update", "b", '{"n_val": 2}'], "PUT /buckets/b/props"),
+        (["bucket", "flush", "b", "--yes"], "POST /buckets/b/flush"),
+    ],
+)
+async def test_bucket_commands_print_the_warning_header(node, words, route):
+    node.says(route, status=204, headers={"X-Dynamo-Warning": "ignored: x"})
+    result = await run(node, *words)
+    assert (result.exit_code, result.stderr) == (0, "Warning: ignored: x\n")
+
+
 async def test_a_put_takes_one_condition(node):
     result = await run(node, "put", "b", "k", "v", "--if-absent", "--if-match", "a1")
     assert (result.exit_code, node.asked) == (2, [])
