@@ -59,8 +59,7 @@ class CorsPolicy:
             return ""
         if origin is not None and not self.allows(origin, raw_path):
             return _VARY
-        # Without `no-store`, browsers guess a lifetime from `Last-Modified`, and show old values.
         return (
             f"{_VARY}Access-Control-Allow-Origin: {origin or '*'}\r\n"
-            "Access-Control-Expose-Headers: *\r\nCache-Control: no-store\r\n"
+            "Access-Control-Expose-Headers: *\r\n"
         )

@@ -249,7 +249,7 @@ class Dispatcher:
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
         if request is None:
             return self._date_lines
-        lines, known = self._date_lines, request.derived[known_epoch]
+        lines, known = self._date_lines + request.cache_line, request.derived[known_epoch]
         if self.cors.origins:
             lines += self.cors.header_lines(request.headers.get("Origin", ""), request.raw_path)
         if request.warnings:

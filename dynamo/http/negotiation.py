@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from email.utils import mktime_tz, parsedate_tz
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 from dynamo.core.versioning.conditions import (
     ANY_TAG,
     Condition,
@@ -21,6 +23,7 @@ FAILED = 412
 
 _CACHED_CHARS_MAX = 256  # longer headers are not cached
 _TAG = re.compile(r'(W/)?"([^"]*)"')
+_BARE_TAG = re.compile(r'(W/)?([^\s,"]+)')
 _RANGE = re.compile(r"bytes=([0-9]{0,18})-([0-9]{0,18})")
 _QUALITY = re.compile(r"q=(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)", re.IGNORECASE)
 
@@ -200,7 +203,10 @@ def parse_condition(headers: Headers) -> Condition:
 
 def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int) -> int | None:
     """The status that answers a read if a condition does not hold; None if all hold."""
-    if (mismatch := find_mismatch(parse_condition(headers), current)) is not None:
+    condition = parse_condition(headers)
+    if not has_quoted_etag(headers.get("If-None-Match", "*")):  # Riak sends the value in this case
+        condition = replace(condition, if_none_match=None)
+    if (mismatch := find_mismatch(condition, current)) is not None:
         return NOT_MODIFIED if mismatch is Mismatch.IF_NONE_MATCH else FAILED
     if "If-None-Match" in headers or not current.exists:
         return None  # ETags are exact, so If-None-Match overrides the date (RFC 9110, 13.1.3)
@@ -211,15 +217,22 @@ def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int
 
 
 def _plain_tags(header: str | None, *, weak: bool) -> tuple[str, ...] | None:
-    """The ETags in a header, without `GZIP_TAG`. With `weak`, those marked `W/` count too."""
+    """The ETags in a header, without `GZIP_TAG`. With `weak`, those marked `W/` count too.
+
+    The quotes may be omitted, as they are in `vtag` and in the output of `dynamo get --json`.
+    """
     if header is None:
         return None
     if header.strip() == "*":
         return (ANY_TAG,)
-    tags = (
-        tag.removesuffix(GZIP_TAG) for marked, tag in _TAG.findall(header) if weak or not marked
-    )
+    listed = _TAG.findall(header) + _BARE_TAG.findall(_TAG.sub(",", header))
+    tags = (tag.removesuffix(GZIP_TAG) for marked, tag in listed if weak or not marked)
     return tuple(tag for tag in tags if tag != ANY_TAG)
+
+
+def has_quoted_etag(header: str) -> bool:
+    """Whether a header is `*` or lists an ETag in the standard form."""
+    return header.strip() == "*" or _TAG.search(header) is not None
 
 
 def matching_etag(headers: Headers, tag: str) -> str | None:

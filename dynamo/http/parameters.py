@@ -5,7 +5,7 @@ Error texts are Riak's to the letter where Riak has one, because clients match o
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 
 import msgspec
@@ -102,10 +102,16 @@ def parse_query(query: str) -> dict[str, str]:
     If a name is repeated, its first value counts.
     """
     found: dict[str, str] = {}
+    for name, value in query_entries(query):
+        found.setdefault(name, value)
+    return found
+
+
+def query_entries(query: str) -> Iterator[tuple[str, str]]:
+    """Each name and value in a query string, including repeated names."""
     for entry in query.replace(";", "&").split("&"):
         name, _, value = entry.partition("=")
-        found.setdefault(_decode_text(name), _decode_text(value))
-    return found
+        yield _decode_text(name), _decode_text(value)
 
 
 def parse_parameters(query: str) -> ObjectParameters:
@@ -133,7 +139,7 @@ def _parameters(query: str) -> ObjectParameters:
     if wrong:
         raise BadRequest("\n".join(wrong))
     asked = RequestOptions(
-        n_val=_parse_n_val(given),
+        n_val=parse_n_val(given),
         **counts,
         basic_quorum=flags["basic_quorum"],
         notfound_ok=flags["notfound_ok"],
@@ -211,7 +217,7 @@ def _parse_lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, flo
     return numbers
 
 
-def _parse_n_val(given: Mapping[str, str]) -> int | None:
+def parse_n_val(given: Mapping[str, str]) -> int | None:
     """The `n_val` parameter. Riak has none and ignores it, so an invalid value is ignored."""
     value = given.get("n_val", "")
     if WHOLE_NUMBER.fullmatch(value) and 1 <= int(value) <= COUNT_MAX:

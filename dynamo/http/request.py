@@ -75,6 +75,7 @@ class HttpRequest(msgspec.Struct):
         origin: where its connection comes from.
         warnings: ASCII texts about parts of the request that had no effect. They are sent with the
             response, whatever its status.
+        cache_line: the `Cache-Control` header line for the response, whatever its status.
     """
 
     method: str
@@ -88,3 +89,4 @@ class HttpRequest(msgspec.Struct):
     large_head_bytes: int = 0
     origin: ConnectionOrigin = _UNKNOWN
     warnings: tuple[str, ...] = ()
+    cache_line: str = ""

@@ -2,17 +2,18 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from dynamo.api.api import Api
 from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
-from dynamo.errors import NotReady
+from dynamo.errors import BadRequest, NotReady
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import openapi_document_bytes
 from dynamo.http.failures import WRITING
-from dynamo.http.paths import PathTable, split_query
+from dynamo.http.ignored_input import InputChecker, checker_for
+from dynamo.http.paths import PathNames, PathTable, split_query
 from dynamo.http.reply import (
     NO_PATH,
     NOT_IMPLEMENTED,
@@ -26,11 +27,21 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
-from dynamo.http.unknown_parameters import query_warnings
 from dynamo.net.browser_guard import allowed_hosts_of, host_refusal_reason, refusal_reason
 from dynamo.version import VERSION
 
 _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
+_NO_STORE: Final = "Cache-Control: no-store\r\n"
+"""For cross-origin pages, whose scripts must not see a cached context or session token."""
+
+
+class _BoundRoute(NamedTuple):
+    """A route, with everything that is prepared once for its requests."""
+
+    route: HttpRoute
+    handler: Handler
+    checker: InputChecker
+    cache_line: str
 
 
 class Router:
@@ -48,10 +59,11 @@ class Router:
         self._host_guard = partial(host_refusal_reason, hosts=allowed_hosts_of(api.config))
         self.cors = CorsPolicy(api.config.http_origins, self._has_route)
         resources = ResourceHandlers(api, metrics, partial(openapi_document_bytes, VERSION))
-        by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
+        by_path: dict[str, dict[str, _BoundRoute]] = {}
         for route in ROUTES:
-            handled = dict.fromkeys(route.methods, (route, route.handler(resources)))
-            by_path.setdefault(route.path, {}).update(handled)
+            checker = checker_for(route.method, tuple(route.parameters))
+            bound = _BoundRoute(route, route.handler(resources), checker, route.cache_line)
+            by_path.setdefault(route.path, {}).update(dict.fromkeys(route.methods, bound))
         self._paths = PathTable(by_path)
 
     def reply(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
@@ -70,17 +82,18 @@ class Router:
         if request.method not in methods:
             if request.method not in _KNOWN_METHODS:
                 return as_awaitable(NOT_IMPLEMENTED)
-            allowed = [method for method, (route, _) in methods.items() if route.is_advertised]
+            allowed = [method for method, bound in methods.items() if bound.route.is_advertised]
             return as_awaitable(html_status_reply(405, f"Allow: {', '.join(allowed)}\r\n"))
-        route, handler = methods[request.method]
+        route, handler, checker, cache_line = methods[request.method]
         is_allowed_page = self.cors.origins and self.cors.allows(
             request.headers.get("Origin"), request.raw_path
         )
+        request.cache_line = _NO_STORE if is_allowed_page else cache_line
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
             return as_awaitable(text_reply(403, f"{refused}\n"))
-        if query:
-            request.warnings = query_warnings(query, tuple(route.parameters))
+        if rejection := checker.check(request, query):
+            handler = partial(_reject, rejection)  # after the checks for readiness and grants
         if not (self._api.is_serving or route.before_join):
             raise NotReady("joining")
         if self._logins.applies_to(route.needs or ()):
@@ -98,7 +111,11 @@ class Router:
     def accepts_parameter(self, request: HttpRequest, parameter: str) -> bool:
         """Whether any route at a request's path accepts this query parameter or header."""
         found = self._paths.resolve(split_query(request.raw_path)[0])
-        return bool(found and any(parameter in route.parameters for route, _ in found[0].values()))
+        return bool(found and any(parameter in one.route.parameters for one in found[0].values()))
+
+
+async def _reject(reason: str, _request: HttpRequest, _target: PathNames, _query: str) -> HttpReply:
+    raise BadRequest(reason)
 
 
 async def _handle_after_check(

@@ -178,8 +178,7 @@ _HEADERS: Final = (
     _header_parameter(VCLOCK, "The context of an earlier answer: what is superseded.", BASE64),
     _header_parameter(
         IF_NOT_MODIFIED,
-        "Write only if the object is there and its context is this one. Only a PUT heeds it,"
-        " except in a consistent bucket.",
+        "Write only if the object is there and its context is this one. ",
         BASE64,
     ),
     _header_parameter(
@@ -207,6 +206,7 @@ _HEADERS: Final = (
         "Show one part of the body; what cannot be shown as one part is shown whole.",
         {"type": "string", "examples": ["bytes=0-99"]},
     ),
+    _header_parameter("If-Range", "Apply `Range` only if the value has this ETag.", TEXT),
     _header_parameter("Accept-Charset", "Charsets of text that are taken.", TEXT),
     _header_parameter(
         "Link",
@@ -241,9 +241,11 @@ PARAMETERS: Final[Mapping[str, Json]] = {
 """All parameters by name."""
 
 CONDITIONS: Final = ("If-None-Match", "If-Match", "If-Unmodified-Since")
+PRECONDITIONS: Final = (*CONDITIONS, IF_NOT_MODIFIED)
+"""The headers that make a write conditional."""
 READING: Final = ("r", "pr", "node_confirms", "basic_quorum", "notfound_ok")
 WRITING: Final = ("w", "dw", "pw", "node_confirms", "sync_on_write", "asis")
-ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace", SESSION, REQUEST_ID)
+ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace", SESSION, REQUEST_ID, EPOCH)
 EXPIRING: Final = ("ttl_s", "ttl_jitter")
 DESCRIBING: Final = (
     "Content-Encoding",

@@ -9,13 +9,16 @@ The properties of an active type are changed as in Riak, by PUT to `/types/T/pro
 """
 
 from dynamo.api.api import Api
+from dynamo.core.buckets.property_rules import TYPE_DEFAULTS
+from dynamo.core.ids import Bucket
 from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
+from dynamo.http.property_changes import parse_property_changes
 from dynamo.http.reply import CHANGED, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import report_reply
-from dynamo.http.resources.buckets import name_as_text, parse_property_changes
+from dynamo.http.resources.buckets import name_as_text
 
 _BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...}}\n'
 
@@ -45,10 +48,11 @@ class BucketTypeHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        given = parse_property_changes(body)
-        if given is None:
+        changes = parse_property_changes(body)
+        if changes is None:
             return text_reply(400, _BAD_BODY)
-        await self._types.create(target.bucket_type, given)
+        await self._types.create(target.bucket_type, changes.given)
+        request.warnings += changes.warnings(Bucket(target.bucket_type, b""), TYPE_DEFAULTS)
         return CHANGED
 
     async def activate(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:

@@ -7,16 +7,17 @@ some keys, the response has `"primaries":0`.
 
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from typing import cast
 
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.ignored_input import ignored_parameters
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query, parse_timeout_ms, sloppy_quorum_of
 from dynamo.http.paths import PathNames, PathStyle
+from dynamo.http.property_changes import parse_property_changes
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -117,8 +118,11 @@ class BucketHandlers:
             return UNSUPPORTED_MEDIA_TYPE
         if not self._buckets.is_type_active(bucket):
             return json_reply("no_type" if target.bucket else "not_active", 400)
-        reasons = await self._buckets.change_properties(bucket, changes)
-        return json_reply(reasons, 400) if reasons else CHANGED
+        before = self._buckets.properties(*bucket).everything
+        if reasons := await self._buckets.change_properties(bucket, changes.given):
+            return json_reply(reasons, 400)
+        request.warnings += changes.warnings(bucket, before)
+        return CHANGED
 
     async def reset_properties(
         self, request: HttpRequest, target: PathNames, query: str
@@ -164,7 +168,9 @@ class BucketHandlers:
     ) -> HttpReply | StreamedReply:
         """GET of a bucket's keys. The old path `/riak/BUCKET` shows its properties as well."""
         given = parse_query(query)
-        wanted = given.get("keys")
+        # A prefix implies a listing, except in the old path, where `keys` selects the permission.
+        is_implied = "prefix" in given and target.style is not PathStyle.OLD
+        wanted = given.get("keys", "true" if is_implied else None)
         lists = wanted in ("true", "stream")
         # `/riak/BUCKET` without `keys` reads only properties, so `timeout` is ignored.
         asks_keys = lists or target.style is not PathStyle.OLD
@@ -178,6 +184,8 @@ class BucketHandlers:
         if target.style is PathStyle.OLD and given.get("props") != "false":
             first = self._properties(target) or {}
         if not lists:
+            names = ("prefix", "sloppy_quorum", "timeout")
+            request.warnings += ignored_parameters(names, given, "without keys=true")
             lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
@@ -202,6 +210,7 @@ class BucketHandlers:
             return NO_PATH
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
+            request.warnings += ignored_parameters(("timeout",), given, "without buckets=true")
             return json_reply({"buckets": []})
         pages = self._buckets.list_buckets(target.bucket_type, timeout_s, unsure := set[int]())
         if wanted == "true":
@@ -252,16 +261,6 @@ def json_reply(document: object, status: int = 200) -> HttpReply:
 def _is_json(request: HttpRequest) -> bool:
     media_type = request.headers.get("Content-Type", "").partition(";")[0]
     return media_type.strip().lower() == "application/json"
-
-
-def parse_property_changes(body: bytes) -> Mapping[str, object] | None:
-    """The properties in the body of a PUT; None if the body is not `{"props": {...}}`."""
-    try:
-        document = json.loads(body)
-    except (ValueError, RecursionError):
-        return None
-    changes = document.get("props") if isinstance(document, dict) else None
-    return cast("Mapping[str, object]", changes) if isinstance(changes, dict) else None
 
 
 def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:

@@ -45,16 +45,16 @@ from dynamo.errors import (
 from dynamo.http.credentials import credentials_in
 from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.negotiation import has_write_conditions
 from dynamo.http.parameters import ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
-from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
+from dynamo.http.resources.objects import warn_if_n_val_is_ignored
+from dynamo.http.value_headers import SESSION, VCLOCK
 
 _ONLY_FOR_ONE_KEY: Final = text_reply(
-    400, "conditions, X-Riak-Vclock, sessions, trace, returnbody and vtag need a single key\n"
+    400, "X-Riak-Vclock, sessions, trace, returnbody and vtag need a single key\n"
 )
 
 _WRITES: Final = ObjectPut, ObjectDelete
@@ -119,6 +119,7 @@ class BulkHandlers:
             wanted.reject_ttl_parameters()
         if _is_for_one_key(request, wanted):
             return _ONLY_FOR_ONE_KEY
+        warn_if_n_val_is_ignored(self._api, request, target, wanted)
         timeout_s = wanted.request_timeout_s(self._api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s)
@@ -186,8 +187,7 @@ _DELETES: Final = Decoder(BulkRequestBody[DeleteItem | str])
 def _is_for_one_key(request: HttpRequest, wanted: ObjectParameters) -> bool:
     headers = request.headers
     return (
-        any(name in headers for name in (SESSION, VCLOCK, IF_NOT_MODIFIED))
-        or has_write_conditions(headers)
+        any(name in headers for name in (SESSION, VCLOCK))
         or wanted.trace
         or wanted.return_body
         or wanted.vtag is not None

@@ -20,7 +20,7 @@ _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
 _ALWAYS: Final = f"{VARY}X-Content-Type-Options: nosniff\r\n"
 
 _PAGE_HEAD: Final = (
-    f"Content-Type: text/html; charset=utf-8\r\nCache-Control: no-store\r\n{_ALWAYS}"
+    f"Content-Type: text/html; charset=utf-8\r\n{_ALWAYS}"
     "Content-Security-Policy: default-src 'none'; script-src 'nonce-NONCE';"
     " style-src 'nonce-NONCE'; connect-src 'self'; img-src data:; base-uri 'none';"
     " form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script';"
@@ -63,9 +63,6 @@ def _files() -> dict[tuple[bytes, bytes], tuple[str, HttpReply]]:
             if media_type := _TYPES.get(file.name.rpartition(".")[2]):
                 body = file.read_bytes()
                 tag = f'W/"{hashlib.blake2b(body, digest_size=8).hexdigest()}"'
-                head = (
-                    f"Content-Type: {media_type}; charset=utf-8\r\n"
-                    f"Cache-Control: no-cache\r\nETag: {tag}\r\n{_ALWAYS}"
-                )
+                head = f"Content-Type: {media_type}; charset=utf-8\r\nETag: {tag}\r\n{_ALWAYS}"
                 found[folder.name.encode(), file.name.encode()] = tag, HttpReply(200, head, body)
     return found

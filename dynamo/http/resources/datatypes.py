@@ -19,7 +19,8 @@ from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters
+from dynamo.http.ignored_input import ignored_parameters
+from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters, parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
     DRAWN_BITS,
@@ -86,7 +87,7 @@ class DatatypeHandlers:
     async def _read(
         self,
         query: str,
-        _request: HttpRequest,
+        request: HttpRequest,
         target: PathNames,
         wanted: ObjectParameters,
         trace: Trace | None,
@@ -96,9 +97,12 @@ class DatatypeHandlers:
             # Riak answers 403, but clients of earlier releases expect 404 if the bucket type has no
             # datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
-        members = (
-            parse_member_query(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
-        )
+        members: MemberQuery = EVERY_MEMBER
+        if kind in (Kind.SET, Kind.GSET, Kind.MAP):
+            members = parse_member_query(query)
+        elif query:
+            names = ("member", "max_results", "continuation")
+            request.warnings += ignored_parameters(names, parse_query(query), f"on a {kind.value}")
         require_member_limit(found := await self._fetch(target, wanted, trace, members))
         reply = self._json_reply(target, kind, found, wanted, is_part=members is not EVERY_MEMBER)
         return with_stand_in_header(reply, found.is_from_stand_ins)

@@ -28,7 +28,7 @@ MEDIA_TYPE: Final = "application/octet-stream"
 
 # Room for one page or header of a dump, plus the request's other fields.
 _BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20
-_HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
+_HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}"
 
 
 class DumpHandlers:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable
-from functools import partial
+from functools import lru_cache, partial
 
 import msgspec
 from msgspec.structs import replace
@@ -12,12 +12,13 @@ from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
 from dynamo.api.objects import PutResult, Trace
-from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
-from dynamo.core.versioning.conditions import Condition
+from dynamo.core.versioning.conditions import Condition, ResourceState, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.ignored_input import ignored_parameter
 from dynamo.http.negotiation import (
     choose_media_type,
     has_write_conditions,
@@ -54,6 +55,7 @@ from dynamo.http.value_headers import (
     parse_value_headers,
 )
 
+_ABSENT = ResourceState(exists=False, tag="", modified_at_ms=0)
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
 _TOUCH_WITH_CONTEXT = (
     "in a consistent bucket a context is a condition, and a touch takes none:"
@@ -129,8 +131,13 @@ class ObjectWriteHandlers:
             return render_when_done(work, answer)
 
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
-        has_conditions = target.key and request.derived[_has_conditions]
-        condition = _condition_for(request, properties) if has_conditions else None
+        condition = _condition_for(request) if request.derived[_has_conditions] else None
+        if condition is not None and not target.key:  # a generated key does not exist yet
+            mismatch = find_mismatch(condition, _ABSENT)
+            require_match(mismatch, is_from_stand_ins=False, is_consistent=False)
+            condition = None
+        if wanted is not NO_PARAMETERS and condition is None and not properties.consistent:
+            request.warnings += _read_option_warnings(wanted.asked)
         if storing.has_media_type and (body := self._bodies.read_if_complete(request)) is not None:
             return put(body, timeout_s)
 
@@ -182,8 +189,8 @@ class ObjectWriteHandlers:
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         """POST to the path `touch` of an object."""
-        if request.content_length or request.derived[_has_conditions]:
-            return text_reply(400, "a touch takes no body and no conditions: use PUT for those\n")
+        if request.content_length:
+            return text_reply(400, "a touch must not have a body: use PUT to change the value\n")
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
             return text_reply(400, _TOUCH_WITH_CONTEXT)
@@ -201,8 +208,7 @@ class ObjectWriteHandlers:
         properties = api.buckets.properties(target.bucket_type, target.bucket)
         properties.delete_quorums(wanted.asked)
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
-        has_conditions = request.derived[_has_conditions]
-        condition = _condition_for(request, properties) if has_conditions else None
+        condition = _condition_for(request) if request.derived[_has_conditions] else None
         key = Key(target.bucket_type, target.bucket, target.key)
         deleted = await api.objects.delete(
             key, context, wanted.asked, timeout_s, trace, wanted.session, condition=condition
@@ -246,13 +252,17 @@ def _has_conditions(headers: Headers) -> bool:
     return has_write_conditions(headers) or IF_NOT_MODIFIED in headers
 
 
-def _condition_for(request: HttpRequest, properties: Properties) -> Condition | None:
-    """The condition of a write, if it has one.
+def _condition_for(request: HttpRequest) -> Condition:
+    """The condition of a write that has conditional headers."""
+    expected = context_of(request.headers, IF_NOT_MODIFIED)
+    return replace(parse_condition(request.headers), if_not_modified=expected)
 
-    As in Riak, only a PUT heeds `X-Riak-If-Not-Modified`. In a consistent bucket every write does.
-    """
-    headers = request.headers
-    if IF_NOT_MODIFIED in headers and (request.method == "PUT" or properties.consistent):
-        expected = context_of(headers, IF_NOT_MODIFIED)
-        return replace(parse_condition(headers), if_not_modified=expected)
-    return parse_condition(headers) if has_write_conditions(headers) else None
+
+@lru_cache(maxsize=256)
+def _read_option_warnings(asked: RequestOptions) -> tuple[str, ...]:
+    """Warnings for the read options of a write that does not read the key."""
+    return tuple(
+        ignored_parameter(name, "on an unconditional write")
+        for name in ("r", "pr", "basic_quorum", "notfound_ok")
+        if getattr(asked, name) is not None
+    )

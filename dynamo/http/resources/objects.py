@@ -19,11 +19,12 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.objects import Trace
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import ConditionFailed, DynamoError
 from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.ignored_input import ignored_parameter
 from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text_reply
@@ -36,6 +37,19 @@ _MISSING_CONTENT_TYPE = text_reply(400, "Missing Content-Type request header")
 
 Handle = Callable[[HttpRequest, PathNames, ObjectParameters, Trace | None], Awaitable[HttpReply]]
 """Answers a request for an object; a trace, if there is one, records the answers of replicas."""
+
+
+def warn_if_n_val_is_ignored(
+    api: Api, request: HttpRequest, target: PathNames, wanted: ObjectParameters
+) -> None:
+    """Add a warning if a request asks for more replicas than its bucket has."""
+    if wanted.asked.n_val is None:
+        return
+    bucket = Bucket(target.bucket_type, target.bucket)
+    if api.buckets.is_type_active(bucket):
+        n_val = api.buckets.properties(*bucket).n_val
+        if wanted.asked.n_val > n_val:
+            request.warnings += (ignored_parameter("n_val", f"above the bucket's {n_val}"),)
 
 
 class ObjectHandlers:
@@ -78,6 +92,7 @@ class ObjectHandlers:
             wanted = parse_parameters(query)
             if not takes_ttl:
                 wanted.reject_ttl_parameters()
+            warn_if_n_val_is_ignored(self._api, request, target, wanted)
         if SESSION in request.headers:
             handle = partial(self._run_in_session, handle)
         if REQUEST_ID in request.headers:

@@ -9,6 +9,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
+from dynamo.http.ignored_input import ignored_parameter
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query
 from dynamo.http.paths import PathNames
@@ -98,7 +99,9 @@ class QueryHandlers:
         regex = given.get("term_regex")
         pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
         pages = self._api.queries.find_rows(bucket, asked, _timeout_s(given), wanted, pattern)
-        with_terms = with_terms and bool(target.last) and asked.field != KEYS
+        if with_terms and (not target.last or asked.field == KEYS):
+            with_terms = False
+            request.warnings += (ignored_parameter("return_terms", "except on a range of terms"),)
         results = _ResultRenderer(asked, wanted, with_terms=with_terms)
         if given.get("stream") == "true":
             return StreamedReply(_MULTIPART + VARY, _stream_pages(pages, results))

@@ -35,8 +35,9 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.bulk import render_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
+from dynamo.http.resources.objects import warn_if_n_val_is_ignored
 
-_HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
+_HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}"
 
 
 class ImportExportHandlers:
@@ -74,7 +75,7 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """GET of a Redis key's exact value and its expiry, in MessagePack, for an export."""
-        wanted, timeout_s = self._parse_query(target, query)
+        wanted, timeout_s = self._parse_query(request, target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(
             key, wanted.asked, timeout_s, query=parse_member_query(query)
@@ -97,7 +98,7 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """POST of a page of Redis keys. Each key's value and expiry are written atomically."""
-        api, (wanted, timeout_s) = self._api, self._parse_query(target, query)
+        api, (wanted, timeout_s) = self._api, self._parse_query(request, target, query)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
@@ -133,7 +134,7 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """POST of one change to a Redis key."""
-        wanted, timeout_s = self._parse_query(target, query)
+        wanted, timeout_s = self._parse_query(request, target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
@@ -150,9 +151,12 @@ class ImportExportHandlers:
             raise NotPresent("there is no such key, field, member or element")
         return CHANGED
 
-    def _parse_query(self, target: PathNames, query: str) -> tuple[ObjectParameters, float]:
+    def _parse_query(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> tuple[ObjectParameters, float]:
         wanted = parse_parameters(query)
         wanted.reject_ttl_parameters()
+        warn_if_n_val_is_ignored(self._api, request, target, wanted)
         if not self._is_database(target):
             raise BadRequest("Redis clients use only the buckets 0 to 15 of the type redis")
         return wanted, wanted.request_timeout_s(self._api.config.request_timeout_s)

@@ -75,4 +75,4 @@ def _user_name(target: PathNames) -> str:
 
 
 def _reply(report: object) -> HttpReply:
-    return HttpReply(200, f"{JSON}{VARY}Cache-Control: no-store\r\n", encode_report(report))
+    return HttpReply(200, JSON + VARY, encode_report(report))

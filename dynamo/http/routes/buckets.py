@@ -50,7 +50,7 @@ def routes() -> Iterator[HttpRoute]:
         "readOldBucket",
         "Read the properties of a bucket, and list its keys if that is asked for.",
         _list_responses("KeyList"),
-        ("keys", "prefix", "props", "timeout"),
+        ("keys", "prefix", "props", "sloppy_quorum", "timeout"),
         needs=(Permission.GET_BUCKET,),
         tag=BUCKETS,
     )

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import (
     ALWAYS,
     OF_OBJECT,
@@ -25,8 +24,8 @@ _TYPED: Final = "/types/{bucket_type}/buckets/{bucket}/datatypes"
 _COUNTER: Final = "/buckets/{bucket}/counters/{key}"
 
 _HEADERS: Final = ("Vary", TTL, PRIMARIES, *OF_OBJECT)
-_READING: Final = (*READING, *ANY_OBJECT, EPOCH)
-_UPDATING: Final = (*WRITING, "r", "pr", *EXPIRING, *ANY_OBJECT, EPOCH)
+_READING: Final = (*READING, *ANY_OBJECT)
+_UPDATING: Final = (*WRITING, *READING, *EXPIRING, *ANY_OBJECT)
 
 _VALUE: Final = response_object("The value.", json_content("Datatype"), _HEADERS)
 _NUMBER: Final = response_object("The value.", content_map(text_plain="CounterValue"), _HEADERS)
@@ -103,7 +102,7 @@ def routes() -> Iterator[HttpRoute]:
                 "It is made.", json_content("Datatype"), ("Location", *_HEADERS)
             ),
         },
-        (*_UPDATING, "returnbody", "include_context"),
+        (*_UPDATING, "returnbody", "include_context", "If-None-Match"),  # holds for any new key
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body=_OPERATION,

@@ -36,6 +36,7 @@ def routes() -> Iterator[HttpRoute]:
         _answers("The header of the dump, and the nodes that are behind."),
         needs=_DUMPS,
         body=_BODY,
+        no_store=True,
     )
     yield HttpRoute(
         "POST",
@@ -46,6 +47,7 @@ def routes() -> Iterator[HttpRoute]:
         _answers("Keys with their states, and where the next page begins."),
         needs=_DUMPS,
         body=_BODY,
+        no_store=True,
     )
     yield HttpRoute(
         "POST",
@@ -56,6 +58,7 @@ def routes() -> Iterator[HttpRoute]:
         {**_answers("What was made, and what differs."), "409": response_ref("LevelTooLow")},
         needs=_RESTORES,
         body=_BODY,
+        no_store=True,
     )
     yield HttpRoute(
         "POST",
@@ -69,4 +72,5 @@ def routes() -> Iterator[HttpRoute]:
         },
         needs=_RESTORES,
         body=_BODY,
+        no_store=True,
     )

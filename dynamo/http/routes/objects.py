@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import (
     ANY,
     JSON,
@@ -28,12 +27,13 @@ from dynamo.http.openapi.parameters import (
     CONDITIONS,
     DESCRIBING,
     EXPIRING,
+    PRECONDITIONS,
     READING,
     WRITING,
 )
 from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import OBJECTS, HttpRoute, placeholders_in
-from dynamo.http.value_headers import IF_NOT_MODIFIED, VCLOCK
+from dynamo.http.value_headers import VCLOCK
 
 _ONE: Final = response_object("The one value, with what was stored along with it.", ANY, VERSION)
 _SEVERAL: Final = response_object(
@@ -78,7 +78,20 @@ _TOUCHED: Final[Answers] = {
     "409": response_ref("LevelTooLow"),
 }
 
-_STORING: Final = (*WRITING, *ANY_OBJECT, *EXPIRING, "returnbody", VCLOCK, *DESCRIBING)
+_READING: Final = (
+    *(*READING, *ANY_OBJECT, "vtag", *CONDITIONS, "If-Modified-Since"),
+    *("Range", "If-Range", "Accept-Charset"),
+)
+_STORING: Final = (
+    *WRITING,
+    *READING,
+    *ANY_OBJECT,
+    *EXPIRING,
+    "returnbody",
+    VCLOCK,
+    *PRECONDITIONS,
+    *DESCRIBING,
+)
 _VALUE: Final[Json] = {
     "description": "The value: any bytes, of the media type that `Content-Type` says.",
     "content": {
@@ -91,7 +104,7 @@ _WITH_VALUE: Final[Answers] = {
     **WITH_BODY,
     "404": response_ref("UnknownType"),
     "406": response_ref("NotAcceptable"),
-    "409": response_ref("LevelTooLow"),
+    "409": response_ref("NotUnmodified"),
     "412": response_ref("ConditionFailed"),
     "415": response_object("`Content-Type` is no media type.", TEXT_BODY),
 }
@@ -159,7 +172,7 @@ def routes() -> Iterator[HttpRoute]:
 
 
 def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
-    stored, common = _write_responses(style, path), (*ANY_OBJECT, *CONDITIONS, EPOCH)
+    stored = _write_responses(style, path)
     yield HttpRoute(
         "GET",
         path,
@@ -167,7 +180,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         f"read{style}Object",
         "Read an object: its value, or all siblings.",
         _READ,
-        (*READING, *common, "vtag", "If-Modified-Since", "Range", "Accept-Charset"),
+        _READING,
         needs=(Permission.GET,),
         tag=OBJECTS,
     )
@@ -178,7 +191,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         f"post{style}Object",
         "Store an object, as PUT does.",
         stored,
-        (*_STORING, *common),
+        _STORING,
         needs=(Permission.PUT,),
         tag=OBJECTS,
         body=_VALUE,
@@ -189,8 +202,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         lambda on: on.objects.store,
         f"store{style}Object",
         "Store an object; with a context it supersedes what that covers, and nothing else.",
-        {**stored, "409": response_ref("NotUnmodified")},
-        (*_STORING, *common, IF_NOT_MODIFIED),
+        stored,
+        _STORING,
         needs=(Permission.PUT,),
         tag=OBJECTS,
         body=_VALUE,
@@ -202,7 +215,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         f"delete{style}Object",
         "Delete an object; with a context only what that covers.",
         _DELETED,
-        (*READING, *WRITING, "rw", *common, VCLOCK, IF_NOT_MODIFIED),
+        (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS),
         needs=(Permission.DELETE,),
         tag=OBJECTS,
     )

@@ -52,7 +52,8 @@ class HttpRoute:
         name: the OpenAPI operation id.
         description: for OpenAPI. The text before its first colon or semicolon is the summary.
         answers: the OpenAPI responses, by status.
-        parameters: names from `openapi/parameters.py`, for the query and the headers.
+        parameters: names from `openapi/parameters.py`, for the query and the headers that the
+            handler uses. Any others produce a warning or an error (`http/ignored_input.py`).
         needs: the permissions required on the bucket or type in the path; if the path has neither,
             on all buckets. Empty if any login is enough, and None if the route is public.
         tag: the section of the OpenAPI document that lists the route.
@@ -60,6 +61,7 @@ class HttpRoute:
         before_join: it is answered before the node has joined its cluster.
         any_site: it has no data and changes nothing, so pages of other sites may ask for it.
         is_advertised: the `Allow` header of a 405 lists this method.
+        no_store: caches must not keep the response, even for revalidation.
     """
 
     method: str
@@ -76,6 +78,18 @@ class HttpRoute:
     before_join: bool = False
     any_site: bool = False
     is_advertised: bool = True
+    no_store: bool = False
+
+    @property
+    def cache_line(self) -> str:
+        """The `Cache-Control` header line of the route's responses.
+
+        Without one, a browser may reuse the response to a read and show a deleted value. Responses
+        to writes are not cacheable by default.
+        """
+        if self.no_store:
+            return "Cache-Control: no-store\r\n"
+        return "Cache-Control: no-cache\r\n" if self.method == "GET" else ""
 
     @property
     def methods(self) -> tuple[str, ...]:

@@ -120,6 +120,7 @@ def routes() -> Iterator[HttpRoute]:
         "Open the console.",
         {**ALWAYS, "200": response_object("The page.", PAGE_BODY)},
         needs=None,
+        no_store=True,
         before_join=True,
         any_site=True,
     )
@@ -130,6 +131,7 @@ def routes() -> Iterator[HttpRoute]:
         "readConsoleFile",
         "Read a script or style.",
         _FILE,
+        ("If-None-Match",),
         needs=None,
         before_join=True,
         any_site=True,

@@ -82,7 +82,8 @@ def routes() -> Iterator[HttpRoute]:
                 "The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)
             ),
         },
-        (*READING, *_ANY, "max_results", "continuation"),
+        (*READING, *_ANY, "member", "max_results", "continuation"),
+        no_store=True,
         needs=(Permission.GET,),
         tag=DATATYPES,
     )
@@ -98,7 +99,7 @@ def routes() -> Iterator[HttpRoute]:
                 "A result for each key: 204, or 412 if its value stays.", "BulkResults"
             ),
         },
-        (*WRITING, *_ANY),
+        (*READING, *WRITING, *_ANY),
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body={"required": True, "content": BINARY},
@@ -114,7 +115,7 @@ def routes() -> Iterator[HttpRoute]:
             "204": empty_response("It is changed."),
             "412": response_object("What was to be replaced or removed is missing.", TEXT_BODY),
         },
-        (*WRITING, *_ANY),
+        (*READING, *WRITING, *_ANY),
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body={"required": True, "content": {JSON: {"schema": _EDIT}}},

@@ -39,6 +39,7 @@ def routes() -> Iterator[HttpRoute]:
         "Read what the caller may do.",
         report_responses("Rights"),
         needs=(),
+        no_store=True,
         before_join=True,
     )
     yield HttpRoute(
@@ -49,6 +50,7 @@ def routes() -> Iterator[HttpRoute]:
         "List all users with their grants.",
         report_responses("UserList"),
         needs=_NEEDS,
+        no_store=True,
     )
     yield HttpRoute(
         "GET",
@@ -58,6 +60,7 @@ def routes() -> Iterator[HttpRoute]:
         "Read the grants of a user.",
         {**report_responses("UserInfo"), **_UNKNOWN},
         needs=_NEEDS,
+        no_store=True,
     )
     yield HttpRoute(
         "PUT",
@@ -67,6 +70,7 @@ def routes() -> Iterator[HttpRoute]:
         "Create a user; refused if it exists.",
         _CHANGED,
         needs=_NEEDS,
+        no_store=True,
         body=_CHANGE,
     )
     yield HttpRoute(
@@ -77,6 +81,7 @@ def routes() -> Iterator[HttpRoute]:
         "Change the password, the grants or the rate limit of a user.",
         _CHANGED,
         needs=_NEEDS,
+        no_store=True,
         body=_CHANGE,
     )
     yield HttpRoute(
@@ -87,4 +92,5 @@ def routes() -> Iterator[HttpRoute]:
         "Remove a user with its grants.",
         _CHANGED,
         needs=_NEEDS,
+        no_store=True,
     )

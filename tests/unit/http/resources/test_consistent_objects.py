@@ -74,9 +74,9 @@ async def test_every_write_honours_if_not_modified(talk, method, more):
     assert (await talk.ask(method, K, {**more, "X-Riak-If-Not-Modified": current})).status == 204
 
 
-async def test_a_delete_in_an_ordinary_bucket_ignores_if_not_modified_as_in_riak(talk):
+async def test_a_delete_in_an_ordinary_bucket_honours_if_not_modified(talk):
     stale, _ = await stale_and_current_context(talk, path := "/buckets/b/keys/k")
-    assert (await talk.ask("DELETE", path, {"X-Riak-If-Not-Modified": stale})).status == 204
+    assert (await talk.ask("DELETE", path, {"X-Riak-If-Not-Modified": stale})).status == 409
 
 
 async def test_a_touch_with_a_context_is_refused(talk):

@@ -1,0 +1,73 @@
+"""Parses the body of a request that sets bucket properties, and warns about ignored ones. Pure."""
+
+import json
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final, NamedTuple
+
+from dynamo.core.buckets.ignored_properties import why_property_is_ignored
+from dynamo.core.buckets.property_rules import (
+    coerce_properties,
+    intended_property_changes,
+    known_property_names,
+)
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.http.ignored_input import printable_name
+
+_WARNINGS_MAX: Final = 16
+
+
+class PropertyChanges(NamedTuple):
+    """The body of a request that sets properties.
+
+    Attributes:
+        misplaced: the names that appear next to `props` instead of inside it.
+    """
+
+    given: Mapping[str, object]
+    misplaced: tuple[str, ...] = ()
+
+    def warnings(self, bucket: Bucket, before: Mapping[str, object]) -> tuple[str, ...]:
+        """A warning for each ignored property. `before` has all properties before the change."""
+        ignored = self._ignored(bucket, before)
+        warnings = [
+            f"ignored-property: {printable_name(name)} has no effect ({reason})"
+            for name, reason in islice(ignored, _WARNINGS_MAX)
+        ]
+        if next(ignored, None):
+            warnings.append(f"ignored-property: only the first {_WARNINGS_MAX} are listed")
+        return tuple(warnings)
+
+    def _ignored(self, bucket: Bucket, before: Mapping[str, object]) -> Iterator[tuple[str, str]]:
+        for name in self.misplaced:
+            yield name, "it must be inside props"
+        changes = intended_property_changes(coerce_properties(self.given)[0], before)
+        after, typed = {**before, **changes}, bucket.bucket_type != DEFAULT_BUCKET_TYPE
+        for name, value in changes.items():
+            if name == "name":  # a client may write back the name that it has read
+                if value != bucket.bucket.decode("utf-8", "surrogateescape"):
+                    yield name, "buckets and types cannot be renamed"
+            elif reason := why_property_is_ignored(name, after, typed=typed):
+                yield name, reason
+
+
+def parse_property_changes(body: bytes) -> PropertyChanges | None:
+    """Parse a body of the form `{"props": {...}}`. Returns None if it has another form.
+
+    The wrapper may be doubled, because released clients add their own to whatever they are given.
+    It may also be omitted, as on the command line, provided that all names are known properties.
+    """
+    try:
+        document = json.loads(body)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(document, dict):
+        return None
+    if document and document.keys() <= known_property_names():
+        return PropertyChanges(document)
+    given = document.pop("props", None)
+    if not isinstance(given, dict):
+        return None
+    if given.keys() == {"props"} and isinstance(given["props"], dict):
+        given = given["props"]
+    return PropertyChanges(given, tuple(document))

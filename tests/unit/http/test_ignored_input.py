@@ -1,0 +1,150 @@
+"""Input that does not have its intended effect is rejected, or named in a warning."""
+
+import json
+
+import pytest
+
+from tests.support.http_client import PLAIN
+
+K = "/buckets/b/keys/k"
+JSON = {"Content-Type": "application/json"}
+
+
+@pytest.mark.parametrize(
+    ("query", "named"),
+    [
+        ("W=1", "mean w?"),
+        ("return_body=true", "mean returnbody?"),
+        ("sloppy_quorum=no", "sloppy_quorum should be true or false"),
+        ("returnbody=1", "returnbody should be true or false"),
+        ("timeout_s=5", "mean timeout?"),
+        ("w=1&w=all", "only one value of w"),
+        ("n_val=0", "n_val should be a positive integer"),
+        ("n_val=2", "n_val has no effect above the bucket's 1"),
+        ("r=1", "r has no effect on an unconditional write"),
+        ("_=1700000000", ": _ "),
+        ("a%0D%0Ab%FF", "a%0D%0Ab"),
+        pytest.param("&".join(f"x{n}{'y' * 50}" for n in range(100)), "x0", id="many"),
+    ],
+)
+async def test_the_request_is_served_with_a_short_warning(talk, query, named):
+    told = await talk.put(f"{K}?{query}")
+    assert told.status == 204
+    assert named in told.headers["x-dynamo-warning"]
+    assert len(told.headers["x-dynamo-warning"]) < 1000
+    assert "x-dynamo-warning" not in (await talk.put(f"{K}?w=1&dw=1&")).headers
+
+
+async def test_each_route_suggests_its_own_parameters(talk):
+    assert "mean keys?" in (await talk.get("/buckets/b/keys?key=true")).headers["x-dynamo-warning"]
+
+
+async def test_a_write_that_lowers_only_w_is_told_of_dw(talk):
+    path = "/types/two/buckets/b/keys/k"
+    told = await talk.put(f"{path}?w=1&DW=1")
+    assert (told.status, "w=1&dw=1" in told.text) == (503, True)
+    assert "mean dw?" in told.headers["x-dynamo-warning"]
+    assert (await talk.put(f"{path}?w=1&dw=1")).status == 204
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "named"),
+    [
+        ("PUT", K, {"X-Dynamo-TTL": "5"}, "ttl_s"),
+        ("PUT", K, {"If-Match": 'W/"tag"'}, "remove W/"),
+        ("PUT", K, {"If-None-Match": ""}, "if-none-match must be"),
+        ("GET", K, {"If-None-Match": "tag"}, "double quotes"),
+        ("DELETE", f"{K}?rw=1&w=1", {}, "rw has no effect"),
+        ("GET", "/buckets/b/keys?keys=yes", {}, "true or stream"),
+        ("GET", "/riak/b?prefix=k", {}, "without keys=true"),
+        ("GET", "/types/counters/buckets/b/datatypes/k?member=x", {}, "on a counter"),
+    ],
+)
+async def test_unusable_input_gets_a_warning_with_the_cause(talk, method, path, headers, named):
+    response = await talk.ask(method, path, {**PLAIN, **headers}, b"")
+    assert named in response.headers["x-dynamo-warning"]
+
+
+async def test_headers_that_clients_and_proxies_always_send_get_no_warning(talk):
+    response = await talk.get("/ping", X_Riak_ClientId="a", X_Request_Id="b", X_Forwarded_For="c")
+    assert "x-dynamo-warning" not in response.headers
+
+
+@pytest.mark.parametrize(
+    ("method", "query", "headers", "status"),
+    [
+        ("DELETE", "?vtag=tag", {}, 400),
+        ("PUT", "", {"If-Unmodified-Since": "2007-10-02"}, 400),
+        ("POST", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),
+        ("DELETE", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),
+        ("PUT", "", {"If-None-Match": "{tag}"}, 412),
+    ],
+)
+async def test_restricted_write_leaves_the_value_unchanged(talk, method, query, headers, status):
+    stale = (await talk.put(f"{K}?returnbody=true", b"old")).headers["x-riak-vclock"]
+    tag = (await talk.put(f"{K}?returnbody=true", b"new", X_Riak_Vclock=stale)).headers["etag"]
+    headers = {name: text.format(stale=stale, tag=tag[1:-1]) for name, text in headers.items()}
+    assert (await talk.ask(method, K + query, {**PLAIN, **headers}, b"")).status == status
+    assert (await talk.get(K)).body == b"new"
+
+
+async def test_if_match_accepts_an_unquoted_etag(talk):
+    tag = (await talk.put(f"{K}?returnbody=true")).headers["etag"].strip('"')
+    assert [(await talk.put(K, If_Match=tag)).status for _ in range(2)] == [204, 412]
+
+
+async def test_prefix_lists_keys_without_the_keys_parameter(talk):
+    for key in ("ab", "cd"):
+        await talk.put(f"/buckets/b/keys/{key}")
+    assert json.loads((await talk.get("/buckets/b/keys?prefix=a")).body) == {"keys": ["ab"]}
+
+
+# -- properties ----------------------------------------------------------------------------------
+
+PROPERTY_PATHS = ("/buckets/b/props", "/types/multi/props", "/admin/bucket-types/new")
+
+
+async def put_json(client, path, document):
+    return await client.ask("PUT", path, JSON, json.dumps(document).encode())
+
+
+@pytest.mark.parametrize("path", PROPERTY_PATHS)
+async def test_properties_are_accepted_with_zero_one_or_two_wrappers(talk, path):
+    for r, document in enumerate(
+        [{"r": 1}, {"props": {"r": 2}}, {"props": {"props": {"r": 3}}}], 1
+    ):
+        response = await put_json(talk, path, document)
+        assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
+        assert json.loads((await talk.get(path)).body)["props"]["r"] == r
+
+
+@pytest.mark.parametrize("path", PROPERTY_PATHS)
+async def test_each_ignored_property_gets_a_warning(talk, path):
+    ignored = {"n_vla": 1, "owner\r\n": "me", "precommit": [{}], "hll_precision": 8, "name": "c"}
+    response = await put_json(talk, path, {"props": {"r": 1, **ignored}, "w": 1})
+    assert response.status == 204
+    warnings = response.headers["x-dynamo-warning"].split("; ")
+    names = ["w", "n_vla", "owner%0D%0A", "precommit", "hll_precision", "name"]
+    assert [warning.split()[1] for warning in warnings] == names
+    assert "did you mean n_val?" in warnings[1]
+
+
+@pytest.mark.parametrize(
+    "properties", [{"datatype": "set"}, {"allow_mult": True, "last_write_wins": True}]
+)
+async def test_property_that_does_not_apply_to_the_bucket_gets_a_warning(talk, properties):
+    response = await put_json(talk, "/buckets/b/props", {"props": properties})
+    assert response.headers["x-dynamo-warning"].split()[1] == next(iter(properties))
+
+
+@pytest.mark.parametrize("path", ["/buckets/b/props", "/types/lww/buckets/b/props"])
+async def test_writing_back_all_properties_gets_no_warning(talk, path):
+    await put_json(talk, path, {"props": {"owner": "me"}})
+    response = await put_json(talk, path, json.loads((await talk.get(path)).body))
+    assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
+
+
+async def test_property_warnings_are_bounded(talk):
+    properties = {f"{number}{'x' * 100}": 1 for number in range(30)}
+    response = await put_json(talk, "/buckets/b/props", {"props": properties})
+    assert len(response.headers["x-dynamo-warning"]) < 2000
