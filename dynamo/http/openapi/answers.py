@@ -79,8 +79,11 @@ def content_map(**schemas: str) -> Json:
 TEXT_BODY: Final = content_map(text_plain="Text")
 PAGE_BODY: Final = content_map(text_html="Page")
 JSON: Final = "application/json"
-ANY: Final[Json] = {"*/*": {}}
-"""A stored value: any bytes of any media type."""
+BINARY_BODY: Final[Json] = {
+    "application/octet-stream": {"schema": {"type": "string", "format": "binary"}}
+}
+ANY: Final[Json] = {**BINARY_BODY, "*/*": {}}
+"""A stored value of any media type. Code generators need the concrete type to return its bytes."""
 
 
 def json_content(schema: str) -> Json:

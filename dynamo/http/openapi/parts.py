@@ -1,7 +1,9 @@
 """Helpers that make references and JSON Schemas. Pure."""
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
 
 Json = Mapping[str, object]
 """A part of the OpenAPI document."""
@@ -58,6 +60,25 @@ def object_schema(description: str, required: Mapping[str, Json], **optional: Js
         "required": list(required),
         "additionalProperties": False,
     }
+
+
+def struct_schemas(structs: Iterable[type]) -> dict[str, dict[str, Any]]:
+    """The schemas of these structs and of the types that they contain, by class name."""
+    made = msgspec.json.schema_components(structs, ref_template="#/components/schemas/{name}")[1]
+    _replace_tuples(made)
+    return made
+
+
+def _replace_tuples(part: object) -> None:
+    """Describe tuples as arrays of a fixed length, since few generators support `prefixItems`."""
+    if isinstance(part, dict):
+        if items := part.pop("prefixItems", None):
+            distinct = [item for at, item in enumerate(items) if item not in items[:at]]
+            part["items"] = distinct[0] if len(distinct) == 1 else {"anyOf": distinct}
+        part = [*part.values()]
+    if isinstance(part, list):
+        for inner in part:
+            _replace_tuples(inner)
 
 
 NODE: Final = described_schema("A node's name.", TEXT)

@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     ALWAYS,
+    JSON,
     OF_OBJECT,
     PRIMARIES,
     TEXT_BODY,
@@ -57,6 +58,7 @@ _NO_SIBLINGS: Final = response_object(
     TEXT_BODY,
     ("X-Dynamo-Acks", "X-Dynamo-Definite"),
 )
+_AMOUNT: Final = {"type": "integer", "format": "int64"}
 _OPERATION: Final = {
     "description": "What to do; all of it is applied, or nothing.",
     "required": True,
@@ -136,6 +138,6 @@ def routes() -> Iterator[HttpRoute]:
         body={
             "description": "The amount.",
             "required": True,
-            "content": content_map(text_plain="CounterValue"),
+            "content": {**content_map(text_plain="CounterValue"), JSON: {"schema": _AMOUNT}},
         },
     )

@@ -4,9 +4,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import WITH_BODY, Answers, response_object, response_ref
+from dynamo.http.openapi.answers import (
+    BINARY_BODY,
+    WITH_BODY,
+    Answers,
+    response_object,
+    response_ref,
+)
 from dynamo.http.openapi.parts import Json
-from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.routes.route import HttpRoute
 
 _DUMPS: Final = (Permission.OPERATE, Permission.GET, Permission.LIST_KEYS)
@@ -16,12 +21,11 @@ _RESTORES: Final = (
     Permission.SET_BUCKET,
     Permission.SET_BUCKET_TYPE,
 )
-BINARY: Final[Json] = {MEDIA_TYPE: {"schema": {"type": "string", "format": "binary"}}}
-_BODY: Final[Json] = {"required": True, "content": BINARY}
+_BODY: Final[Json] = {"required": True, "content": BINARY_BODY}
 
 
 def _answers(description: str) -> Answers:
-    done = response_object(description, BINARY, ("Vary",))
+    done = response_object(description, BINARY_BODY, ("Vary",))
     return {**WITH_BODY, "200": done, "404": response_ref("UnknownType")}
 
 

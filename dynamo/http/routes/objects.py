@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     ANY,
+    BINARY_BODY,
     JSON,
     OF_OBJECT,
     PRIMARIES,
@@ -96,8 +97,9 @@ _VALUE: Final[Json] = {
     "description": "The value: any bytes, of the media type that `Content-Type` says.",
     "content": {
         "text/plain": {"schema": {"type": "string"}},
-        JSON: {"schema": {}},
-        "application/octet-stream": {"schema": {"type": "string", "format": "binary"}},
+        # Not the empty schema, for which code generators emit an invalid type check.
+        JSON: {"schema": {"type": ["object", "string", "number", "boolean"]}},
+        **BINARY_BODY,
     },
 }
 _WITH_VALUE: Final[Answers] = {

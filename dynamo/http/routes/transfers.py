@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     ALWAYS,
+    BINARY_BODY,
     JSON,
     TEXT_BODY,
     WITH_BODY,
@@ -16,7 +17,6 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parameters import READING, WRITING
 from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, described_schema, object_schema
-from dynamo.http.routes.dumps import BINARY
 from dynamo.http.routes.route import BUCKETS, DATATYPES, HttpRoute
 
 _BUCKET: Final = "/types/{bucket_type}/buckets/{bucket}"
@@ -76,7 +76,7 @@ def routes() -> Iterator[HttpRoute]:
         "Read a key of Redis clients, for an export.",
         {
             **ALWAYS,
-            "200": response_object("Its value and expiry, in MessagePack.", BINARY, ("Vary",)),
+            "200": response_object("Its value and expiry, in MessagePack.", BINARY_BODY, ("Vary",)),
             "400": response_ref("BadRead"),
             "404": response_object(
                 "The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)
@@ -102,7 +102,7 @@ def routes() -> Iterator[HttpRoute]:
         (*READING, *WRITING, *_ANY),
         needs=(Permission.PUT,),
         tag=DATATYPES,
-        body={"required": True, "content": BINARY},
+        body={"required": True, "content": BINARY_BODY},
     )
     yield HttpRoute(
         "POST",

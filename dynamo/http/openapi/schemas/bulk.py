@@ -3,8 +3,6 @@
 from collections.abc import Mapping
 from typing import Final
 
-import msgspec
-
 from dynamo.core.bulk import bulk
 from dynamo.http.openapi.parts import (
     BASE64,
@@ -13,6 +11,7 @@ from dynamo.http.openapi.parts import (
     array_schema,
     described_schema,
     object_schema,
+    struct_schemas,
 )
 from dynamo.http.openapi.schemas.properties import TTL_S
 
@@ -45,15 +44,12 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
     `narrower` replaces the schemas of single fields.
     """
     fields = {}
-    made = msgspec.json.schema_components([struct])[1][struct.__name__]
+    made = struct_schemas([struct])[struct.__name__]
     for name, schema in made["properties"].items():
         [field] = [one for one in schema.get("anyOf", [schema]) if one.get("type") != "null"]
         field.pop("default", None)
         if field["type"] in ("integer", "number"):
             field["minimum"] = 0
-        if (item := field.get("items")) and item.pop("prefixItems", None):
-            # Describe tuples of strings as plain arrays, since few tools support `prefixItems`.
-            item["items"] = TEXT
         field = narrower.get(name, field)
         fields[name] = described_schema(_MEANINGS[name], field) if name in _MEANINGS else field
     return object_schema(description, {name: fields.pop(name) for name in required}, **fields)

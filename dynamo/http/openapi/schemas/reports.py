@@ -5,8 +5,6 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-import msgspec
-
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.rebalancing.changes import CommitPlanRequest, MembershipChanges
@@ -29,7 +27,7 @@ from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.verdict import Health
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
-from dynamo.http.openapi.parts import Json, map_schema, nullable_schema, schema_ref
+from dynamo.http.openapi.parts import Json, map_schema, nullable_schema, schema_ref, struct_schemas
 
 _REQUESTS: Final = (
     MembershipChanges,
@@ -108,12 +106,13 @@ def schemas() -> Mapping[str, Json]:
         **reports,
         **_schemas_of_structs(_REQUESTS),
         **each,
-        "Placement": schema_ref("RoutingTable"),
+        # A plain reference would make code generators emit the same class twice.
+        "Placement": {"allOf": [schema_ref("RoutingTable"), {"type": "object"}]},
     }
 
 
 def _schemas_of_structs(structs: tuple[type, ...]) -> dict[str, dict[str, Any]]:
-    made = msgspec.json.schema_components(structs, ref_template="#/components/schemas/{name}")[1]
+    made = struct_schemas(structs)
     _publish_names(made)
     return {
         _PUBLISHED_NAMES.get(name, name): _with_field_descriptions(schema)
