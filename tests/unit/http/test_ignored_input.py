@@ -140,7 +140,9 @@ async def test_property_that_does_not_apply_to_the_bucket_gets_a_warning(talk, p
 @pytest.mark.parametrize("path", ["/buckets/b/props", "/types/lww/buckets/b/props"])
 async def test_writing_back_all_properties_gets_no_warning(talk, path):
     await put_json(talk, path, {"props": {"owner": "me"}})
-    response = await put_json(talk, path, json.loads((await talk.get(path)).body))
+    document = json.loads((await talk.get(path)).body)
+    document["props"].pop("claimant", None)  # as in Riak, it cannot be written
+    response = await put_json(talk, path, document)
     assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
 
 

@@ -18,6 +18,7 @@ from dynamo.http.openapi.answers import HEADERS
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.routes.table import ROUTES
 from tests.support.http_client import PLAIN
+from tests.unit.http.authenticated import ADMIN, front_end
 
 JSON = {"Content-Type": "application/json"}
 LONG_AGO = "Mon, 01 Jan 2001 00:00:00 GMT"
@@ -82,7 +83,13 @@ def test_every_known_input_has_a_probe():
     assert known - GENERIC_HEADERS == PROBES.keys()
 
 
-async def test_undeclared_input_is_named_in_an_error_or_a_warning(talk):
+@pytest.fixture
+async def admin_client():
+    async with front_end() as front:
+        yield front.talk
+
+
+async def test_undeclared_input_is_named_in_an_error_or_a_warning(admin_client):
     for route in ROUTES:
         path = route.path.replace("{", "").replace("}", "")
         names = [name for name in UNDECLARED if name not in route.parameters]
@@ -90,12 +97,13 @@ async def test_undeclared_input_is_named_in_an_error_or_a_warning(talk):
         if route.method == "DELETE":
             restricting += ["vtag", "member", "prefix"]
         for name in set(restricting).intersection(names):
-            response = await send(talk, route.method, path, {name: PROBES[name]})
+            response = await send(admin_client, route.method, path, {name: PROBES[name]}, ADMIN)
             assert (response.status, name in response.text) == (400, True), (route.name, name)
         names = [name for name in names if name not in restricting]
         for start in range(0, len(names), 8):  # a response names at most eight of a kind
+            # Warnings accompany any status. Without credentials, the handler does not have to run.
             inputs = {name: UNDECLARED[name] for name in names[start : start + 8]}
-            response = await send(talk, route.method, path, inputs)
+            response = await send(admin_client, route.method, path, inputs)
             warning = response.headers.get("x-dynamo-warning", "")
             silent = [name for name in inputs if f": {name.lower()} has no effect" not in warning]
             assert silent == [], route.name
@@ -119,8 +127,10 @@ class Scenario:
         return record
 
     async def outcome(self, inputs):
-        """The status, header names and body size, the quorums used, and the stored header names."""
+        """The status, header names and body size, the quorums used, and the stored metadata."""
         path, usual, headers, body = await self._prepare()
+        if "/redis" in path and inputs.get("sloppy_quorum"):
+            inputs = {"sloppy_quorum": "true"}  # Redis databases are strict by default
         if "If-Range" in inputs:
             usual["Range"] = "bytes=0-0"
         if "include_context" in inputs and self._route.method == "POST":
@@ -131,7 +141,7 @@ class Scenario:
         outcome = response.status, {*response.headers}, len(response.body), {*self._quorums}
         if self._route.name.startswith(("store", "post")) and "Objects" not in self._route.name:
             stored = await self._client.get(response.headers.get("location", path))
-            return *outcome, {*stored.headers}
+            return *outcome, {*stored.headers}, stored.headers["link"].count("riaktag")
         return outcome
 
     async def _prepare(self):
@@ -154,7 +164,8 @@ class Scenario:
             if template.endswith("/redis"):
                 body = redis_batch(b"imported%d" % number)
         else:
-            await client.put(f"/buckets/b{number}/keys/k", b"value", X_Riak_Index_f_bin="t")
+            indexed = {**PLAIN, "X-Riak-Index-f_bin": "t"}
+            await client.ask("PUT", f"/buckets/b{number}/keys/k", indexed, b"value")
             if "/bulk/" in template:
                 item = {"key": "k", "value": "x"} if template.endswith("put") else "k"
                 body = json.dumps({"keys": [item]}).encode()
@@ -178,7 +189,9 @@ def observable_inputs(route):
     return [name for name in dict.fromkeys(names) if (route.name, name) not in UNOBSERVABLE]
 
 
-@pytest.mark.parametrize("route", filter(observable_inputs, ROUTES), ids=lambda route: route.name)
+@pytest.mark.parametrize(
+    "route", [*filter(observable_inputs, ROUTES)], ids=lambda route: route.name
+)
 async def test_declared_input_changes_the_outcome(talk, route, monkeypatch):
     scenario, ignored = Scenario(talk, route, monkeypatch), []
     for name in observable_inputs(route):

@@ -54,7 +54,7 @@ async def test_types_are_listed_with_the_default_one_first(talk):
     [
         ("carts", {"props": {"n_val": 0}}),
         ("carts", {"props": []}),
-        ("carts", {"n_val": 5}),
+        ("carts", {"prop": {"n_val": 5}}),
         ("default", {"props": {}}),
         ("multi", {"props": {}}),
         ("%ff", {"props": {}}),

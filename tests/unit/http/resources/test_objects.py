@@ -151,6 +151,7 @@ async def test_an_answer_without_a_body_has_a_type_as_well(talk, method, path, s
 async def test_a_store_can_show_what_it_stored(talk):
     told = await talk.put(f"{K}?returnbody=true", b"hello", X_Riak_Meta_A="1")
     read = await talk.get(K)
+    assert read.headers.pop("cache-control") == "no-cache"
     assert told == read
     assert told.status == 200
     empty = await talk.put(f"{K}?returnbody=true", b"")
