@@ -9,10 +9,9 @@ rejected.
 Clients repeat the same headers and queries, so the results are cached.
 """
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterator
 from functools import cache, lru_cache
 from typing import Final, NamedTuple, cast
-from urllib.parse import quote
 
 from dynamo.core.support.typos import probably_meant_name
 from dynamo.http.epoch_header import EPOCH, known_epoch
@@ -21,9 +20,9 @@ from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.parameters import parse_n_val, parse_query, query_entries
 from dynamo.http.request import VARYING, Headers, HttpRequest
+from dynamo.http.warning_texts import NAME_CHARS_MAX, ignored_parameter, printable_name
 
 _WARNED_NAMES_MAX: Final = 8
-_NAME_CHARS_MAX: Final = 40
 _CACHED_CHARS_MAX: Final = 128
 
 _QUERY_PARAMETERS: Final = frozenset(
@@ -109,21 +108,6 @@ checker_for = cache(InputChecker)
 """Routes with the same declaration share a checker, and therefore its cached results."""
 
 
-def ignored_parameter(name: str, reason: str) -> str:
-    """The warning for a known query parameter that has no effect on a request."""
-    return f"ignored-parameter: {name} has no effect {reason}"
-
-
-def ignored_parameters(names: Iterable[str], given: Container[str], reason: str) -> tuple[str, ...]:
-    """The warnings for those of `names` that a request has given."""
-    return tuple(ignored_parameter(name, reason) for name in names if name in given)
-
-
-def printable_name(name: str) -> str:
-    """A name from a request, shortened and escaped for use in a warning."""
-    return quote(name[:_NAME_CHARS_MAX], errors="replace")
-
-
 # -- headers -------------------------------------------------------------------------------------
 
 
@@ -166,7 +150,7 @@ def _check_query(query: str, method: str, declared: frozenset[str]) -> Findings:
             f"DELETE does not support {selectors[0]}, because it cannot remove only a part of the"
             " data: write the value that should remain instead",
         )
-    unused = [name[:_NAME_CHARS_MAX] for name in given if name and name not in declared]
+    unused = [name[:NAME_CHARS_MAX] for name in given if name and name not in declared]
     used = {name: value for name, value in given.items() if name in declared}
     repeated = {name for name, value in query_entries(query) if used.get(name, value) != value}
     warnings = (

@@ -12,7 +12,7 @@ from dynamo.core.buckets.property_rules import (
     known_property_names,
 )
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.http.ignored_input import printable_name
+from dynamo.http.warning_texts import printable_name
 
 _WARNINGS_MAX: Final = 16
 

@@ -13,7 +13,6 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.ignored_input import ignored_parameters
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query, parse_timeout_ms, sloppy_quorum_of
 from dynamo.http.paths import PathNames, PathStyle
@@ -31,6 +30,7 @@ from dynamo.http.reply import (
     with_stand_in_header,
 )
 from dynamo.http.request import HttpRequest
+from dynamo.http.warning_texts import ignored_parameters
 
 KEYS_TIMEOUT_MS = 480_000
 BUCKETS_TIMEOUT_MS = 300_000

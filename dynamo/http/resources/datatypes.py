@@ -19,7 +19,6 @@ from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.ignored_input import ignored_parameters
 from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters, parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
@@ -42,6 +41,7 @@ from dynamo.http.reply import (
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
 from dynamo.http.resources.objects import ObjectHandlers
+from dynamo.http.warning_texts import ignored_parameters
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
 """The size limit of a body with operations, since it is parsed on the event loop."""

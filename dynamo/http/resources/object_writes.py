@@ -18,7 +18,6 @@ from dynamo.core.objects.views import ObjectView
 from dynamo.core.versioning.conditions import Condition, ResourceState, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.ignored_input import ignored_parameter
 from dynamo.http.negotiation import (
     choose_media_type,
     has_write_conditions,
@@ -54,6 +53,7 @@ from dynamo.http.value_headers import (
     links_of,
     parse_value_headers,
 )
+from dynamo.http.warning_texts import ignored_parameter
 
 _ABSENT = ResourceState(exists=False, tag="", modified_at_ms=0)
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")

@@ -24,7 +24,6 @@ from dynamo.core.receipts import encode_receipt
 from dynamo.errors import ConditionFailed, DynamoError
 from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.ignored_input import ignored_parameter
 from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text_reply
@@ -32,6 +31,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_reads import ObjectReadHandlers
 from dynamo.http.resources.object_writes import ObjectWriteHandlers
 from dynamo.http.value_headers import REQUEST_ID, SESSION
+from dynamo.http.warning_texts import ignored_parameter
 
 _MISSING_CONTENT_TYPE = text_reply(400, "Missing Content-Type request header")
 

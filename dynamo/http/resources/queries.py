@@ -9,7 +9,6 @@ from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
-from dynamo.http.ignored_input import ignored_parameter
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query
 from dynamo.http.paths import PathNames
@@ -32,6 +31,7 @@ from dynamo.http.resources.buckets import (
     listing_error_json,
     name_as_text,
 )
+from dynamo.http.warning_texts import ignored_parameter
 
 _BOUNDARY: Final = "PartsOfTheResultsOfAQuery"
 """A fixed multipart boundary is safe, because the JSON parts contain no line break."""

@@ -1,0 +1,22 @@
+"""Helpers that format the warnings in `X-Dynamo-Warning`. Pure."""
+
+from collections.abc import Container, Iterable
+from typing import Final
+from urllib.parse import quote
+
+NAME_CHARS_MAX: Final = 40
+
+
+def ignored_parameter(name: str, reason: str) -> str:
+    """The warning for a known query parameter that has no effect on a request."""
+    return f"ignored-parameter: {name} has no effect {reason}"
+
+
+def ignored_parameters(names: Iterable[str], given: Container[str], reason: str) -> tuple[str, ...]:
+    """The warnings for those of `names` that a request has given."""
+    return tuple(ignored_parameter(name, reason) for name in names if name in given)
+
+
+def printable_name(name: str) -> str:
+    """A name from a request, shortened and escaped for use in a warning."""
+    return quote(name[:NAME_CHARS_MAX], errors="replace")
