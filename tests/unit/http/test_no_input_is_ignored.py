@@ -141,7 +141,7 @@ class Scenario:
         outcome = response.status, {*response.headers}, len(response.body), {*self._quorums}
         if self._route.name.startswith(("store", "post")) and "Objects" not in self._route.name:
             stored = await self._client.get(response.headers.get("location", path))
-            return *outcome, {*stored.headers}, stored.headers["link"].count("riaktag")
+            return *outcome, {*stored.headers}, stored.headers.get("link", "").count("riaktag")
         return outcome
 
     async def _prepare(self):
