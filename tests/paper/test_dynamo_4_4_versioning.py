@@ -1,6 +1,6 @@
-"""Dynamo §4.4, data versioning: what the section says, one test for each statement.
+"""Dynamo §4.4, data versioning: one test for each statement in the section.
 
-The paper's vector clocks are lists of (node, counter); here these are a state's context.
+The paper's vector clocks, lists of (node, counter), correspond to a state's context here.
 """
 
 import pytest
@@ -17,7 +17,7 @@ def values(state: Siblings) -> list[bytes]:
 
 @pytest.fixture
 def figure_3() -> dict[str, Siblings]:
-    """The history of Figure 3: who coordinated what, and what each writer had read."""
+    """The version history of Figure 3, with each write's coordinator and context."""
     d1 = EMPTY.write(SX, b"D1", {}, minted_count=0)
     d2 = d1.write(SX, b"D2", d1.context(), minted_count=1)
     d3 = d2.write(SY, b"D3", d2.context(), minted_count=0)
@@ -30,29 +30,29 @@ def figure_3() -> dict[str, Siblings]:
 @pytest.mark.parametrize(
     ("version", "clock", "held"),
     [
-        # A client writes a new object; Sx handles it and raises its counter.
+        # A client writes a new object; Sx handles it and increments its counter.
         ("D1", {SX: 1}, [b"D1"]),
-        # The same client updates it, Sx again: D2 descends from D1 and overwrites it.
+        # The same client updates it, again through Sx: D2 descends from D1 and overwrites it.
         ("D2", {SX: 2}, [b"D2"]),
         # It updates again, through Sy.
         ("D3", {SX: 2, SY: 1}, [b"D3"]),
         # Another client has read D2 and writes through Sz.
         ("D4", {SX: 2, SZ: 1}, [b"D4"]),
-        # A node that knows D3 and receives D4 finds no order between them: it keeps both, and
-        # the context of a reader sums up both clocks.
+        # A node that has D3 and receives D4 finds that they are concurrent. It keeps both, and a
+        # reader's context merges both clocks.
         ("D3 and D4", {SX: 2, SY: 1, SZ: 1}, [b"D3", b"D4"]),
         # The reader reconciles them and writes through Sx.
         ("D5", {SX: 3, SY: 1, SZ: 1}, [b"D5"]),
     ],
 )
-def test_figure_3_evolves_as_drawn(
+def test_figure_3_versions_have_expected_clocks_and_values(
     figure_3: dict[str, Siblings], version: str, clock: Context, held: list[bytes]
 ) -> None:
     assert figure_3[version].context() == clock
     assert values(figure_3[version]) == held
 
 
-def test_a_node_that_knows_d1_or_d2_can_tell_that_both_are_overwritten_by_d4(
+def test_d4_supersedes_d1_and_d2(
     figure_3: dict[str, Siblings],
 ) -> None:
     for older in ("D1", "D2"):
@@ -60,20 +60,20 @@ def test_a_node_that_knows_d1_or_d2_can_tell_that_both_are_overwritten_by_d4(
         assert figure_3["D4"].merge(figure_3[older]) == figure_3["D4"]
 
 
-def test_d5_replaces_every_earlier_version_wherever_it_arrives(
+def test_d5_supersedes_all_earlier_versions(
     figure_3: dict[str, Siblings],
 ) -> None:
     for state in figure_3.values():
         assert state.merge(figure_3["D5"]) == figure_3["D5"]
 
 
-def test_a_version_whose_counters_are_all_at_most_those_of_another_can_be_forgotten() -> None:
+def test_merge_drops_ancestor_version() -> None:
     ancestor = EMPTY.write(SX, b"ancestor", {}, 0)
     descendant = ancestor.write(SY, b"descendant", ancestor.context(), 0)
     assert values(ancestor.merge(descendant)) == [b"descendant"]
 
 
-def test_an_update_says_by_its_context_which_version_it_updates() -> None:
+def test_write_replaces_only_versions_in_its_context() -> None:
     first = EMPTY.write(SX, b"first", {}, 0)
     second = first.write(SX, b"second", first.context(), 1)
     update_of_first = second.write(SX, b"of first", first.context(), 2)
@@ -82,10 +82,10 @@ def test_an_update_says_by_its_context_which_version_it_updates() -> None:
     assert values(update_of_second) == [b"of second"]
 
 
-def test_an_addition_to_a_cart_is_kept_when_the_newest_version_was_out_of_reach() -> None:
+def test_cart_addition_survives_when_newest_version_is_unreachable() -> None:
     cart = EMPTY.write(SX, b"book", {}, 0)
     newest = cart.write(SX, b"book, pen", cart.context(), 1)
-    # Sx cannot be reached: the addition is made to the older version, through Sy.
+    # Sx is unreachable, so the item is added to the older version, through Sy.
     addition = cart.write(SY, b"book, cup", cart.context(), 0)
     reconciled = newest.merge(addition)
     assert values(reconciled) == [b"book, pen", b"book, cup"]
@@ -93,8 +93,8 @@ def test_an_addition_to_a_cart_is_kept_when_the_newest_version_was_out_of_reach(
     assert values(newest.merge(merged)) == values(addition.merge(merged)) == [b"book, pen, cup"]
 
 
-def test_no_entry_of_a_clock_is_dropped_however_many_nodes_coordinated() -> None:
-    """The paper cuts clocks at ten entries and may lose descendance by it; here none is cut."""
+def test_clock_is_never_truncated() -> None:
+    """The paper truncates clocks at ten entries, which can lose ancestry. This store does not."""
     versions = [EMPTY]
     for n in range(50):
         coordinator = Actor(b"S%07d" % n)

@@ -1,7 +1,7 @@
-"""Dynamo §4.6, hinted handoff: what the section says, one test for each statement.
+"""Dynamo §4.6, hinted handoff: one test for each statement in the section.
 
-Whole nodes on virtual time, with read repair and anti-entropy off. As in the paper's example, A is
-the first node that should hold the key, and D the first behind those that should.
+The tests run complete nodes on virtual time, with read repair and anti-entropy disabled. As in the
+paper's example, A is the key's first primary, and D is the first node after the primaries.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ WRITE, READ = WriteQuorum(n=3, w=2), ReadQuorum(n=3, r=2)
 
 
 class Names(NamedTuple):
-    """The nodes by the letters of the paper."""
+    """The nodes, named with the paper's letters."""
 
     a: NodeId
     b: NodeId
@@ -53,7 +53,7 @@ async def cluster(world: World) -> Names:
 
 
 @pytest.mark.parametrize("how", ["down", "unreachable"])
-def test_a_replica_that_would_have_lived_on_a_is_sent_to_d(how: str) -> None:
+def test_write_goes_to_stand_in_d_when_a_is_unavailable(how: str) -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         if how == "down":
@@ -69,7 +69,7 @@ def test_a_replica_that_would_have_lived_on_a_is_sent_to_d(how: str) -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_operations_are_performed_on_the_first_n_healthy_nodes_of_the_preference_list() -> None:
+def test_requests_use_first_n_healthy_nodes_of_preference_list() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.b)
@@ -84,7 +84,7 @@ def test_operations_are_performed_on_the_first_n_healthy_nodes_of_the_preference
     in_world(1, FIVE, scenario)
 
 
-def test_the_replica_sent_to_d_tells_that_it_was_meant_for_a() -> None:
+def test_hint_on_d_names_a_as_its_target() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)
@@ -95,7 +95,7 @@ def test_the_replica_sent_to_d_tells_that_it_was_meant_for_a() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_hinted_replicas_are_kept_in_a_separate_local_database() -> None:
+def test_hints_are_stored_in_separate_table() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)
@@ -108,8 +108,8 @@ def test_hinted_replicas_are_kept_in_a_separate_local_database() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_that_database_is_scanned_periodically() -> None:
-    """So that a node that did not see A recover, as it was down itself, delivers all the same."""
+def test_hints_are_scanned_periodically() -> None:
+    """A stand-in that was down when A recovered must still deliver its hint."""
 
     async def scenario(world: World) -> None:
         names = await cluster(world)
@@ -125,7 +125,7 @@ def test_that_database_is_scanned_periodically() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_upon_detecting_that_a_has_recovered_d_delivers_the_replica_to_a() -> None:
+def test_d_delivers_hint_when_a_recovers() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)
@@ -139,7 +139,7 @@ def test_upon_detecting_that_a_has_recovered_d_delivers_the_replica_to_a() -> No
     in_world(1, FIVE, scenario)
 
 
-def test_d_deletes_its_replica_without_decreasing_the_number_of_replicas() -> None:
+def test_d_drops_delivered_hint_without_reducing_replica_count() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)
@@ -160,8 +160,8 @@ def test_d_deletes_its_replica_without_decreasing_the_number_of_replicas() -> No
     in_world(1, FIVE, scenario)
 
 
-def test_reads_and_writes_do_not_fail_because_of_temporary_failures() -> None:
-    """All who should hold the key are gone one after the other, and come back."""
+def test_reads_and_writes_succeed_during_temporary_failures() -> None:
+    """Each primary fails and recovers in turn."""
 
     async def scenario(world: World) -> None:
         names = await cluster(world)
@@ -179,7 +179,7 @@ def test_reads_and_writes_do_not_fail_because_of_temporary_failures() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_with_w_1_a_write_is_accepted_as_long_as_a_single_node_writes_it_durably() -> None:
+def test_write_with_w_1_succeeds_with_one_live_node() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         for name in names[:4]:
@@ -194,8 +194,8 @@ def test_with_w_1_a_write_is_accepted_as_long_as_a_single_node_writes_it_durably
     in_world(1, FIVE, scenario)
 
 
-def test_a_strict_quorum_membership_would_be_unavailable_there() -> None:
-    """Which is why the paper does not enforce it; here a request may."""
+def test_strict_write_fails_where_sloppy_write_succeeds() -> None:
+    """This is why the paper does not enforce strict quorums. Here, a request can opt in."""
 
     async def scenario(world: World) -> None:
         names = await cluster(world)

@@ -1,4 +1,4 @@
-"""A planned stop or start costs clients nothing."""
+"""Planned stops and starts do not cause client errors."""
 
 import asyncio
 
@@ -82,7 +82,7 @@ def test_forwarded_writes_succeed_while_their_coordinator_stops():
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_ports_close_when_nobody_names_the_node_and_while_it_still_serves():
+def test_drain_closes_ports_after_sentinels_drop_node_and_before_it_stops():
     async def scenario(world):
         await start_with_sentinels(world)
         server = Server(world, "n1")
@@ -92,7 +92,7 @@ def test_ports_close_when_nobody_names_the_node_and_while_it_still_serves():
     in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
 
 
-def test_late_answers_to_earlier_polls_do_not_name_a_stopping_node_again():
+def test_late_poll_replies_do_not_advertise_draining_node():
     async def scenario(world):
         await start_with_sentinels(world)
         _, replies = world.network.streams("n2", "n1")
@@ -109,7 +109,7 @@ def test_late_answers_to_earlier_polls_do_not_name_a_stopping_node_again():
 
 
 @pytest.mark.slow
-def test_a_leaver_closes_its_ports_likewise_and_opens_them_if_it_is_needed_after_all():
+def test_leaving_node_closes_ports_and_reopens_them_if_needed_again():
     async def scenario(world):
         await start_with_sentinels(world)
         server = Server(world, "n4")
@@ -126,7 +126,7 @@ def test_a_leaver_closes_its_ports_likewise_and_opens_them_if_it_is_needed_after
     in_world(1, FOUR, scenario)
 
 
-def test_a_whole_cluster_that_stops_waits_for_no_client():
+def test_drain_does_not_wait_when_whole_cluster_stops():
     async def scenario(world):
         await start_with_sentinels(world)
         async with asyncio.timeout(0.05):
@@ -135,7 +135,7 @@ def test_a_whole_cluster_that_stops_waits_for_no_client():
     in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
 
 
-def test_a_subscriber_gets_messages_as_soon_as_its_restarted_node_serves():
+def test_subscriber_receives_messages_as_soon_as_restarted_node_serves():
     async def scenario(world):
         await start_with_sentinels(world)
         async with asyncio.timeout(3.7):
@@ -177,7 +177,7 @@ async def move_is_over(world):
 @pytest.mark.slow
 @pytest.mark.parametrize("work", [restarts, leave, join, raise_n_val])
 @pytest.mark.parametrize("seed", range(4))
-def test_busy_counters_get_no_error_during_planned_work(seed, work):
+def test_increments_succeed_during_planned_maintenance(seed, work):
     async def scenario(world):
         async def count(name):
             while not working.done():

@@ -1,4 +1,4 @@
-"""Two machines with one node_id: the second is refused; two that have both joined say so."""
+"""Duplicate node ids: the second machine is rejected, or both report it if both have joined."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ from tests.simulation.support.sides import split
 pytestmark = pytest.mark.simulation
 
 REFUSED_S_MAX = 12.0
-"""A newcomer has given up after this."""
+"""The time within which a rejected node stops."""
 
 TWICE = "another process runs under this node_id: stop one of the two"
 
@@ -25,7 +25,7 @@ def rpc(name: str) -> str:
 
 
 def seen_twice(world: World, at: str) -> dict[object, object]:
-    """The nodes of which a second process runs, as the node on the machine `at` sees it."""
+    """The duplicate node ids that the node on machine `at` has detected."""
     return dict(world.node(at).reports.own.duplicate_node_ids())
 
 
@@ -37,15 +37,13 @@ def incarnation(world: World, at: str, node: str) -> int:
 
 @pytest.mark.parametrize("of", ["n1", "n3"])
 @pytest.mark.parametrize("copied", [False, True])
-def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
-    of: str, copied: bool
-) -> None:
+def test_duplicate_of_running_node_is_rejected_and_stops(of: str, copied: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         before = incarnation(world, "n2", of)
         twin = world.add_duplicate_node(of, copied=copied)
         await world.start(twin)
-        if not copied:  # a copy is refused before it reaches the others
+        if not copied:  # a clone is rejected before it reaches the other nodes
             await until(lambda: bool(seen_twice(world, "n2")), within_s=5)
             assert seen_twice(world, "n2") == {of: rpc(twin)}
         machine = world.machines[twin]
@@ -63,8 +61,8 @@ def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
 
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None:
-    """After a power cut the others hold connections of the old process that look alive."""
+def test_node_is_accepted_after_immediate_restart(seed: int, silent: bool) -> None:
+    """After a power failure, peers still have connections to the old process that look alive."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -76,7 +74,7 @@ def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None
 
 
 async def both_join(world: World) -> NodeId:
-    """A second n1 joins while the network is split, which then heals."""
+    """Let a second n1 join during a network partition, then heal the partition."""
     await world.start_all()
     twin = world.add_duplicate_node("n1")
     split(world, ("n1", "n2"), (twin, "n3"), Cut.DROP)
@@ -87,7 +85,7 @@ async def both_join(world: World) -> NodeId:
 
 
 @pytest.mark.slow
-def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_disk_stays():
+def test_only_duplicate_with_listed_disk_serves_after_partition_heals():
     async def scenario(world: World) -> None:
         twin = await both_join(world)
         await asyncio.sleep(60)
@@ -101,7 +99,7 @@ def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_
 
 
 @pytest.mark.slow
-def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(monkeypatch) -> None:
+def test_joined_duplicates_are_reported_and_back_off_while_undecided(monkeypatch) -> None:
     monkeypatch.setattr(MoveDriver, "_has_turn", lambda *_: False)
 
     async def scenario(world: World) -> None:
@@ -121,7 +119,7 @@ def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(m
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario, excused=[TWICE])
 
 
-def test_a_node_whose_place_was_taken_while_it_stood_still_stops() -> None:
+def test_paused_node_stops_if_duplicate_replaced_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         world.pause("n1")

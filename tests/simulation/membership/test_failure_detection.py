@@ -12,7 +12,7 @@ pytestmark = pytest.mark.simulation
 FIVE = WorldOptions(nodes=5)
 
 NOTICED_S = 3.0
-"""A node that dies or returns is noticed within this, with default settings."""
+"""The time within which a failure or recovery is detected, with the default settings."""
 
 
 def everybody_thinks(world: World, of: str, opinion: str) -> Callable[[], bool]:
@@ -26,7 +26,7 @@ def everybody_thinks(world: World, of: str, opinion: str) -> Callable[[], bool]:
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.slow
-def test_a_killed_node_is_suspected_and_a_returning_one_used_again(seed: int, silent: bool) -> None:
+def test_crashed_node_is_suspected_until_it_restarts(seed: int, silent: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(5)
@@ -41,7 +41,7 @@ def test_a_killed_node_is_suspected_and_a_returning_one_used_again(seed: int, si
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_a_paused_node_is_suspected_and_used_again_after_it_resumes(seed: int) -> None:
+def test_paused_node_is_suspected_until_it_resumes(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(5)
@@ -60,7 +60,7 @@ def test_a_paused_node_is_suspected_and_used_again_after_it_resumes(seed: int) -
 
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.slow
-def test_a_node_that_was_away_before_is_suspected_no_later(silent: bool) -> None:
+def test_earlier_outages_do_not_delay_detection(silent: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for _ in range(5):
@@ -74,12 +74,12 @@ def test_a_node_that_was_away_before_is_suspected_no_later(silent: bool) -> None
     in_world(1, FIVE, scenario)
 
 
-def test_a_node_that_paused_a_little_before_is_suspected_no_later() -> None:
+def test_earlier_short_pause_does_not_delay_detection() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(3)
         world.pause("n3")
-        await asyncio.sleep(1.6)  # too short for a suspicion, far too long for a heartbeat
+        await asyncio.sleep(1.6)  # too short to be suspected, but far longer than a heartbeat
         world.resume("n3")
         await asyncio.sleep(3)
         world.crash("n3", silent=True)
@@ -89,7 +89,7 @@ def test_a_node_that_paused_a_little_before_is_suspected_no_later() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_stood_still_itself_suspects_others_no_later() -> None:
+def test_local_pauses_do_not_delay_detection() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for _ in range(5):
@@ -103,7 +103,7 @@ def test_a_node_that_stood_still_itself_suspects_others_no_later() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_a_pause_of_two_seconds_is_not_taken_for_the_end() -> None:
+def test_two_second_pause_does_not_mark_node_down() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(5)
@@ -119,7 +119,7 @@ def test_a_pause_of_two_seconds_is_not_taken_for_the_end() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", [Cut.DROP, Cut.STALL])
-def test_a_link_cut_one_way_is_noticed_by_its_two_ends_and_by_nobody_else(mode: Cut) -> None:
+def test_one_way_link_failure_is_detected_only_by_its_endpoints(mode: Cut) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(5)

@@ -1,4 +1,4 @@
-"""Nothing of another cluster is taken, although it has the same name and the same node ids."""
+"""Nodes accept nothing from another cluster, even if it has the same name and node ids."""
 
 import asyncio
 from dataclasses import replace
@@ -29,7 +29,7 @@ async def change_a_property(world, at):
 
 
 @pytest.mark.parametrize("same_instant", [False, True])
-def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_instant):
+def test_foreign_node_at_member_address_is_ignored(same_instant):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "live", W3)
@@ -44,7 +44,7 @@ def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_ins
         assert world.node("n1").gate.nodes_of_other_clusters == ["n3"]
         world.crash("n2")
         world.crash("n1")
-        await world.start("n1")  # it reaches only the stranger, and goes on
+        await world.start("n1")  # it reaches only the foreign node, and still starts
         await until(lambda: world.machines["n1"].is_serving, within_s=5)
 
     def founded(right):
@@ -55,7 +55,7 @@ def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_ins
 
 
 @pytest.mark.parametrize("holds", ["a key", "a property", "nothing"])
-def test_a_node_that_has_founded_a_cluster_joins_another_only_if_it_holds_nothing(holds):
+def test_founder_joins_another_cluster_only_if_empty(holds):
     async def scenario(world):
         await world.start_all()
         machine = world.machines[world.add_machine()]
@@ -79,7 +79,7 @@ def test_a_node_that_has_founded_a_cluster_joins_another_only_if_it_holds_nothin
     in_world(1, SMALL, scenario)
 
 
-def test_a_founder_that_lost_its_disk_and_took_writes_alone_stays_out():
+def test_wiped_founder_cannot_rejoin_after_accepting_writes_alone():
     async def scenario(world):
         await world.start_all()
         world.crash("n1")
@@ -96,7 +96,7 @@ def test_a_founder_that_lost_its_disk_and_took_writes_alone_stays_out():
 
 
 @pytest.mark.parametrize("newcomer_is_first", [True, False])
-def test_a_founder_that_lost_its_disk_makes_no_second_cluster_with_a_newcomer(newcomer_is_first):
+def test_wiped_founder_does_not_form_second_cluster_with_new_node(newcomer_is_first):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "old", W3)
@@ -118,7 +118,7 @@ def test_a_founder_that_lost_its_disk_makes_no_second_cluster_with_a_newcomer(ne
     in_world(1, SMALL, scenario)
 
 
-def test_a_new_node_with_a_misspelt_cluster_name_says_so_and_stops():
+def test_new_node_stops_with_error_on_wrong_cluster_name():
     async def scenario(world):
         await world.start_all()
         world.cluster = replace(world.cluster, name="dynmao")

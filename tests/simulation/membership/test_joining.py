@@ -37,7 +37,7 @@ Placement = tuple[tuple[NodeId, ...], ...]
 
 
 def rings(world: World) -> set[Placement]:
-    """The primaries of each partition, as the nodes believe; one, if they all believe the same."""
+    """The distinct rings (primaries per partition) of the running nodes; one if they all agree."""
     return {
         tuple(
             node.ring.preference_list(partition, 3).primaries
@@ -48,7 +48,7 @@ def rings(world: World) -> set[Placement]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_nodes_that_start_at_once_believe_in_one_level_ring(seed: int) -> None:
+def test_nodes_started_together_agree_on_balanced_ring(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         [ring] = rings(world)
@@ -64,7 +64,7 @@ def test_nodes_that_start_at_once_believe_in_one_level_ring(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", list(Cut))
 @pytest.mark.parametrize("seed", range(5))
-def test_nodes_that_start_while_links_are_cut_agree_after_the_heal(seed: int, mode: Cut) -> None:
+def test_nodes_started_with_cut_links_converge_after_healing(seed: int, mode: Cut) -> None:
     async def scenario(world: World) -> None:
         rng = world.rng("scenario")
         links = [(a, b) for a in world.names for b in world.names if a != b]
@@ -81,7 +81,7 @@ def test_nodes_that_start_while_links_are_cut_agree_after_the_heal(seed: int, mo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_happens_while_nodes_join_they_agree_in_the_end(seed: int) -> None:
+def test_ring_converges_after_random_faults_during_join(seed: int) -> None:
     async def scenario(world: World) -> None:
         rng = world.rng("scenario")
         troubles = Troubles(at_once=3, pause_s=0.3, lasts_s=1.0)
@@ -106,7 +106,7 @@ def test_whatever_happens_while_nodes_join_they_agree_in_the_end(seed: int) -> N
 
 
 @pytest.mark.slow
-def test_a_node_that_comes_later_is_taken_in() -> None:
+def test_late_node_is_added_to_ring() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
         await world.wait_until_healthy()
@@ -120,7 +120,7 @@ def test_a_node_that_comes_later_is_taken_in() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(seed: int) -> None:
+def test_returning_node_with_stale_ring_does_not_lose_writes(seed: int) -> None:
     async def scenario(world: World) -> None:
         *first, late = world.names[:3]
         await asyncio.gather(*(world.start(name) for name in [*first, late]))
@@ -132,7 +132,7 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
         await world.start(late)
         await until(lambda: world.machines[late].is_serving, within_s=10, every_s=0.0005)
         keys = [key_of(f"k{number}") for number in range(50)]
-        # At once, on what it takes for the ring.
+        # Write immediately, while its view of the ring may still be stale.
         written = await asyncio.gather(
             *(put(world, late, key, "x", WriteQuorum(n=3, w=1)) for key in keys),
             return_exceptions=True,
@@ -148,7 +148,7 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
 
 
 def hear(world: World, name: str, *, incarnation: int) -> Fact:
-    """Let gossip bring a node a record of n1 that is not true."""
+    """Gossip a false member record for n1 to a node."""
     node = world.node(name)
     record = node.view.membership.get(N1)
     assert record is not None
@@ -158,7 +158,7 @@ def hear(world: World, name: str, *, incarnation: int) -> Fact:
 
 
 @pytest.mark.slow
-def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
+def test_node_overrides_false_member_record_with_higher_incarnation() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         before = rings(world)
@@ -171,7 +171,7 @@ def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
             within_s=10,
         )
         assert rings(world) == before
-        # It is taken up again, and removed, like any other.
+        # The node can still rejoin and be removed like any other.
         world.crash(N1)
         await world.start(N1)
         await world.wait_until_healthy()
@@ -185,7 +185,7 @@ def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_nobody_believes_what_a_node_could_not_answer(name: str) -> None:
+def test_gossip_rejects_record_whose_incarnation_cannot_be_superseded(name: str) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         before = rings(world)
@@ -200,7 +200,7 @@ OTHER_TYPES = ClusterConfig(bucket_types={"carts": {"n_val": 1}})
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_node_that_returns_with_other_settings_than_all_others_does_not_serve_alone(
+def test_restarted_node_with_mismatched_settings_does_not_serve(
     seed: int,
 ) -> None:
     async def scenario(world: World) -> None:
@@ -219,7 +219,7 @@ def test_a_node_that_returns_with_other_settings_than_all_others_does_not_serve_
     in_world(seed, WorldOptions(nodes=3, partitions=32), scenario)
 
 
-def test_a_new_node_with_other_settings_says_so_and_ends() -> None:
+def test_new_node_with_mismatched_settings_stops_with_error() -> None:
     async def scenario(world: World) -> None:
         for name in ("n1", "n2"):
             await world.start(name)
@@ -236,7 +236,7 @@ def test_a_new_node_with_other_settings_says_so_and_ends() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nodes_whose_settings_were_all_changed_while_they_were_down_serve_again(seed: int) -> None:
+def test_cluster_restarts_after_settings_change_on_all_nodes(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for name in world.names:
@@ -253,7 +253,7 @@ BUCKETS = [Bucket(b"default", b"b%d" % number) for number in range(100)]
 
 
 def make_many_facts(node: Node) -> None:
-    """A dozen pieces of them, as clients of that node would."""
+    """Create about a dozen gossip batches of bucket properties on the node."""
     for bucket in BUCKETS:
         changes = {"n_val": 1, "foo": "x" * 60_000}
         node.view.merge_fact(node.properties.change_fact(bucket, changes, node.view.me))
@@ -268,11 +268,11 @@ def knows_all(node: Node) -> bool:
 
 @dataclass(slots=True)
 class Pieces:
-    """What nodes let through of exchanges.
+    """Limits and records the gossip batches that nodes accept.
 
     Attributes:
-        left: so many pieces with more than a fact; then none.
-        sizes_bytes: of the answers.
+        left: how many more batches with more than one fact are accepted.
+        sizes_bytes: the size of each reply.
     """
 
     left: int
@@ -299,7 +299,7 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> Pieces:
 
 @pytest.mark.parametrize("kind", ["a new node", "a node that was away", "an empty disk"])
 @pytest.mark.slow
-def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
+def test_node_does_not_serve_until_it_has_all_facts(
     kind: str, pieces: Pieces, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario(world: World) -> None:
@@ -335,7 +335,7 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
+def test_node_with_partial_facts_serves_when_no_peer_is_reachable(
     seed: int, pieces: Pieces
 ) -> None:
     async def scenario(world: World) -> None:
@@ -356,8 +356,8 @@ def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: int) -> None:
-    """What clients may change is bounded, what was accepted elsewhere is taken all the same."""
+def test_gossip_converges_when_both_sides_filled_property_registry(seed: int) -> None:
+    """The size limit applies to client changes, but not to changes accepted by other nodes."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -384,7 +384,7 @@ def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: i
     in_world(seed, WorldOptions(nodes=3), scenario)
 
 
-def test_more_than_a_piece_is_refused_in_words() -> None:
+def test_oversized_gossip_batch_is_rejected() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         make_many_facts(world.node("n1"))
@@ -399,7 +399,7 @@ def test_more_than_a_piece_is_refused_in_words() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
+def test_node_joins_once_overloaded_disk_recovers():
     def refuse(batch, on_commit):
         raise Overloaded("too much waits for the disk")
 
@@ -417,7 +417,7 @@ def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
+def test_new_node_stops_when_disk_fails_during_join():
     async def scenario(world):
         await world.start_all()
         machine = world.machines[world.add_machine()]
@@ -429,7 +429,7 @@ def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: int) -> None:
+def test_founder_with_overloaded_disk_founds_only_one_cluster(nodes: int) -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names))
         engine, founder = world.machines[N1].engine, world.node(N1)
@@ -443,7 +443,7 @@ def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: 
 
         engine.commit = refuse_placements
         await until(lambda: bool(founded), within_s=20)
-        world.set_clock(N1, -60_000)  # of two clusters the older one wins
+        world.set_clock(N1, -60_000)  # the older of two clusters wins
         await asyncio.sleep(20)
         assert not founder.is_serving
         engine.commit = commit
@@ -454,7 +454,7 @@ def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: 
 
 
 @pytest.mark.parametrize("informed", [["n1", "n2"], ["n3", "n4"]])
-def test_a_node_that_joins_in_a_split_serves_with_the_properties_of_both_sides(informed):
+def test_node_joining_during_partition_learns_properties_from_both_sides(informed):
     async def scenario(world):
         await world.start_all()
         for link in world.network.links_among(world.machines):

@@ -1,4 +1,4 @@
-"""Many nodes are born, agree, and lose and gain members, at a level cost per node."""
+"""Large clusters start, converge and change membership at a constant cost per node."""
 
 import asyncio
 from dataclasses import replace
@@ -38,7 +38,7 @@ async def settled(world):
 
 
 async def requests_per_s(world, for_s=10):
-    """What the median node sends at rest. Over less time, it depends on which jobs are due."""
+    """The median node's idle request rate. A shorter period would depend on which jobs are due."""
     before = [node.links.peers.requests_out for node in world.running_nodes()]
     await asyncio.sleep(for_s)
     sent = [
@@ -49,7 +49,7 @@ async def requests_per_s(world, for_s=10):
 
 
 @pytest.mark.slow
-def test_many_nodes_are_born_and_lose_and_gain_members():
+def test_large_cluster_changes_membership_at_constant_cost_per_node():
     async def few(world):
         await born(world)
         return await requests_per_s(world)
@@ -76,7 +76,7 @@ def test_many_nodes_are_born_and_lose_and_gain_members():
 
 
 @pytest.mark.slow
-def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
+def test_paused_node_is_suspected_by_all_with_rotating_heartbeats():
     async def scenario(world):
         await born(world)
         others = [name for name in world.names if name != "n7"]
@@ -92,7 +92,7 @@ def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
 
 
 @pytest.mark.slow
-def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_asked():
+def test_sentinels_detect_restart_quickly_despite_infrequent_polls():
     async def scenario(world):
         def all_name(count):
             return all(
@@ -116,7 +116,7 @@ def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_ask
 
 
 @pytest.mark.slow
-def test_a_new_node_stops_asking_its_seeds_when_it_knows_the_cluster():
+def test_new_node_stops_querying_seeds_once_it_knows_cluster():
     async def scenario(world):
         await born(world)
         await world.start(name := world.add_machine())
@@ -128,7 +128,7 @@ def test_a_new_node_stops_asking_its_seeds_when_it_knows_the_cluster():
 
 
 @pytest.mark.slow
-def test_a_large_cluster_dials_a_silent_node_about_as_seldom_as_it_sends_heartbeats():
+def test_large_cluster_redials_silent_node_at_about_heartbeat_rate():
     async def scenario(world):
         await born(world)
         peers = world.node("n1").links.peers

@@ -1,4 +1,4 @@
-"""Nodes are removed on both sides of a split: the smaller side stops, and no data is dropped."""
+"""Both sides of a network partition remove nodes: the smaller side stops and keeps its data."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ def serving(world):
 
 
 async def after_the_heal(world, stays, stops, removed):
-    """`stays` removes all of `stops`, which removes `removed`. Both take a write."""
+    """Side `stays` removes all of `stops`, which removes `removed`. Both sides accept a write."""
     await world.start_all()
     for key in KEYS:
         await put(world, "n1", key, "old", WriteQuorum(n=3, w=3))
@@ -42,7 +42,7 @@ async def after_the_heal(world, stays, stops, removed):
 
 
 @pytest.mark.slow
-def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
+def test_one_half_stops_and_serves_its_writes_after_detach():
     async def scenario(world):
         await after_the_heal(world, ["n1", "n3"], ["n2", "n4"], removed=["n1", "n3"])
         for name in ("n2", "n4"):
@@ -59,7 +59,7 @@ def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
 
 
 @pytest.mark.slow
-def test_removed_nodes_cannot_end_the_nodes_that_removed_them():
+def test_removed_nodes_cannot_stop_the_side_that_removed_them():
     async def scenario(world):
         stays = ["n3", "n4", "n5"]
         await after_the_heal(world, stays, ["n1", "n2"], removed=["n3", "n4"])
@@ -75,7 +75,7 @@ def test_removed_nodes_cannot_end_the_nodes_that_removed_them():
     in_world(1, WorldOptions(nodes=5, partitions=8), scenario)
 
 
-def test_two_sides_that_each_removed_a_dead_node_unite():
+def test_sides_merge_if_each_removed_only_a_dead_node():
     async def scenario(world):
         await world.start_all()
         world.retire("n5")
@@ -89,8 +89,8 @@ def test_two_sides_that_each_removed_a_dead_node_unite():
     in_world(1, WorldOptions(nodes=6, partitions=8), scenario)
 
 
-def test_sides_that_know_of_different_removals_of_nodes_without_partitions_are_no_rivals():
-    """As when two nodes have left at once, and each side has heard of only one."""
+def test_sides_are_not_rivals_if_removed_nodes_had_no_partitions():
+    """This happens when two nodes leave concurrently, and each side learns of only one."""
 
     async def scenario(world):
         await world.start_all()
@@ -100,7 +100,7 @@ def test_sides_that_know_of_different_removals_of_nodes_without_partitions_are_n
         split(world, ["n1", "n2", "n4"], ["n3", "n5"])
         await remove(world, "n1", ["n5"])
         await remove(world, "n3", ["n4"])
-        for name in ("n4", "n5"):  # a node that has left stops soon, but is missed only later
+        for name in ("n4", "n5"):  # a node that has left stops soon, but that is detected later
             world.pause(name)
         world.network.heal_all()
         await until(lambda: "n3" in world.node("n1").view.reachable, within_s=30, every_s=0.1)

@@ -1,4 +1,4 @@
-"""Removing nodes: everybody hears of it, and nobody comes back by gossip."""
+"""Node removal reaches all members, and gossip never brings a removed node back."""
 
 import pytest
 
@@ -25,19 +25,19 @@ FOUR = WorldOptions(nodes=4)
 
 
 async def remove_down(world: World, name: str, at: str = "n1") -> None:
-    """Kill a node, wait until the asked one knows, and remove it."""
+    """Crash a node, wait until the node `at` detects it, and remove it."""
     world.crash(name)
     await until(lambda: world.peer_status(at, name) != "up", within_s=20)
     await world.call(at, lambda node: node.removal.remove(NodeId(name), even_if_up=False))
 
 
 def states(world: World, of: NodeId) -> set[MemberState]:
-    """What the running nodes know of one."""
+    """The member states that the running nodes have for the node `of`."""
     records = [node.view.membership.get(of) for node in world.running_nodes()]
     return {record.state for record in records if record is not None}
 
 
-def test_everybody_hears_of_a_removal_and_the_ring_goes_on_without_the_node() -> None:
+def test_removal_reaches_all_nodes_and_updates_ring() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await remove_down(world, N3)
@@ -50,11 +50,11 @@ def test_everybody_hears_of_a_removal_and_the_ring_goes_on_without_the_node() ->
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_removed_node_that_starts_again_does_not_come_back_by_gossip(seed: int) -> None:
+def test_removed_node_cannot_rejoin_after_restart(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await remove_down(world, N3)
-        await world.start(N3)  # with its disk, which knows nothing of it
+        await world.start(N3)  # its disk has no record of the removal
         returned = world.node(N3)
         await until(lambda: not returned.is_serving, within_s=10)
         await until(lambda: states(world, N3) == {MemberState.REMOVED}, within_s=10)
@@ -62,7 +62,7 @@ def test_a_removed_node_that_starts_again_does_not_come_back_by_gossip(seed: int
     in_world(seed, FOUR, scenario)
 
 
-def test_a_removed_node_that_lost_its_disk_does_not_come_back_either() -> None:
+def test_removed_node_cannot_rejoin_with_empty_disk() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await remove_down(world, N3)
@@ -75,7 +75,7 @@ def test_a_removed_node_that_lost_its_disk_does_not_come_back_either() -> None:
     in_world(1, FOUR, scenario)
 
 
-def test_a_node_that_is_up_is_removed_only_by_force() -> None:
+def test_removing_live_node_requires_force() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         with pytest.raises(BadRequest, match="n3 is up"):
@@ -87,7 +87,7 @@ def test_a_node_that_is_up_is_removed_only_by_force() -> None:
     in_world(1, FOUR, scenario)
 
 
-def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() -> None:
+def test_removed_node_rejects_writes_from_unaware_peers() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         removed = world.node(N3)
@@ -113,10 +113,10 @@ def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() 
     ("is_old", "is_write", "error"),
     [(False, True, PeerError), (True, True, NotReady), (True, False, NotReady)],
 )
-def test_a_removed_node_that_has_not_heard_of_it_cannot_write_or_read_at_those_who_have(
+def test_peers_reject_requests_from_unaware_removed_node(
     is_old, is_write, error, monkeypatch
 ) -> None:
-    if is_old:  # release 0.1.0 sends no standing, and names no version
+    if is_old:  # release 0.1.0 sends neither a membership statement nor its version
         monkeypatch.setattr("dynamo.rpc.handshake._statement_field", lambda _statement: {})
         monkeypatch.setattr("dynamo.rpc.handshake._program_in", lambda _extras: ReleaseInfo())
 
@@ -145,7 +145,7 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_or_read_at_those_w
     in_world(1, FOUR, scenario)
 
 
-def test_nobody_removes_itself_or_a_stranger() -> None:
+def test_remove_rejects_own_node_and_unknown_node() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         with pytest.raises(BadRequest, match="cannot remove itself"):

@@ -1,4 +1,4 @@
-"""What whole nodes do with settings that cannot work as they are."""
+"""How running nodes handle settings that cannot work as given."""
 
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 
-def test_a_node_gives_no_message_more_time_than_tombstone_collection_allows():
+def test_replica_timeout_is_capped_at_stragglers_s_max():
     async def scenario(world):
         await world.start_all()
         assert {node.config.replica_timeout_s for node in world.running_nodes()} == {1.0}
@@ -24,7 +24,7 @@ def test_a_node_gives_no_message_more_time_than_tombstone_collection_allows():
     )
 
 
-def test_a_node_that_waits_for_the_founder_names_it_and_what_each_seed_does(caplog):
+def test_waiting_node_logs_founder_and_seed_status(caplog):
     async def scenario(world):
         await world.start("n2")
         await world.start("n3")
@@ -39,7 +39,7 @@ def test_a_node_that_waits_for_the_founder_names_it_and_what_each_seed_does(capl
     assert second == "n2 answers"
 
 
-def test_a_node_under_a_removed_name_is_told_to_take_another():
+def test_reusing_removed_node_id_fails_at_startup():
     async def scenario(world):
         await world.start_all()
         world.crash("n3")

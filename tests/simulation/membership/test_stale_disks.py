@@ -1,4 +1,4 @@
-"""A disk that the cluster has moved past never serves, syncs or votes; nor does a removed node."""
+"""Stale disks and removed nodes never serve, repair other nodes or vote."""
 
 import asyncio
 import contextlib
@@ -59,7 +59,7 @@ async def is_refused(world, name):
 
 
 async def on_an_empty_disk(world, name):
-    """Returns the disk that was not mounted."""
+    """Restart a node on an empty disk, and return a snapshot of its previous disk."""
     world.crash(name)
     old = snapshot_of(world.machines[name])
     world.wipe(name)
@@ -73,7 +73,7 @@ def go_back(world, name, snapshot):
     restore(world.machines[name], snapshot)
 
 
-def test_an_old_disk_that_returns_after_an_empty_one_is_refused_and_stays_so():
+def test_replaced_disk_is_permanently_rejected():
     async def scenario(world):
         await filled(world)
         old = await on_an_empty_disk(world, "n3")
@@ -91,7 +91,7 @@ def test_an_old_disk_that_returns_after_an_empty_one_is_refused_and_stays_so():
     in_world(1, THREE, scenario)
 
 
-def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
+def test_old_disk_is_refilled_if_replacement_was_never_listed():
     async def scenario(world):
         await world.start_all()
         world.crash("n2")
@@ -101,7 +101,7 @@ def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
         go_back(world, "n3", old)
         await world.start("n3")
         await until(lambda: world.machines["n3"].is_serving, within_s=10)
-        with pytest.raises(QuorumError):  # its answer does not count
+        with pytest.raises(QuorumError):  # n3's reply does not count
             await get(world, "n3", KEYS[0], R2)
         await world.heal_all()
         await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=30)
@@ -109,7 +109,7 @@ def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
     in_world(1, THREE, scenario)
 
 
-def test_a_snapshot_of_a_running_node_is_refused_by_a_peer_that_was_away_for_a_while():
+def test_stale_snapshot_is_rejected_by_peer_that_was_offline():
     async def scenario(world):
         await filled(world)
         snapshot = snapshot_of(world.machines["n3"])
@@ -127,7 +127,7 @@ def test_a_snapshot_of_a_running_node_is_refused_by_a_peer_that_was_away_for_a_w
     in_world(1, THREE, scenario)
 
 
-def test_a_snapshot_that_has_forgotten_a_vote_does_not_fork_the_placement():
+def test_snapshot_missing_a_vote_does_not_fork_placement():
     async def forks(world):
         await world.start_all()
         snapshot = snapshot_of(world.machines["n2"])
@@ -146,7 +146,7 @@ def test_a_snapshot_that_has_forgotten_a_vote_does_not_fork_the_placement():
         assert in_world(1, THREE, forks)
 
 
-def test_nodes_that_restart_without_a_dead_one_can_replace_it():
+def test_restarted_nodes_can_replace_dead_node():
     async def scenario(world):
         await filled(world)
         world.retire("n3")
@@ -173,7 +173,7 @@ def test_a_removed_node_does_not_refill_an_empty_disk():
         await world.start("n4")
         await on_an_empty_disk(world, "n3")
         await asyncio.sleep(3)
-        assert await values(world, "n4", R1) == {"secret"}  # and these reads repair nothing
+        assert await values(world, "n4", R1) == {"secret"}  # these reads must not repair n3
         await asyncio.sleep(3)
         world.network.heal_all()
         await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=30)
@@ -184,7 +184,7 @@ def test_a_removed_node_does_not_refill_an_empty_disk():
     in_world(1, replace(THREE, nodes=4), scenario)
 
 
-def test_snapshots_of_all_nodes_at_different_instants_serve_once_they_are_detached():
+def test_snapshots_from_different_times_serve_after_detach():
     async def scenario(world):
         await filled(world)
         snapshots = {"n3": await on_an_empty_disk(world, "n3")}
@@ -207,7 +207,7 @@ def test_snapshots_of_all_nodes_at_different_instants_serve_once_they_are_detach
     in_world(1, THREE, scenario)
 
 
-def test_a_restored_cluster_refuses_a_single_backup_from_before_the_restore():
+def test_restored_cluster_rejects_backup_taken_before_restore():
     async def scenario(world):
         await filled(world)
         sunday = backed_up(world, world.names)
@@ -224,7 +224,7 @@ def test_a_restored_cluster_refuses_a_single_backup_from_before_the_restore():
     in_world(1, THREE, scenario)
 
 
-def test_a_backup_that_was_too_old_can_be_replaced_by_the_right_one():
+def test_outdated_backup_can_be_replaced_with_current_one():
     async def scenario(world):
         await filled(world)
         sunday = backed_up(world, ["n3"])
@@ -240,7 +240,7 @@ def test_a_backup_that_was_too_old_can_be_replaced_by_the_right_one():
 
 
 @pytest.mark.parametrize("trouble", ["a full disk", "an earlier release"])
-def test_an_honest_node_is_not_taken_for_an_old_one_after(trouble):
+def test_current_disk_is_not_mistaken_for_stale_disk(trouble):
     def refuse(_lineage):
         raise StorageError("no space left")
 
@@ -255,7 +255,7 @@ def test_an_honest_node_is_not_taken_for_an_old_one_after(trouble):
             else:
                 store.write(replace(store.read(), ticks={}, seen={}))
             await world.start_all()
-            await asyncio.sleep(2)  # n1 has to notice that its connection is to the old process
+            await asyncio.sleep(2)  # n1 must detect that its connection is to the old process
             await put(world, "n1", KEYS[0], "more", W3)
             await asyncio.sleep(2)
         assert not any(map(shut_out, world.machines.values()))

@@ -1,4 +1,4 @@
-"""Levels: a cluster is upgraded while it serves, and no older program gets what it cannot take."""
+"""Feature levels are raised online, and older releases never receive unsupported messages."""
 
 import asyncio
 import contextlib
@@ -27,7 +27,7 @@ def locks(world):
     return [machine.level_lock.level for machine in world.machines.values()]
 
 
-def test_a_new_cluster_has_the_highest_level_before_it_serves():
+def test_new_cluster_reaches_highest_level_before_serving():
     async def scenario(world):
         await asyncio.gather(*map(world.start, world.names))
         while not all(node.is_serving for node in world.running_nodes()):
@@ -41,7 +41,7 @@ def test_a_new_cluster_has_the_highest_level_before_it_serves():
     in_world(1, THREE, scenario)
 
 
-def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
+def test_new_cluster_raises_level_once_missing_seed_joins():
     async def scenario(world):
         await world.start("n1")
         await world.wait_until_healthy()
@@ -53,7 +53,7 @@ def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
 
 
 @pytest.mark.parametrize("late_s", [2, 3.25, 4.5, 5.75])
-def test_a_new_cluster_is_not_called_healthy_before_it_has_its_level(late_s):
+def test_new_cluster_is_not_healthy_until_level_is_raised(late_s):
     """A script waits with `dynamo status --wait-s`, and then adds users or sends Redis commands."""
 
     async def scenario(world):
@@ -72,7 +72,7 @@ def test_a_new_cluster_is_not_called_healthy_before_it_has_its_level(late_s):
     in_world(1, replace(THREE, seeds=3), scenario)
 
 
-def test_a_cluster_founded_with_an_older_program_waits_for_the_command():
+def test_cluster_founded_with_older_release_requires_manual_upgrade():
     async def scenario(world):
         world.machines["n2"].level_max = 1
         await world.start_all()
@@ -83,7 +83,7 @@ def test_a_cluster_founded_with_an_older_program_waits_for_the_command():
     in_world(1, THREE, scenario)
 
 
-def test_new_programs_change_nothing_until_the_command_so_each_can_go_back():
+def test_nodes_can_be_downgraded_until_upgrade_command():
     async def scenario(world):
         await at_level_1(world)
         await asyncio.sleep(10)
@@ -100,7 +100,7 @@ def test_new_programs_change_nothing_until_the_command_so_each_can_go_back():
 
 
 @pytest.mark.parametrize("trouble", ["old", "dead", "frozen"])
-def test_with_a_node_old_or_down_it_changes_nothing_and_names_the_node(trouble):
+def test_upgrade_fails_and_names_old_or_down_node(trouble):
     async def scenario(world):
         await at_level_1(world, old=["n3"] if trouble == "old" else [])
         if trouble != "old":
@@ -112,7 +112,7 @@ def test_with_a_node_old_or_down_it_changes_nothing_and_names_the_node(trouble):
     in_world(1, THREE, scenario)
 
 
-def test_a_request_of_level_2_is_not_sent_to_an_older_program():
+def test_level_2_request_is_not_sent_to_older_release():
     async def scenario(world):
         await at_level_1(world, old=["n3"])
         with pytest.raises(PeerUnreachable, match="older program"):
@@ -123,8 +123,8 @@ def test_a_request_of_level_2_is_not_sent_to_an_older_program():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", ["n1", "n2"], ids=["the node that was asked", "another node"])
-def test_a_kill_at_any_step_leaves_a_cluster_that_serves_and_can_be_upgraded_again(victim):
-    """The steps are told apart by what is prepared and who knows the level."""
+def test_upgrade_can_be_retried_after_crash_at_any_step(victim):
+    """The steps are distinguished by which nodes are prepared and which know the new level."""
 
     def state(world):
         return locks(world), [node.view.level for node in world.running_nodes()]
@@ -156,7 +156,7 @@ def test_a_kill_at_any_step_leaves_a_cluster_that_serves_and_can_be_upgraded_aga
     assert steps >= 5
 
 
-def test_an_older_program_cannot_join_an_upgraded_cluster_and_is_told_why():
+def test_older_release_cannot_join_upgraded_cluster():
     async def scenario(world):
         await world.start_all()
         old = world.machines[world.add_machine()]
@@ -169,7 +169,7 @@ def test_an_older_program_cannot_join_an_upgraded_cluster_and_is_told_why():
     in_world(1, THREE, scenario, excused=["a task failed"])
 
 
-def test_an_older_program_that_only_another_member_knows_stops_the_switch():
+def test_upgrade_fails_if_a_peer_knows_an_unprepared_member():
     async def scenario(world):
         await at_level_1(world)
         record = world.node("n2").view.my_record
@@ -181,7 +181,7 @@ def test_an_older_program_that_only_another_member_knows_stops_the_switch():
     in_world(1, THREE, scenario)
 
 
-def test_an_empty_disk_is_prepared_when_it_meets_its_cluster():
+def test_wiped_node_adopts_cluster_level():
     async def scenario(world):
         await world.start_all()
         world.crash("n1")
@@ -193,7 +193,7 @@ def test_an_empty_disk_is_prepared_when_it_meets_its_cluster():
 
 
 @pytest.mark.parametrize("settings", [{}, {"machine": "m1"}], ids=["plain", "with a machine"])
-def test_a_founder_that_lost_its_disk_and_reaches_nobody_raises_no_level(settings):
+def test_isolated_wiped_founder_does_not_raise_level(settings):
     async def scenario(world):
         await at_level_1(world)
         world.machines["n1"].settings = settings
@@ -209,7 +209,7 @@ def test_a_founder_that_lost_its_disk_and_reaches_nobody_raises_no_level(setting
     in_world(1, THREE, scenario, excused=["a task failed", "a fact was refused"])
 
 
-def test_the_only_seed_that_has_founded_anew_does_not_upgrade_its_old_cluster():
+def test_wiped_only_seed_does_not_upgrade_its_former_cluster():
     async def scenario(world):
         await at_level_1(world)
         for name in world.names:

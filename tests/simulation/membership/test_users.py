@@ -1,4 +1,4 @@
-"""Users spread by gossip, and no revocation is lost on the way."""
+"""User accounts propagate by gossip without losing revocations."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def grant_write(user):
     return lambda registry: registry.change_fact(user, UserChange(grant=[WRITE]), None)
 
 
-def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
+def test_user_changes_merge_after_partition_and_survive_restarts():
     async def scenario(world):
         await world.start_all()
         for user in ("stays", "goes"):
@@ -56,7 +56,7 @@ def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
     in_world(1, THREE, scenario)
 
 
-def test_no_user_is_made_at_level_1():
+def test_creating_user_fails_at_level_1():
     async def scenario(world):
         await at_level_1(world)
         with pytest.raises(LevelTooLow):

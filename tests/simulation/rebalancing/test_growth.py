@@ -1,6 +1,6 @@
 """A cluster that grows, shrinks and replaces machines while clients write and read.
 
-Reads and writes are strict, with R + W > N, so no read may miss what was acknowledged before.
+Reads and writes are strict, with R + W > N, so no read may miss an acknowledged write.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ MIX = Mix(
 
 
 async def under_load(world: World, change: Callable[[], Awaitable[None]]) -> None:
-    """Let clients work before, during and after a change, and check what they were told."""
+    """Run clients before, during and after a change, and check their history for violations."""
     history = History(world.loop.time)
     working = asyncio.Event()
 
@@ -70,7 +70,7 @@ async def under_load(world: World, change: Callable[[], Awaitable[None]]) -> Non
 
 
 async def has_left(world: World, name: str) -> None:
-    """Wait until a node holds nothing any more, and stop it."""
+    """Wait until a node has left the cluster, stop it, and check that no data was left behind."""
     node = world.node(name)
     await until(lambda: node.view.is_removed(name), within_s=90)
     assert world.machines[NodeId(name)].gave_up is None
@@ -84,7 +84,7 @@ def is_held_by(world: World, *names: str) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_nodes_that_join_hide_no_write(seed):
+def test_join_does_not_hide_writes(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
         await world.wait_until_healthy()
@@ -100,7 +100,7 @@ def test_nodes_that_join_hide_no_write(seed):
 
 
 @pytest.mark.slow
-def test_a_move_in_waves_hides_no_write():
+def test_move_in_waves_does_not_hide_writes():
     async def scenario(world):
         await world.start_all()
 
@@ -119,7 +119,7 @@ def test_a_move_in_waves_hides_no_write():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
+def test_leave_does_not_hide_writes_or_strand_data(seed):
     async def scenario(world):
         await world.start_all()
 
@@ -136,7 +136,7 @@ def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.slow
-def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(seed):
+def test_replacement_takes_over_dead_nodes_replica_slots(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
         await world.wait_until_healthy()
@@ -184,7 +184,7 @@ def split(world, side):
 
 
 async def stuck_join(world, machines=1):
-    """New machines are taken in, and cannot copy anything."""
+    """Add machines that are admitted, but whose disks are too full to copy anything."""
     names = [world.add_machine() for _ in range(machines)]
     await asyncio.gather(*map(world.start, names))
     for name in names:
@@ -196,7 +196,7 @@ async def stuck_join(world, machines=1):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", STAGES)
-def test_a_move_goes_on_after_all_nodes_lost_power(stage):
+def test_move_resumes_after_all_nodes_lose_power(stage):
     async def scenario(world):
         await filled(world)
         epoch = world.node("n1").ring.epoch
@@ -212,7 +212,7 @@ def test_a_move_goes_on_after_all_nodes_lost_power(stage):
 
 
 @pytest.mark.slow
-def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
+def test_restarted_new_node_fetches_only_missing_keys():
     def copied(world):
         return world.node("n4").statistics.read()["move_keys_copied_total"]
 
@@ -228,7 +228,7 @@ def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
 
 
 @pytest.mark.slow
-def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
+def test_reads_do_not_rely_on_empty_replicas_when_growing_to_three_nodes():
     async def scenario(world):
         await filled(world, w=1)
         await stuck_join(world, 2)
@@ -241,7 +241,7 @@ def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
 
 
 @pytest.mark.slow
-def test_keys_are_listed_while_they_move():
+def test_key_listing_is_complete_during_move():
     async def listed(node):
         bucket, quorum = Bucket(b"default", BUCKET), MIX.read_quorums[0]
         pages = node.key_lister.list_keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
@@ -259,7 +259,7 @@ def test_keys_are_listed_while_they_move():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("side", [("n1", "n2"), ("n3", "n4"), ("n4", "n5")])
-def test_any_two_nodes_take_sloppy_requests_during_a_move_without_a_majority(side):
+def test_any_two_nodes_serve_sloppy_requests_during_move_without_majority(side):
     async def scenario(world):
         await filled(world)
         for name in await stuck_join(world, 3):
@@ -277,7 +277,7 @@ def test_any_two_nodes_take_sloppy_requests_during_a_move_without_a_majority(sid
 
 
 @pytest.mark.slow
-def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
+def test_stuck_move_reports_blocker_and_can_be_aborted_and_retried():
     async def scenario(world):
         await filled(world)
         before = world.node("n1").ring.placement.replicas
@@ -296,7 +296,7 @@ def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
 
 
 @pytest.mark.slow
-def test_a_cut_link_holds_up_only_its_partitions_and_is_named():
+def test_cut_link_blocks_only_its_partitions_and_is_reported():
     async def scenario(world):
         await filled(world)
         new = world.add_machine()
@@ -317,7 +317,7 @@ def test_a_cut_link_holds_up_only_its_partitions_and_is_named():
 
 
 @pytest.mark.slow
-def test_the_time_left_includes_the_waits_between_waves():
+def test_remaining_time_includes_pauses_between_waves():
     async def scenario(world):
         await filled(world)
         await world.start(world.add_machine())
@@ -330,7 +330,7 @@ def test_the_time_left_includes_the_waits_between_waves():
 
 
 @pytest.mark.slow
-def test_a_refill_is_not_slowed_down_by_the_epochs_of_a_move():
+def test_refill_is_not_delayed_by_epoch_changes_of_a_move():
     async def scenario(world):
         await filled(world)
         await stuck_join(world)
@@ -348,7 +348,7 @@ def test_a_refill_is_not_slowed_down_by_the_epochs_of_a_move():
 
 
 @pytest.mark.slow
-def test_a_joiner_that_stays_away_is_given_up(monkeypatch):
+def test_move_is_aborted_if_joining_node_stays_down(monkeypatch):
     async def scenario(world):
         await filled(world)
         await stuck_join(world)
@@ -360,7 +360,7 @@ def test_a_joiner_that_stays_away_is_given_up(monkeypatch):
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
+def test_plan_commits_through_any_node_unless_members_changed():
     async def scenario(world):
         await world.start_all()
         one = await world.call(
@@ -381,7 +381,7 @@ def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
 
 
 @pytest.mark.slow
-def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_them():
+def test_zones_are_applied_by_plan_and_not_by_settings():
     async def scenario(world):
         await filled(world)
         before = world.node("n1").ring.epoch
@@ -403,7 +403,7 @@ def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_the
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
-def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cut_off):
+def test_wiped_only_seed_regains_its_replica_slots(is_cut_off):
     async def scenario(world):
         await filled(world)
         before = world.node("n2").ring.placement.replicas
@@ -423,7 +423,7 @@ def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cu
     in_world(1, WorldOptions(nodes=4, seeds=1), scenario)
 
 
-def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_removed():
+def test_cluster_without_majority_recovers_after_dead_nodes_are_removed():
     async def scenario(world):
         await filled(world, w=3)
         world.retire("n2")
@@ -443,7 +443,7 @@ def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_remove
 
 
 @pytest.mark.slow
-def test_another_node_steers_if_the_first_has_a_full_disk():
+def test_deputy_drives_move_if_first_voter_has_full_disk():
     async def scenario(world):
         await world.start_all()
         world.machines["n1"].disk.exhausted = True
@@ -453,7 +453,7 @@ def test_another_node_steers_if_the_first_has_a_full_disk():
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
+def test_stray_tokens_do_not_replace_decided_placement():
     async def hear(node):
         for token, name in enumerate(["stray", "its-peer"]):
             node.view.publish_member_record(
@@ -468,7 +468,7 @@ def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
+def test_foreign_node_with_wrong_seed_does_not_change_placement():
     async def scenario(world):
         await filled(world)
         others = [world.add_machine(), world.add_machine()]
@@ -492,7 +492,7 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
+def test_members_report_shows_zone_and_weight_from_plan():
     async def scenario(world):
         await world.start_all()
         await changed(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
@@ -503,7 +503,7 @@ def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
 
 
 @pytest.mark.parametrize(("settings", "warns"), [({}, False), ({"zone": "a"}, True)])
-def test_a_restart_warns_only_of_a_zone_that_is_set_and_does_not_count(settings, warns, caplog):
+def test_restart_warns_only_if_configured_zone_is_ignored(settings, warns, caplog):
     async def scenario(world):
         await world.start_all()
         await changed(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
@@ -516,7 +516,7 @@ def test_a_restart_warns_only_of_a_zone_that_is_set_and_does_not_count(settings,
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
+def test_write_on_promoted_stand_in_supersedes_its_hint():
     async def scenario(world):
         await world.start_all()
         key, one = KEYS[0], WriteQuorum(n=3, w=1)
@@ -542,7 +542,7 @@ def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
 
 
 @pytest.mark.slow
-def test_an_empty_disk_does_not_count_as_the_replica_that_is_left():
+def test_wiped_node_does_not_count_as_surviving_replica():
     async def scenario(world):
         await filled(world)
         replicas = world.node("n1").ring.placement.replicas

@@ -1,4 +1,4 @@
-"""A large collection takes writes while it moves, however long its copy takes."""
+"""A large collection accepts writes while it moves, however long the copy takes."""
 
 import asyncio
 import itertools
@@ -41,7 +41,7 @@ def story(nodes):
 
 
 def slow_down(world, to):
-    """A copy of the queue to these nodes then takes several timeouts of a request."""
+    """Slow the links to these nodes, so that copying the queue takes several request timeouts."""
     for ends in itertools.product(world.names, to):
         world.network.link(*ends).base_s = 0.1
 
@@ -70,7 +70,7 @@ async def set_n_val(world, n_val):
 
 
 @pytest.mark.parametrize("link", [pytest.param("far", marks=pytest.mark.thorough), "thin"])
-def test_a_queue_is_served_while_two_of_its_replicas_leave(link):
+def test_queue_stays_available_while_two_replicas_leave(link):
     @story(nodes=5)
     async def _(world, first, *others):
         await push(world, first)
@@ -84,7 +84,7 @@ def test_a_queue_is_served_while_two_of_its_replicas_leave(link):
 
 
 @pytest.mark.thorough
-def test_a_queue_that_is_created_during_a_move_is_served():
+def test_queue_created_during_move_stays_available():
     @story(nodes=5)
     async def _(world, first, *others):
         partition_of = world.node(first).ring.partition_of
@@ -103,7 +103,7 @@ def test_a_queue_that_is_created_during_a_move_is_served():
         assert not await pop_until_moved(world, first, late)
 
 
-def test_a_queue_is_served_while_its_replicas_rise_from_three_to_five():
+def test_queue_stays_available_while_n_val_rises_from_3_to_5():
     @story(nodes=5)
     async def _(world, *old):
         await push(world, old[0])
@@ -112,7 +112,7 @@ def test_a_queue_is_served_while_its_replicas_rise_from_three_to_five():
         assert not await pop_until_moved(world, old[0])
 
 
-def test_pops_are_refused_without_effect_while_the_old_replicas_are_no_quorum():
+def test_pops_fail_without_effect_while_old_replicas_are_not_a_quorum():
     @story(nodes=3)
     async def _(world, first, *others):
         await set_n_val(world, 1)
@@ -124,7 +124,7 @@ def test_pops_are_refused_without_effect_while_the_old_replicas_are_no_quorum():
         assert {error.split()[0] for error in errors} == {"TRYAGAIN"}
 
 
-def test_a_refill_keeps_half_a_key_through_a_long_cut():
+def test_refill_keeps_partly_copied_key_during_long_partition():
     @story(nodes=3)
     async def _(world, first, _, wiped):
         await push(world, first)
@@ -143,7 +143,7 @@ def test_a_refill_keeps_half_a_key_through_a_long_cut():
         await until(lambda: disk.count(Table.CHUNKS) == whole, within_s=60, every_s=0.5)
 
 
-def test_members_larger_than_the_cache_are_read_through_a_node_that_is_no_replica():
+def test_members_larger_than_cache_are_readable_through_non_replica():
     @story(nodes=4)
     async def _(world, *replicas):
         [other] = {*world.names} - {*replicas}

@@ -32,7 +32,7 @@ def health(world):
 
 
 @pytest.mark.slow
-def test_every_key_is_read_and_written_when_one_of_three_machines_with_four_nodes_is_dead():
+def test_keys_stay_available_when_one_of_three_machines_fails():
     async def scenario(world):
         await world.start_all()
         for key in KEYS:
@@ -58,7 +58,7 @@ def test_every_key_is_read_and_written_when_one_of_three_machines_with_four_node
     in_world(1, WorldOptions(nodes=12, seeds=3, shared=3), scenario)
 
 
-def test_a_node_that_fails_during_a_write_is_replaced_on_its_own_machine():
+def test_stand_in_is_chosen_on_failed_nodes_machine():
     async def scenario(world):
         await world.start_all()
         world.crash("n3", silent=True)
@@ -88,7 +88,7 @@ def test_a_machine_that_lost_its_disk_is_refilled(lost):
 
 
 @pytest.mark.thorough
-def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
+def test_replicas_end_up_on_distinct_machines_after_staggered_start():
     async def scenario(world):
         await asyncio.gather(*map(world.start, ["n1", "n4", "n2", "n5"]))
         await world.wait_until_healthy()
@@ -99,7 +99,7 @@ def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     in_world(1, WorldOptions(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
 
 
-def test_the_first_machine_founds_its_cluster_when_a_second_seed_comes():
+def test_first_machine_founds_cluster_once_second_seed_starts():
     async def scenario(world):
         await asyncio.gather(*map(world.start, ["n1", "n3"]))
         await asyncio.sleep(10)
@@ -113,7 +113,7 @@ def test_the_first_machine_founds_its_cluster_when_a_second_seed_comes():
 @pytest.mark.parametrize(
     "settings", [{"machine": "n1"}, pytest.param({"weight": 0}, marks=pytest.mark.thorough)]
 )
-def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(settings):
+def test_node_needing_level_2_waits_until_upgrade(settings):
     async def scenario(world):
         await at_level_1(world)
         await world.start(world.add_machine(**settings))
@@ -134,7 +134,7 @@ def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(s
 
 @pytest.mark.parametrize("gateway", ["n1", pytest.param("n4", marks=pytest.mark.thorough)])
 @pytest.mark.slow
-def test_a_gateway_serves_and_holds_nothing(gateway):
+def test_gateway_serves_requests_without_storing_data(gateway):
     async def scenario(world):
         world.machines[gateway].settings = {"weight": 0}
         await world.start_all()
@@ -161,7 +161,7 @@ def test_a_gateway_serves_and_holds_nothing(gateway):
 
 
 @pytest.mark.slow
-def test_a_gateway_that_is_down_keeps_tombstones_until_it_is_declared_dead():
+def test_down_gateway_blocks_tombstone_collection_until_declared_dead():
     async def scenario(world):
         world.machines["n4"].settings = {"weight": 0}
         await world.start_all()
@@ -192,7 +192,7 @@ def test_a_member_becomes_a_gateway_and_leaves():
     in_world(1, replace(THREE, nodes=4), scenario)
 
 
-def test_plans_beyond_the_limit_are_refused_at_once():
+def test_plans_beyond_limit_are_rejected_immediately():
     async def scenario(world):
         await world.start_all()
         asked = [

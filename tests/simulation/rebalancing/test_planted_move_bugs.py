@@ -1,7 +1,8 @@
-"""Every part of the rule for moves is needed: without it, a story ends in a wrong answer.
+"""Every part of the move protocol is necessary: without it, some scenario gives a wrong result.
 
-The orders of events are too rare to be drawn. So gossip, steering and repair are switched off, and
-each story says who hears of which placement. All partitions move from `OLD` to `NEW`.
+These event orders are too rare for random testing to find. Gossip, the move driver and repair are
+therefore disabled, and each scenario specifies which nodes learn of which placement. All partitions
+move from `OLD` to `NEW`.
 """
 
 import asyncio
@@ -79,7 +80,7 @@ async def tell(world, placement, names):
 
 
 async def move(world, *, also_to=()):
-    """The new replicas hear of the move, and of its end if that is due. Others hear no more."""
+    """Inform only the new replicas and `also_to` of the move, and the former of its end if due."""
     now = world.node("n4").ring.placement
     await tell(world, transitions.begin_moves(now, now.members, [NEW] * 2), [*NEW, *also_to])
     survey = await world.call("n4", lambda node: node.rebalancing.progress_poller.poll_cluster())
@@ -101,7 +102,7 @@ async def write(world, at, *, sloppy=False):
 
 
 async def misses(world, at):
-    """Whether a strict read is answered, and without the write."""
+    """Whether a strict read succeeds but misses the write."""
     try:
         return not seen_in(await get(world, at, KEY, ReadQuorum(n=3, r=2, sloppy=False))).values
     except DynamoError:
@@ -109,7 +110,7 @@ async def misses(world, at):
 
 
 @pytest.mark.slow
-def test_replicas_that_do_not_refuse_let_a_sleeper_read_the_old_set():
+def test_stale_node_reads_old_set_if_replicas_accept_old_epochs():
     async def story(world):
         await move(world)
         await write(world, "n4")
@@ -119,7 +120,7 @@ def test_replicas_that_do_not_refuse_let_a_sleeper_read_the_old_set():
 
 
 @pytest.mark.slow
-def test_reads_of_only_the_old_set_miss_a_write_after_the_switch():
+def test_read_misses_write_if_it_asks_only_the_old_set():
     async def story(world):
         await move(world, also_to=[SLEEPER])
         cut(world, [SLEEPER], NEW)
@@ -130,7 +131,7 @@ def test_reads_of_only_the_old_set_miss_a_write_after_the_switch():
 
 
 @pytest.mark.slow
-def test_a_switch_that_does_not_wait_lets_empty_nodes_serve():
+def test_empty_nodes_serve_if_switch_does_not_wait_for_copy():
     async def story(world):
         await write(world, "n1")
         cut(world, OLD, NEW)
@@ -141,7 +142,7 @@ def test_a_switch_that_does_not_wait_lets_empty_nodes_serve():
 
 
 @pytest.mark.slow
-def test_a_comparison_with_one_old_replica_misses_what_the_other_two_acknowledged():
+def test_write_is_missed_if_only_one_old_replica_is_compared():
     async def story(world):
         cut(world, ["n1"], ["n2"])
         await asyncio.sleep(0.1)
@@ -153,7 +154,7 @@ def test_a_comparison_with_one_old_replica_misses_what_the_other_two_acknowledge
 
 
 @pytest.mark.slow
-def test_a_stage_that_is_not_on_disk_lets_the_old_set_serve_after_a_restart():
+def test_old_set_serves_after_restart_if_epoch_is_not_persisted():
     async def story(world):
         await move(world)
         await write(world, "n4")
@@ -168,7 +169,7 @@ def test_a_stage_that_is_not_on_disk_lets_the_old_set_serve_after_a_restart():
 
 
 @pytest.mark.slow
-def test_a_refused_write_that_keeps_its_answers_is_acknowledged_by_one_new_replica():
+def test_write_is_missed_if_retry_keeps_acks_from_old_epoch():
     async def story(world):
         await move(world)
         cut(world, ["n1"], NEW, Cut.STALL)
@@ -185,7 +186,7 @@ def test_a_refused_write_that_keeps_its_answers_is_acknowledged_by_one_new_repli
 
 
 @pytest.mark.slow
-def test_a_replica_that_answers_without_learning_takes_writes_after_it_was_compared():
+def test_write_is_missed_if_replica_replies_without_learning_epoch():
     async def story(world):
         await move(world)
         await write(world, "n1")
@@ -195,7 +196,7 @@ def test_a_replica_that_answers_without_learning_takes_writes_after_it_was_compa
 
 
 @pytest.mark.slow
-def test_stand_ins_for_refusals_hide_a_write_although_all_primaries_are_up():
+def test_write_is_missed_if_stand_ins_replace_rejecting_primaries():
     async def story(world):
         await move(world)
         await write(world, "n1", sloppy=True)
@@ -205,7 +206,7 @@ def test_stand_ins_for_refusals_hide_a_write_although_all_primaries_are_up():
 
 
 @pytest.mark.slow
-def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
+def test_placement_forks_if_voter_forgets_promise():
     async def story(world):
         cut(world, ["n1"], world.names[2:])
         await changed(world, MembershipChanges(weight={"n1": 2}), at="n1")
@@ -218,12 +219,12 @@ def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
             await changed(world, MembershipChanges(weight={"n3": 2}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
-    with move_bugs.a_vote_needs_no_witnesses():  # which would cover for it
+    with move_bugs.a_vote_needs_no_witnesses():  # the witness check would mask the bug
         check_found(move_bugs.a_promise_is_forgotten, story)
 
 
 @pytest.mark.slow
-def test_a_leaver_that_ends_with_hints_takes_the_only_copy_of_a_write_with_it():
+def test_write_is_lost_if_leaving_node_exits_with_hints():
     async def is_lost(world):
         await world.start_all()
         key = next(

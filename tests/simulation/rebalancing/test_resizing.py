@@ -1,4 +1,4 @@
-"""A bucket with data gets another number of replicas, and no strict read misses a write."""
+"""Changing the `n_val` of a bucket with data never makes a strict read miss a write."""
 
 import asyncio
 import contextlib
@@ -28,13 +28,13 @@ B = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
 
 
 def majority(world, at):
-    """The replicas of a key as a node knows them, and more than half of them."""
+    """The bucket's `n_val` as a node knows it, and a majority of that number."""
     n = world.node(at).properties.properties_of(B).n_val
     return n, n // 2 + 1
 
 
 class Writers:
-    """One writer for each key, which counts up, and readers that know what was acknowledged."""
+    """One writer per key that increments its value, and readers that check acknowledged values."""
 
     def __init__(self, world):
         self.world = world
@@ -87,7 +87,7 @@ class Writers:
 
 @pytest.mark.parametrize("sizes", [(3, 5), (5, 3), (1, 4, 2)])
 @pytest.mark.slow
-def test_another_number_of_replicas_hides_no_write(sizes):
+def test_n_val_change_does_not_hide_writes(sizes):
     async def scenario(world):
         await world.start_all()
         writers, ended = Writers(world), asyncio.Event()
@@ -116,7 +116,7 @@ def test_another_number_of_replicas_hides_no_write(sizes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("by", ["the type", "the settings"])
-def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
+def test_raising_n_val_without_majority_does_not_hide_writes(by):
     async def scenario(world):
         world.cluster = replace(world.cluster, bucket_defaults={"n_val": 1})
         await world.start_all()
@@ -147,11 +147,11 @@ def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("old_n", "new_n"), [(3, 4), (4, 3), (3, 5), (5, 3)])
-def test_strict_majorities_spare_a_node_while_n_val_changes(old_n, new_n):
+def test_strict_majorities_tolerate_one_failure_while_n_val_changes(old_n, new_n):
     async def scenario(world):
         await world.start_all()
         await world.wait_until_healthy()
-        world.crash("n5")  # so the move does not end
+        world.crash("n5")  # prevents the move from finishing
         await world.call("n1", lambda node: node.bucket_properties.change(B, {"n_val": new_n}))
         await asyncio.sleep(5)
         n, count = majority(world, "n1")
@@ -164,7 +164,7 @@ def test_strict_majorities_spare_a_node_while_n_val_changes(old_n, new_n):
     in_world(1, WorldOptions(nodes=5, cluster=cluster), scenario)
 
 
-def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
+def test_status_is_unsettled_between_n_val_change_and_its_move():
     async def change(node):
         assert (await node.rebalancing.plans.status()).is_settled
         await node.bucket_properties.change(Bucket(b"default", b"b"), {"n_val": 4})
@@ -183,7 +183,7 @@ def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
 
 
 @pytest.mark.slow
-def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
+def test_listing_is_complete_across_two_n_val_changes():
     async def scenario(world):
         async def resize(n):
             await world.call("n2", lambda node: node.bucket_properties.change(B, {"n_val": n}))
@@ -210,7 +210,7 @@ def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["keys", "buckets"])
-def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_as_deleted(what):
+def test_listing_rechecks_deleted_keys_on_new_replicas_after_n_val_changes(what):
     names = [name.encode() for name in KEYS]
     keys = [Key(b"t", BUCKET if what == "keys" else name, name) for name in names]
     value, tombstone = (encode_value(Value(body=b"", deleted=gone)) for gone in (False, True))

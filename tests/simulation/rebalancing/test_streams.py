@@ -1,4 +1,4 @@
-"""A partition moves in pages of the disk, and its old copies are dropped by their index."""
+"""Partitions are streamed in disk pages, and old copies are dropped using the index."""
 
 import asyncio
 from dataclasses import replace
@@ -53,7 +53,7 @@ def copied(world):
 
 
 @pytest.mark.slow
-def test_a_new_replica_gets_each_key_once_and_asks_for_none_by_name(asked):
+def test_new_replica_streams_each_key_once_without_fetching_by_name(asked):
     async def scenario(world):
         await filled(world)
         await grown(world)
@@ -67,7 +67,7 @@ def test_a_new_replica_gets_each_key_once_and_asks_for_none_by_name(asked):
 
 
 @pytest.mark.slow
-def test_a_stream_goes_on_after_a_crash_where_it_was(asked):
+def test_stream_resumes_after_crash(asked):
     async def scenario(world):
         await filled(world)
         await world.start(world.add_machine())
@@ -83,7 +83,7 @@ def test_a_stream_goes_on_after_a_crash_where_it_was(asked):
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_a_stream_gets_through_a_link_that_is_too_slow_for_large_pages(asked, monkeypatch):
+def test_stream_completes_on_link_too_slow_for_large_pages(asked, monkeypatch):
     def too_slow(request):
         if type(request) is ReadRange and request.bytes_max > range_streamer.PAGE_BYTES_MIN:
             asked[PeerLost] += 1
@@ -102,7 +102,7 @@ def test_a_stream_gets_through_a_link_that_is_too_slow_for_large_pages(asked, mo
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_large_states_long_keys_and_what_one_source_cannot_read_arrive_too():
+def test_move_copies_large_states_long_keys_and_keys_damaged_on_one_source():
     large, keys = KEYS[:6], [*KEYS[:20], *(key_of(f"{'k' * 600}{n}") for n in range(100))]
 
     async def scenario(world):
@@ -120,7 +120,7 @@ def test_large_states_long_keys_and_what_one_source_cannot_read_arrive_too():
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_a_cluster_at_level_1_moves_and_drops_with_the_messages_of_that_level(asked):
+def test_move_at_level_1_uses_only_level_1_messages(asked):
     def as_release_0_1_0(request):
         return ReadDigests(request.keys[:32]) if type(request) is ReadDigests else request
 
@@ -135,7 +135,7 @@ def test_a_cluster_at_level_1_moves_and_drops_with_the_messages_of_that_level(as
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dropped(monkeypatch):
+def test_orphan_written_during_page_confirmation_is_not_lost(monkeypatch):
     confirmed_by, late = orphans.OrphanCleaner._confirmed_by, state(B, b"late")
     written = set()
 
@@ -150,7 +150,7 @@ def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dro
         return confirmed
 
     async def scenario(world):
-        world.machines["n3"].level_max = 3  # no root confirms a partition
+        world.machines["n3"].level_max = 3  # too old to confirm a partition by its root hash
         await filled(world, KEYS[:40])
         await grown(world)
         await all_in_place(world, KEYS[:40])
@@ -161,7 +161,7 @@ def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dro
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
+def test_stream_skips_bucket_that_node_does_not_replicate():
     lone, later = ([key._replace(bucket=name) for key in KEYS[:20]] for name in (b"a", b"c"))
 
     async def scenario(world):
@@ -189,9 +189,7 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pages_before", [0, 1])
-def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
-    monkeypatch, pages_before
-):
+def test_orphan_written_during_range_drop_is_not_lost(monkeypatch, pages_before):
     step, written = ("_is_confirmed", "_dropped")[pages_before], []
     right = getattr(orphans.OrphanCleaner, step)
 
@@ -219,7 +217,7 @@ def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
 
 
 @pytest.mark.slow
-def test_a_root_does_not_confirm_a_write_whose_commit_fails():
+def test_root_digest_does_not_confirm_write_whose_commit_fails():
     async def write_and_ask(node):
         node.stores.objects.merge(key := encode_key(KEYS[0]), V, lambda _error: None)
         answer = asyncio.get_running_loop().create_future()

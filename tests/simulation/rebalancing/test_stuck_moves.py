@@ -1,4 +1,4 @@
-"""Moves and refills that meet full disks, changed settings or dead nodes: they end, or say why."""
+"""Moves and rebuilds finish or report why not, despite full disks, new settings or dead nodes."""
 
 import asyncio
 import contextlib
@@ -62,7 +62,7 @@ def fill(world, names):
 # -- full disks ----------------------------------------------------------------------------------
 
 
-def test_full_nodes_go_on_answering_while_a_node_joins():
+def test_full_nodes_serve_reads_while_a_node_joins():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
@@ -76,11 +76,11 @@ def test_full_nodes_go_on_answering_while_a_node_joins():
 
 
 @pytest.mark.slow
-def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
+def test_new_node_frees_space_in_full_cluster_with_missed_writes():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS + [key_of(f"more{number}") for number in range(400)])
-        for name in world.names:  # the last one with space takes these alone
+        for name in world.names:  # only this node has space for the next writes
             fill(world, world.names)
             world.machines[name].disk.bytes_max = 2**40
             for number in range(32):
@@ -98,7 +98,7 @@ def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
     in_world(1, replace(THREE, settings=no_hints), scenario, excused=FULL_DISK)
 
 
-def test_a_move_ends_although_refused_writes_keep_the_trees_of_full_nodes_from_loading():
+def test_move_finishes_while_source_trees_are_unloaded():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
@@ -115,7 +115,7 @@ def test_a_move_ends_although_refused_writes_keep_the_trees_of_full_nodes_from_l
     in_world(1, replace(THREE, settings=no_repair), scenario)
 
 
-def test_a_join_that_nobody_can_store_a_vote_for_names_the_disk():
+def test_join_reports_full_disk_if_no_vote_can_be_stored():
     async def scenario(world):
         await world.start_all()
         for machine in world.machines.values():
@@ -129,7 +129,7 @@ def test_a_join_that_nobody_can_store_a_vote_for_names_the_disk():
     in_world(1, THREE, scenario)
 
 
-def test_a_node_without_free_space_for_its_share_is_taken_in_only_once_it_has_it():
+def test_node_is_admitted_only_with_enough_free_space():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
@@ -148,7 +148,7 @@ def test_a_node_without_free_space_for_its_share_is_taken_in_only_once_it_has_it
 # -- leaving -------------------------------------------------------------------------------------
 
 
-def test_a_leaver_hands_over_the_keys_of_a_type_that_was_dropped_from_the_settings():
+def test_leaving_node_hands_over_keys_of_unconfigured_bucket_type():
     async def scenario(world):
         await world.start_all()
         keys = [key_of(f"old/k{number}") for number in range(20)]
@@ -167,7 +167,7 @@ def test_a_leaver_hands_over_the_keys_of_a_type_that_was_dropped_from_the_settin
     in_world(1, replace(FOUR, cluster=with_type), scenario)
 
 
-def test_a_leaver_names_the_node_that_does_not_confirm_its_copies():
+def test_leaving_node_reports_primary_that_does_not_confirm_copies():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
@@ -180,10 +180,10 @@ def test_a_leaver_names_the_node_that_does_not_confirm_its_copies():
     in_world(1, FOUR, scenario)
 
 
-# -- another n_val -------------------------------------------------------------------------------
+# -- changing n_val ------------------------------------------------------------------------------
 
 
-def test_a_refill_brings_all_keys_back_although_n_val_is_lowered_meanwhile():
+def test_refill_restores_all_keys_if_n_val_is_lowered_meanwhile():
     async def scenario(world):
         await world.start_all()
         split(world, ["n3"], ["n1", "n2"])
@@ -203,10 +203,10 @@ def test_a_refill_brings_all_keys_back_although_n_val_is_lowered_meanwhile():
 
 
 @pytest.mark.slow
-def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
+def test_majority_writes_survive_two_node_losses_while_n_val_rises():
     async def scenario(world):
         await world.start_all()
-        for node in world.running_nodes():  # copying takes long, as with much data
+        for node in world.running_nodes():  # slow down copying, as with a large data set
             node.maintenance.puller.pause = lambda *_: asyncio.sleep(5)
         await set_n_val(world, 5)
         await until(

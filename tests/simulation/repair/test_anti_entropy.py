@@ -1,4 +1,4 @@
-"""Replicas that differ are found and repaired, with nobody reading and no hint delivered."""
+"""Anti-entropy finds and repairs differing replicas, without read repair or hinted handoff."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -35,7 +35,7 @@ ALONE = NodeConfig(
     hinted_handoff=False,
     read_repair=False,
 )
-"""Nothing repairs but anti-entropy."""
+"""Settings in which anti-entropy is the only repair mechanism."""
 
 THREE = WorldOptions(settings=ALONE)
 FOUR = replace(THREE, nodes=4)
@@ -57,7 +57,7 @@ async def put_all(
 
 
 def differing(world: World, names: Iterable[Key], n: int = 3) -> list[str]:
-    """Keys that their primaries hold in different states, or that others hold."""
+    """The keys whose primaries hold different states, or that non-primaries hold."""
     found = []
     for key in names:
         copies = {name: copy for name, (copy, _) in held(world, key).items() if copy is not None}
@@ -77,7 +77,7 @@ def counted(world: World, count: Callable[[Node], int]) -> int:
 
 
 def moved(world: World) -> int:
-    """How many keys comparisons have repaired."""
+    """The number of keys that anti-entropy has repaired."""
     return sum(
         node.stats.counters.exchange_keys_pulled + node.stats.counters.exchange_keys_pushed
         for node in world.running_nodes()
@@ -89,7 +89,7 @@ def repaired(world: World, name: str) -> object:
 
 
 async def compared(world: World) -> None:
-    """Wait until every node has compared itself with every other since now."""
+    """Wait until every node has run a new comparison with every other node."""
     before = {node.view.me: node.stats.counters.exchanges for node in world.running_nodes()}
     rounds = len(before)
     await until(
@@ -108,7 +108,7 @@ async def set_n(world: World, n: int) -> None:
 
 
 async def scrub(world: World, name: str) -> None:
-    """Read all that a node holds, now."""
+    """Scrub all of a node's partitions now."""
 
     async def everything(node: Node) -> None:
         for partition in range(world.options.partitions):
@@ -124,14 +124,14 @@ async def report(world: World, at: str = "n1", keys_max: int = 100) -> Divergenc
 
 
 async def told_equal(world: World) -> None:
-    """Wait until a report finds nothing; a node that just returned is silent at first."""
+    """Wait until a report finds no differences. A node that just returned is silent at first."""
     async with asyncio.timeout(HEALED_S):
         while not (await report(world)).equal:
             pass
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_wiped_replica_is_whole_again_without_reads_and_hints(seed: int) -> None:
+def test_wiped_replica_is_restored_without_reads_or_hints(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(300)
@@ -142,7 +142,7 @@ def test_a_wiped_replica_is_whole_again_without_reads_and_hints(seed: int) -> No
         await healed(world, names)
         await until(
             lambda: world.node("n2").stores.refill.has_all_data, within_s=5
-        )  # it counts then
+        )  # only then do its replies count
         counters = world.node("n2").stats.counters
         assert counters.exchange_keys_pulled + counters.vnode_puts >= len(names)
 
@@ -150,7 +150,7 @@ def test_a_wiped_replica_is_whole_again_without_reads_and_hints(seed: int) -> No
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_replica_that_missed_writes_is_healed_without_its_hints(seed: int) -> None:
+def test_missed_writes_are_repaired_without_hints(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(60)
@@ -165,7 +165,7 @@ def test_a_replica_that_missed_writes_is_healed_without_its_hints(seed: int) -> 
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_writes_on_both_sides_of_a_cut_end_as_siblings_on_both(seed: int) -> None:
+def test_writes_on_both_sides_of_partition_become_siblings(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(30)
@@ -186,7 +186,7 @@ def test_writes_on_both_sides_of_a_cut_end_as_siblings_on_both(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_after_convergence_comparisons_move_nothing(seed: int) -> None:
+def test_converged_replicas_exchange_no_keys(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(50)
@@ -207,7 +207,7 @@ def test_after_convergence_comparisons_move_nothing(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_rot_that_nobody_read_is_repaired_from_the_other_replicas(seed: int) -> None:
+def test_unread_corrupt_records_are_repaired_from_other_replicas(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(40)
@@ -227,7 +227,7 @@ def test_rot_that_nobody_read_is_repaired_from_the_other_replicas(seed: int) -> 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_rotten_value_is_not_served_and_is_repaired_after_it_was_met(seed: int) -> None:
+def test_corrupt_value_is_not_served_and_is_repaired_after_read(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         [name] = names = keys(1)
@@ -244,7 +244,7 @@ def test_a_rotten_value_is_not_served_and_is_repaired_after_it_was_met(seed: int
 
 
 @pytest.mark.parametrize("n", [1, 2, 4])
-def test_keys_of_buckets_with_other_numbers_of_replicas_are_healed_too(n: int) -> None:
+def test_buckets_with_non_default_n_val_are_repaired(n: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await set_n(world, n)
@@ -264,7 +264,7 @@ def test_keys_of_buckets_with_other_numbers_of_replicas_are_healed_too(n: int) -
     in_world(1, FOUR, scenario)
 
 
-def test_a_bucket_that_gets_more_replicas_has_them_all_in_the_end_and_gives_them_back() -> None:
+def test_replicas_follow_raised_and_lowered_n_val() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(40)
@@ -278,7 +278,7 @@ def test_a_bucket_that_gets_more_replicas_has_them_all_in_the_end_and_gives_them
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) -> None:
+def test_joining_node_receives_keys_and_old_replicas_drop_them(seed: int) -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
         await world.wait_until_healthy()
@@ -289,7 +289,7 @@ def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) 
         assert differing(world, names)
         await healed(world, names)
         assert counted(world, lambda node: node.stats.counters.orphans_handed_over) > 0
-        # As actors are drawn anew for what they gave away, nothing they write now is lost.
+        # The old replicas switch to new actors after the handover, so new writes are not lost.
         await put_all(world, names, "y", ALL)
         await healed(world, names)
 
@@ -297,7 +297,7 @@ def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) 
 
 
 @pytest.mark.slow
-def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> None:
+def test_orphans_written_during_handover_are_not_lost() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
         await world.wait_until_healthy()
@@ -306,7 +306,7 @@ def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> N
         await world.start("n4")
         begun_s = world.loop.time()
         rounds = 0
-        # Blind writes, and each is a sibling: whatever is lost is missed in the end.
+        # Each blind write becomes a sibling, so the final check detects any lost write.
         while world.loop.time() < begun_s + 20:
             at = world.names[rounds % 3]
             await put_all(world, names, f"y{rounds}", SOME, at=at)
@@ -324,7 +324,7 @@ def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> N
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_share_of_a_node_that_was_removed_goes_to_the_others(seed: int) -> None:
+def test_removed_nodes_keys_are_replicated_to_remaining_nodes(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(100)
@@ -345,7 +345,7 @@ FULL_DISK = {"a write could not be stored", "a fact could not be written down"}
 
 
 async def orphans_at(world: World, name: str) -> list[Key]:
-    """Keys that a node holds by the ring of before."""
+    """Store keys on a node that is not their replica, as if left over from an earlier ring."""
     node = world.node(name)
     names = [key for key in keys(200) if primaries(node, key, 1) != [name]]
     await world.call(name, lambda node: hold(node, names))
@@ -353,7 +353,7 @@ async def orphans_at(world: World, name: str) -> list[Key]:
 
 
 async def hold(node: Node, names: Iterable[Key]) -> None:
-    """Store keys at one node alone."""
+    """Store keys on one node only."""
     value = encode_value(Value(body=b"x"))
     state = encode_siblings(EMPTY.write(Actor(b"actor--a"), value, {}, 0))
     for key in names:
@@ -362,7 +362,7 @@ async def hold(node: Node, names: Iterable[Key]) -> None:
         assert await stored is None
 
 
-def test_a_node_tells_of_its_orphans_until_the_last_is_dropped():
+def test_orphan_gauge_is_positive_until_last_orphan_is_dropped():
     async def scenario(world):
         await world.start_all()
         (gauge,) = world.node("n1").maintenance.orphans.metrics()
@@ -376,7 +376,7 @@ def test_a_node_tells_of_its_orphans_until_the_last_is_dropped():
 
 
 async def damaged_orphan(world):
-    """A key of which n1 is no replica, and has found its record damaged."""
+    """Create an orphan on n1 whose record n1 has found to be damaged, and return its key."""
     await world.start_all()
     node = world.node("n1")
     key = next(key for key in keys(50) if "n1" not in primaries(node, key, 3))
@@ -392,7 +392,7 @@ async def read(objects, key):
     return objects.get(encode_key(key))
 
 
-def test_a_damaged_orphan_is_dropped_since_no_replica_will_repair_it():
+def test_damaged_orphan_is_dropped():
     async def scenario(world):
         await damaged_orphan(world)
         await until(lambda: not world.node("n1").stores.objects.has_lost_records, within_s=60)
@@ -401,7 +401,7 @@ def test_a_damaged_orphan_is_dropped_since_no_replica_will_repair_it():
     in_world(1, FOUR, scenario)
 
 
-def test_a_write_that_is_replacing_a_damaged_orphan_is_not_dropped_with_it():
+def test_dropping_damaged_orphan_keeps_concurrent_write():
     async def write_and_drop(node, key):
         writing = asyncio.ensure_future(hold(node, [key]))
         await asyncio.sleep(0)
@@ -416,7 +416,7 @@ def test_a_write_that_is_replacing_a_damaged_orphan_is_not_dropped_with_it():
     in_world(1, FOUR, scenario)
 
 
-def test_orphans_that_one_node_cannot_take_keep_no_others_waiting() -> None:
+def test_full_primary_does_not_block_other_orphans() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = await orphans_at(world, "n1")
@@ -431,7 +431,7 @@ def test_orphans_that_one_node_cannot_take_keep_no_others_waiting() -> None:
     in_world(1, LONE, scenario, excused=FULL_DISK)
 
 
-def test_an_orphan_that_cannot_travel_keeps_no_others_waiting(
+def test_unsendable_orphan_does_not_block_other_orphans(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     give = orphans.send_state
@@ -448,7 +448,7 @@ def test_an_orphan_that_cannot_travel_keeps_no_others_waiting(
         await world.start_all()
         names = await orphans_at(world, "n1")
         ring = world.node("n1").ring
-        # Of every partition one.
+        # One key from each partition.
         of_each = {ring.partition_of(encode_key(key)): key for key in names}
         stuck.update(encode_key(key) for key in of_each.values())
         others = [key for key in names if encode_key(key) not in stuck]
@@ -460,7 +460,7 @@ def test_an_orphan_that_cannot_travel_keeps_no_others_waiting(
     in_world(1, LONE, scenario)
 
 
-def test_an_orphan_repairs_the_only_replica_that_cannot_read_its_own() -> None:
+def test_orphan_repairs_corrupt_only_replica() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         [key, *_] = names = (await orphans_at(world, "n1"))[:1]
@@ -475,7 +475,7 @@ def test_an_orphan_repairs_the_only_replica_that_cannot_read_its_own() -> None:
     in_world(1, LONE, scenario)
 
 
-def test_a_node_whose_disk_is_full_still_gives_what_it_has_and_counts_what_it_cannot_take() -> None:
+def test_node_with_full_disk_pushes_keys_and_counts_failed_pulls() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         given, lacking = keys(60, "given"), keys(200, "lacking")
@@ -493,7 +493,7 @@ def test_a_node_whose_disk_is_full_still_gives_what_it_has_and_counts_what_it_ca
 
 
 @pytest.mark.slow
-def test_orphans_stay_while_one_of_their_replicas_is_away() -> None:
+def test_orphans_are_kept_while_a_replica_is_down() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
         await world.wait_until_healthy()
@@ -513,7 +513,7 @@ def test_orphans_stay_while_one_of_their_replicas_is_away() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_divergence_names_the_keys_that_differ_and_who_holds_what(seed: int) -> None:
+def test_divergence_reports_differing_keys_with_digests_per_node(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(30)
@@ -541,7 +541,7 @@ def test_divergence_names_the_keys_that_differ_and_who_holds_what(seed: int) -> 
     in_world(seed, replace(THREE, settings=still), scenario)
 
 
-def test_divergence_does_not_count_a_write_that_a_full_disk_is_about_to_refuse() -> None:
+def test_divergence_does_not_count_uncommitted_write_on_full_disk() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await told_equal(world)
@@ -554,7 +554,7 @@ def test_divergence_does_not_count_a_write_that_a_full_disk_is_about_to_refuse()
     in_world(1, replace(THREE, commit_s=(0.2, 0.2)), scenario, excused=FULL_DISK)
 
 
-def test_divergence_names_a_replica_that_cannot_read_a_differing_key() -> None:
+def test_divergence_reports_replica_with_unreadable_key_as_silent() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await put_all(world, keys(1), "x")
@@ -573,7 +573,7 @@ def test_divergence_names_a_replica_that_cannot_read_a_differing_key() -> None:
 
 
 @pytest.mark.slow
-def test_divergence_does_not_take_writes_under_way_for_differences() -> None:
+def test_divergence_ignores_in_flight_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(5)

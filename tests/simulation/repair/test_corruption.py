@@ -1,4 +1,4 @@
-"""Records that rot are noticed, never served, and repaired from other replicas."""
+"""Corrupt records are detected, never served, and repaired from other replicas."""
 
 import asyncio
 from collections.abc import Iterable
@@ -40,7 +40,9 @@ ALONE = WriteQuorum(n=3, w=1, sloppy=False)
     ids=["objects", "trees", "both"],
 )
 @pytest.mark.parametrize("restarts", [False, True])
-def test_what_rots_is_repaired_without_a_client(tables: Iterable[Table], restarts: bool) -> None:
+def test_corruption_is_repaired_without_client_requests(
+    tables: Iterable[Table], restarts: bool
+) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for key in KEYS:
@@ -65,7 +67,7 @@ def test_what_rots_is_repaired_without_a_client(tables: Iterable[Table], restart
     [[Table.HINTS], [Table.HINT_ORDER], [Table.HINTS, Table.HINT_ORDER]],
     ids=["hints", "rows", "both"],
 )
-def test_hints_that_rot_are_accounted_for_and_hide_no_others(tables: Iterable[Table]) -> None:
+def test_corrupt_hints_are_accounted_for_and_do_not_hide_others(tables: Iterable[Table]) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         world.crash("n3")
@@ -92,7 +94,7 @@ def storage_key_in(world: World, key: Key) -> bytes:
     return storage_key_of(partition.to_bytes(2, "big"), encoded)
 
 
-def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
+def test_replica_with_corrupt_record_does_not_reply_not_found() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
@@ -112,7 +114,7 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
     in_world(1, WorldOptions(settings=settings), scenario)
 
 
-def test_a_record_that_an_older_copy_has_replaced_counts_only_after_all_primaries_have_answered():
+def test_record_repaired_from_older_copy_counts_only_after_verification():
     async def scenario(world):
         key, strict = KEYS[0], ReadQuorum(n=3, r=2, sloppy=False)
         await world.start_all()
@@ -140,7 +142,7 @@ def test_a_record_that_an_older_copy_has_replaced_counts_only_after_all_primarie
 
 
 async def written_to_n1_alone(world, key, value, **options):
-    """n2 and n3 are down afterwards, and n1 has the value in its copy and in hints."""
+    """Write while n2 and n3 are down, so that only n1 has the value, in its copy and in hints."""
     await world.start_all()
     world.crash("n2")
     world.crash("n3")
@@ -148,7 +150,7 @@ async def written_to_n1_alone(world, key, value, **options):
     await until(lambda: len(hints(world, key)) == 2, within_s=10)
 
 
-def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_written():
+def test_damaged_only_copy_fails_r_all_reads_until_overwritten():
     async def scenario(world):
         key, of_all = KEYS[0], ReadQuorum(n=3, r=3, sloppy=False)
         await written_to_n1_alone(world, key, "alone")
@@ -165,7 +167,7 @@ def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_writte
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_copy():
+def test_overwrite_of_damaged_copy_supersedes_value_in_hint():
     async def scenario(world):
         key = KEYS[0]
         await written_to_n1_alone(world, key, "old", conflicts=Conflicts.LATEST)
@@ -179,7 +181,7 @@ def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_cop
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_record_whose_key_rots_costs_no_write() -> None:
+def test_corrupt_storage_key_does_not_lose_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
@@ -204,7 +206,7 @@ async def verified(world, name):
 
 
 def rot(world: World, name: str, tables: Iterable[Table]) -> None:
-    """Let a bit flip in every record of these tables."""
+    """Flip a bit in every record of these tables."""
     rng = world.rng("rot")
     disk = world.machines[NodeId(name)].disk
     for table in tables:

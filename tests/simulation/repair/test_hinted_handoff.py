@@ -1,4 +1,4 @@
-"""Hints alone: no read repair and no anti-entropy, so whatever arrives was handed over."""
+"""Hinted handoff in isolation: read repair and anti-entropy are disabled."""
 
 import asyncio
 from collections.abc import Sequence
@@ -45,17 +45,17 @@ W2 = WriteQuorum(n=3, w=2)
 STRICT = WriteQuorum(n=3, w=2, sloppy=False)
 
 QUOTA_BYTES = 3_000
-"""For some thirty small hints."""
+"""Enough for about thirty small hints."""
 
 SMALL_QUOTA = replace(FIVE, settings=replace(ALONE, hints_bytes_max=QUOTA_BYTES, anti_entropy=True))
-"""With anti-entropy, as some hints are refused."""
+"""Anti-entropy is enabled here, because some hints are rejected."""
 
 KEYS = [key_of(f"k{number}") for number in range(200)]
-MANY = [key_of(f"m{number}") for number in range(800)]  # more than go out at once
+MANY = [key_of(f"m{number}") for number in range(800)]  # more than one delivery batch
 
 
 async def write(world: World, keys: Sequence[Key], quorum: WriteQuorum = W2) -> None:
-    """Write each key at the node that is its turn."""
+    """Write the keys through the running nodes, round robin."""
     up = [node.view.me for node in world.running_nodes()]
     await asyncio.gather(
         *(
@@ -66,11 +66,11 @@ async def write(world: World, keys: Sequence[Key], quorum: WriteQuorum = W2) -> 
 
 
 async def without(world: World, name: str, keys: Sequence[Key] = KEYS) -> None:
-    """Write keys while a node is down and known to be."""
+    """Write keys after a node has crashed and its failure has been detected."""
     world.crash(name)
     await asyncio.sleep(NOTICED_S)
     await write(world, keys)
-    await asyncio.sleep(1)  # what was acknowledged by two is on its way to the third
+    await asyncio.sleep(1)  # let writes acknowledged by two nodes reach the third
 
 
 def hints_for(world: World, target: str) -> int:
@@ -89,7 +89,7 @@ def hints_at(world: World, name: str) -> float:
 
 
 def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
-    """Primaries that do not have what was written."""
+    """The primaries that are missing a written key."""
     found = []
     for key in keys:
         copies = held(world, key)
@@ -107,7 +107,7 @@ def hints_bytes(world: World) -> list[float]:
 
 
 def total(world: World, name: str) -> float:
-    """A metric of all running nodes together."""
+    """The sum of a metric over all running nodes."""
     return sum(values_by_name(node.metrics)[name] for node in world.running_nodes())
 
 
@@ -121,7 +121,7 @@ def hints_for_anyone(world: World) -> int:
     return sum(hints_for(world, name) for name in world.names)
 
 
-def test_all_that_was_written_meanwhile_arrives_without_a_read() -> None:
+def test_missed_writes_are_delivered_without_reads() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
@@ -135,7 +135,7 @@ def test_all_that_was_written_meanwhile_arrives_without_a_read() -> None:
 
 
 @pytest.mark.slow
-def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> None:
+def test_holder_delivers_hints_if_it_restarts_after_target() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
@@ -153,7 +153,7 @@ def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> Non
 
 
 @pytest.mark.slow
-def test_a_target_that_dies_in_the_middle_gets_the_rest_when_it_is_back() -> None:
+def test_delivery_resumes_after_target_crashes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5", MANY)
@@ -171,7 +171,7 @@ def test_a_target_that_dies_in_the_middle_gets_the_rest_when_it_is_back() -> Non
 
 
 @pytest.mark.slow
-def test_a_holder_that_dies_in_the_middle_delivers_the_rest_when_it_is_back() -> None:
+def test_delivery_resumes_after_holder_crashes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5", MANY)
@@ -189,8 +189,8 @@ def test_a_holder_that_dies_in_the_middle_delivers_the_rest_when_it_is_back() ->
     in_world(1, SLOW_DISKS, scenario)
 
 
-def test_a_node_that_missed_only_messages_is_made_good_too() -> None:
-    """It can be reached all the time by some: not all holders see it return."""
+def test_hints_are_delivered_after_partial_partition() -> None:
+    """Some nodes can reach the target throughout, so not all hint holders see it return."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -208,7 +208,7 @@ def test_a_node_that_missed_only_messages_is_made_good_too() -> None:
 # -- the coordinator's own hints -------------------------------------------------------------------
 
 
-def test_with_three_nodes_the_coordinator_remembers_for_the_one_that_is_away() -> None:
+def test_coordinator_stores_hints_when_there_is_no_stand_in() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n3")
@@ -219,7 +219,7 @@ def test_with_three_nodes_the_coordinator_remembers_for_the_one_that_is_away() -
     in_world(1, THREE, scenario)
 
 
-def test_a_primary_whose_failure_is_not_noticed_yet_is_remembered_as_well() -> None:
+def test_hints_are_stored_before_failure_is_detected() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         world.crash("n3", silent=True)
@@ -232,7 +232,7 @@ def test_a_primary_whose_failure_is_not_noticed_yet_is_remembered_as_well() -> N
     in_world(1, THREE, scenario)
 
 
-def test_a_strict_write_is_remembered_and_no_hint_counts_for_it() -> None:
+def test_strict_write_stores_hint_that_does_not_count_towards_quorum() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
@@ -254,7 +254,7 @@ def test_a_strict_write_is_remembered_and_no_hint_counts_for_it() -> None:
 
 
 @pytest.mark.parametrize("sloppy", [True, False])
-def test_hints_never_count_for_more_nodes_than_there_are(sloppy: bool) -> None:
+def test_hints_on_one_node_count_as_one_ack(sloppy: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         world.crash("n2")
@@ -273,8 +273,8 @@ def test_hints_never_count_for_more_nodes_than_there_are(sloppy: bool) -> None:
 
 
 @pytest.mark.slow
-def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_space() -> None:
-    """All replicas of some keys are away, and more is written than there is space for."""
+def test_hint_that_may_be_only_copy_is_kept_when_quota_is_full() -> None:
+    """All replicas of some keys are down, and the writes exceed the hint quota."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -302,8 +302,8 @@ def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_space() -> Non
     in_world(1, SMALL_QUOTA, scenario)
 
 
-def test_a_write_that_needs_the_space_of_a_full_coordinator_is_not_begun() -> None:
-    """All replicas of some keys are away, and two nodes are left: W needs both."""
+def test_write_fails_early_if_coordinator_hint_quota_is_full() -> None:
+    """All replicas of some keys are down, and W needs both of the remaining nodes."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -344,8 +344,8 @@ def test_a_write_that_needs_the_space_of_a_full_coordinator_is_not_begun() -> No
 
 
 @pytest.mark.slow
-def test_hints_that_others_hold_give_way_to_those_that_nobody_has() -> None:
-    """One replica is away for long; later the two others are as well."""
+def test_redundant_hints_expire_to_make_room_for_unique_ones() -> None:
+    """One replica is down for a long time; later the other two fail as well."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -370,7 +370,7 @@ def test_hints_that_others_hold_give_way_to_those_that_nobody_has() -> None:
 
 
 @pytest.mark.slow
-def test_hints_that_are_too_old_go_once_all_other_replicas_hold_what_they_say() -> None:
+def test_old_hints_expire_once_other_replicas_have_the_write() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
@@ -386,7 +386,7 @@ def test_hints_that_are_too_old_go_once_all_other_replicas_hold_what_they_say() 
 
 
 @pytest.mark.slow
-def test_a_hint_stays_however_old_while_another_replica_is_away_too() -> None:
+def test_old_hint_is_kept_while_another_replica_is_down() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
@@ -412,8 +412,8 @@ def test_a_hint_stays_however_old_while_another_replica_is_away_too() -> None:
 
 
 @pytest.mark.slow
-def test_writes_that_join_one_hint_cannot_outgrow_a_key_together() -> None:
-    """Each is coordinated by another node; the last by one that keeps no hint of the key."""
+def test_merged_hint_cannot_exceed_siblings_max() -> None:
+    """The last write is coordinated by a node that holds no hint for the key."""
 
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -445,7 +445,7 @@ def test_writes_that_join_one_hint_cannot_outgrow_a_key_together() -> None:
 
 
 @pytest.mark.slow
-def test_a_hint_that_its_target_refuses_does_not_keep_a_deleted_key() -> None:
+def test_rejected_hint_does_not_block_tombstone_collection() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
@@ -471,11 +471,11 @@ def test_a_hint_that_its_target_refuses_does_not_keep_a_deleted_key() -> None:
 
 
 @pytest.mark.slow
-def test_hints_taken_while_the_wall_clock_was_slow_are_delivered_when_it_is_set_right() -> None:
+def test_hints_do_not_expire_when_slow_wall_clock_is_corrected() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for name in world.names:
-            world.set_clock(name, -30 * 86_400_000)  # no battery: it begins where it was built
+            world.set_clock(name, -30 * 86_400_000)  # a clock without a battery starts in the past
         await without(world, "n5")
         stored = hints_for(world, "n5")
         for name in world.names:
@@ -490,7 +490,7 @@ def test_hints_taken_while_the_wall_clock_was_slow_are_delivered_when_it_is_set_
 
 
 @pytest.mark.slow
-def test_hints_are_kept_but_not_delivered_where_handoff_is_off() -> None:
+def test_hints_are_kept_but_not_delivered_when_handoff_is_disabled() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
@@ -505,7 +505,7 @@ def test_hints_are_kept_but_not_delivered_where_handoff_is_off() -> None:
 
 
 @pytest.mark.slow
-def test_hints_for_a_removed_node_go_to_those_who_hold_the_keys_now() -> None:
+def test_hints_for_removed_node_go_to_current_primaries() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
@@ -524,7 +524,7 @@ def test_hints_for_a_removed_node_go_to_those_who_hold_the_keys_now() -> None:
 # -- waiting ---------------------------------------------------------------------------------------
 
 
-def test_who_waits_for_hints_is_told_when_all_held_at_that_moment_are_gone() -> None:
+def test_wait_for_hints_returns_once_current_hints_are_delivered() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n3")
@@ -544,7 +544,7 @@ def test_who_waits_for_hints_is_told_when_all_held_at_that_moment_are_gone() -> 
     in_world(1, THREE, scenario)
 
 
-def test_a_clean_stop_loses_no_hint() -> None:
+def test_clean_stop_does_not_lose_hints() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n3")
@@ -559,7 +559,7 @@ def test_a_clean_stop_loses_no_hint() -> None:
     in_world(1, THREE, scenario)
 
 
-def test_a_clean_stop_finishes_hints_that_wait_for_the_disk() -> None:
+def test_clean_stop_commits_pending_hints() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         world.crash("n3")
@@ -567,7 +567,8 @@ def test_a_clean_stop_finishes_hints_that_wait_for_the_disk() -> None:
         writing = []
         for key in KEYS[:3]:
             writing.append(asyncio.ensure_future(put(world, "n1", key, "x", W2)))
-            await asyncio.sleep(0.01)  # the first is on its way, the others gather behind it
+            # The first hint is being committed; the others queue behind it.
+            await asyncio.sleep(0.01)
         assert hints_at(world, "n1") == 0
         await world.stop("n1")
         await asyncio.gather(*writing, return_exceptions=True)

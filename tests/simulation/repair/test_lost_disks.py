@@ -1,4 +1,4 @@
-"""A node that lost its disk does not know what it held, and says so."""
+"""A node that lost its disk does not count towards read quorums until it is rebuilt."""
 
 import asyncio
 from dataclasses import replace
@@ -26,8 +26,8 @@ def cut(world, one, other):
 
 
 @pytest.mark.parametrize("before", ["", "old"])
-def test_what_is_held_after_a_lost_disk_is_no_vote(before):
-    """R + W > N: the read must show the write though one of its two copies is gone."""
+def test_wiped_node_does_not_count_towards_read_quorum(before):
+    """With R + W > N, a read must not miss the write even if one of its two copies is gone."""
 
     async def scenario(world):
         await world.start_all()
@@ -42,7 +42,7 @@ def test_what_is_held_after_a_lost_disk_is_no_vote(before):
         await put(world, wiped, KEY, "v", W2, context=context)
         world.crash(wiped)
         world.wipe(wiped)
-        world.crash(keeper)  # before it can tell anybody
+        world.crash(keeper)  # before it can repair the other replicas
         world.network.heal_all()
         await world.start(wiped)
         await asyncio.sleep(15)
@@ -58,7 +58,7 @@ def test_what_is_held_after_a_lost_disk_is_no_vote(before):
     in_world(1, WorldOptions(nodes=3, seeds=3, settings=settings), scenario)
 
 
-def test_without_anti_entropy_a_node_has_its_vote_at_once():
+def test_wiped_node_counts_immediately_without_anti_entropy():
     async def scenario(world):
         await world.start_all()
         wiped, *others = primaries(world.node("n1"), KEY)
@@ -72,7 +72,7 @@ def test_without_anti_entropy_a_node_has_its_vote_at_once():
     in_world(1, WorldOptions(nodes=3, settings=settings), scenario)
 
 
-def test_a_key_that_was_never_written_is_not_found_again_once_all_was_compared():
+def test_missing_key_reads_as_not_found_after_refill():
     async def scenario(world):
         await world.start_all()
         wiped, *others = primaries(world.node("n1"), KEY)
@@ -87,7 +87,7 @@ def test_a_key_that_was_never_written_is_not_found_again_once_all_was_compared()
 
 
 @pytest.mark.slow
-def test_what_is_not_compared_yet_is_remembered_over_a_restart():
+def test_pending_refill_survives_restart():
     async def scenario(world):
         await world.start_all()
         wiped, keeper, _ = primaries(world.node("n1"), KEY)
@@ -107,7 +107,7 @@ def test_what_is_not_compared_yet_is_remembered_over_a_restart():
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
-def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold():
+def test_new_and_restarted_nodes_do_not_need_refill():
     async def scenario(world):
         await world.start_all()
         assert all(node.stores.refill.has_all_data for node in world.running_nodes())
@@ -118,7 +118,7 @@ def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold(
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_node_that_starts_empty_uses_its_seeds_as_soon_as_it_has_joined():
+def test_wiped_node_reaches_seeds_as_soon_as_it_has_joined():
     async def scenario(world):
         await world.start_all()
         world.crash("n3")

@@ -1,4 +1,4 @@
-"""Missing data comes back in bulk: at a least rate, once, and with a report of how far it is."""
+"""Lost data is rebuilt in bulk: at a minimum rate, without duplicates, with progress reports."""
 
 import asyncio
 from dataclasses import replace
@@ -38,7 +38,7 @@ def options(**settings):
 
 @pytest.fixture
 def overloaded(monkeypatch):
-    """The pacers allow no more than beside clients whose requests are all too slow."""
+    """Hold the pacers at their minimum rate, as if all client requests were too slow."""
     monkeypatch.setattr(pacing, "RATE_START", pacing.RATE_MIN)
     monkeypatch.setattr(pacing, "RATE_MAX", pacing.RATE_MIN)
 
@@ -58,7 +58,7 @@ async def refill_s(world):
 
 @pytest.mark.usefixtures("overloaded")
 @pytest.mark.parametrize("rate", [0, RATE])
-def test_a_refill_has_its_least_rate_and_gets_each_key_about_once(rate):
+def test_refill_meets_minimum_rate_and_copies_each_key_about_once(rate):
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
@@ -71,7 +71,7 @@ def test_a_refill_has_its_least_rate_and_gets_each_key_about_once(rate):
     in_world(1, options(refill_bytes_per_s_min=rate), scenario)
 
 
-def test_a_refill_keeps_its_least_rate_on_busy_nodes_with_slow_disks(monkeypatch):
+def test_refill_meets_minimum_rate_on_busy_nodes_with_slow_disks(monkeypatch):
     monkeypatch.setattr(pacing, "LIGHT_REQUESTS_MAX", 0)
     huge, rate = state(A, bytes(100_000)), 3 * RATE
 
@@ -87,7 +87,7 @@ def test_a_refill_keeps_its_least_rate_on_busy_nodes_with_slow_disks(monkeypatch
 
 @pytest.mark.usefixtures("overloaded")
 @pytest.mark.parametrize("is_dead", [False, True])
-def test_a_move_has_the_least_rate_only_if_it_replaces_a_dead_node(is_dead):
+def test_move_has_minimum_rate_only_when_replacing_dead_node(is_dead):
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
@@ -103,7 +103,7 @@ def test_a_move_has_the_least_rate_only_if_it_replaces_a_dead_node(is_dead):
 
 
 @pytest.mark.usefixtures("overloaded")
-def test_the_health_report_tells_the_rate_and_the_time_left():
+def test_health_report_shows_refill_rate_and_remaining_time():
     async def report(world):
         health = await world.call("n1", lambda node: node.reports.health())
         [vitals] = [one.vitals for one in health.nodes if one.node == "n3"]
@@ -125,7 +125,7 @@ def test_the_health_report_tells_the_rate_and_the_time_left():
     in_world(1, options(refill_bytes_per_s_min=RATE), scenario)
 
 
-def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
+def test_refill_fetches_damaged_record_from_other_source():
     async def scenario(world):
         await filled(world)
         for first, name in enumerate(["n1", "n2"]):
@@ -141,10 +141,10 @@ def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
 
 
 @pytest.mark.usefixtures("overloaded")
-def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkeypatch):
+def test_anti_entropy_is_suspended_while_refill_compares_large_partitions(monkeypatch):
     monkeypatch.setattr(
         partition_copier, "partition_root_digest", lambda *_: 0
-    )  # roots differ beside writes
+    )  # roots differ during concurrent writes
     for module in (partition_inventory, partition_copier):
         monkeypatch.setattr(module, "PAGE_KEYS_MAX", 1)
 
@@ -158,7 +158,7 @@ def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkey
 
 
 @pytest.mark.usefixtures("overloaded")
-def test_a_refill_keeps_its_least_rate_if_a_source_lacks_some_keys():
+def test_refill_meets_minimum_rate_if_source_lacks_some_keys():
     async def scenario(world):
         await world.start_all()
         await hold(world, ["n1", "n3"], KEYS, LARGE)
@@ -169,7 +169,7 @@ def test_a_refill_keeps_its_least_rate_if_a_source_lacks_some_keys():
     in_world(1, replace(options(refill_bytes_per_s_min=10 * RATE), partitions=4), scenario)
 
 
-def test_a_refill_asks_for_no_flushed_key_by_name(monkeypatch, asked):
+def test_refill_does_not_fetch_flushed_keys_by_name(monkeypatch, asked):
     monkeypatch.setattr(sweeper, "PAUSE_S", 1000)  # as in the sweep of millions of keys
 
     async def scenario(world):
@@ -184,7 +184,7 @@ def test_a_refill_asks_for_no_flushed_key_by_name(monkeypatch, asked):
     in_world(1, options(), scenario)
 
 
-def test_a_refill_that_waits_for_a_node_holds_up_no_repair():
+def test_stalled_refill_does_not_block_anti_entropy():
     async def scenario(world):
         await filled(world, KEYS[1:50])
         await refill_begun(world)
@@ -196,7 +196,7 @@ def test_a_refill_that_waits_for_a_node_holds_up_no_repair():
     in_world(1, options(), scenario)
 
 
-def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(asked):
+def test_hints_are_batched_and_not_repeated_by_anti_entropy(asked):
     async def keep_hints(node):
         def keep(key):
             return await_commit(
@@ -219,7 +219,7 @@ def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(aske
     in_world(1, options(), scenario)
 
 
-def test_a_slow_source_gives_little_of_a_move():
+def test_move_copies_little_from_slow_source():
     slow_units = []
 
     def charge_copy_ms(units, _rate_min):

@@ -1,4 +1,4 @@
-"""A start restores the hash trees that a rebuild would give, and reads no index for that."""
+"""At startup, stored hash trees match a full rebuild, and load without reading the index."""
 
 import asyncio
 import random
@@ -34,7 +34,7 @@ def judged(seed):
 
 
 @pytest.mark.slow
-def test_kills_and_power_cuts_leave_the_trees_of_a_rebuild():
+def test_stored_trees_match_rebuild_after_crashes_and_power_failures():
     result = judged(1)
     assert result.violations == []
     for seen in "restored", "judged after a crash", "judged amid a checkpoint":
@@ -45,7 +45,7 @@ def test_kills_and_power_cuts_leave_the_trees_of_a_rebuild():
 @pytest.mark.parametrize(
     "bug", [tree_bugs.replay_drops_the_first_row, tree_bugs.snapshots_leave_out_the_index]
 )
-def test_the_rule_finds_a_planted_bug(bug):
+def test_trees_invariant_detects_planted_bug(bug):
     with bug():
         assert "trees" in {violation.rule for violation in judged(1).violations}
 
@@ -61,7 +61,7 @@ async def write_all(world, value):
     await until(lambda: not unsettled(world, KEYS) and not wrong_trees(world, KEYS), within_s=30)
 
 
-def test_nodes_store_their_trees_once_older_releases_are_locked_out_and_start_with_them():
+def test_trees_are_stored_after_upgrade_and_loaded_at_startup():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max, level_max = 5, machine.level_max

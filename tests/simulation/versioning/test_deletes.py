@@ -1,4 +1,4 @@
-"""Deleted keys: nothing brings them back, and they are collected when nothing can."""
+"""Deleted keys are never resurrected, and are collected once that is safe."""
 
 import asyncio
 import contextlib
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.simulation
 FIVE = WorldOptions(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0))
 
 UNHURRIED = with_slow_heartbeats(FIVE)
-"""For long stories in which no silence has to be noticed."""
+"""For long scenarios that do not depend on detecting a silent node."""
 
 HASTY = WorldOptions(
     cluster=ClusterConfig(stragglers_s_max=1.0),
@@ -35,7 +35,7 @@ HASTY = WorldOptions(
 
 SETTLING_S = 22.0
 COLLECTED_S = 60.0
-"""What is deleted everywhere is collected within this, with the first lot or with the second."""
+"""The time within which a fully replicated tombstone is collected, in the first or second pass."""
 
 NOTICED_S = 3.0
 
@@ -57,12 +57,12 @@ async def put_and_delete(world: World, at: str, key: Key = KEY) -> None:
 
 
 def rows(world: World, *tables: Table) -> int:
-    """What is on the disks of all machines."""
+    """The total number of rows in these tables on all machines."""
     return sum(machine.disk.count(table) for machine in world.machines.values() for table in tables)
 
 
 def reasons(world: World) -> set[str]:
-    """What the owners of tombstones say that these wait for."""
+    """The reasons that collectors report for tombstones that are still waiting."""
     reports = [node.maintenance.tombstones.report() for node in world.running_nodes()]
     return {wait.reason for report in reports for wait in report.waits}
 
@@ -87,7 +87,7 @@ def keys_at(world: World, first: list[NodeId]) -> Iterator[Key]:
 # -- collecting ----------------------------------------------------------------------------------
 
 
-def test_a_key_deleted_everywhere_is_collected_everywhere_and_its_space_is_free() -> None:
+def test_deleted_keys_are_collected_on_all_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         keys = [key_of(f"k{number}") for number in range(50)]
@@ -107,7 +107,7 @@ def test_a_key_deleted_everywhere_is_collected_everywhere_and_its_space_is_free(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("repair", ["read repair", "anti-entropy"])
-def test_repair_does_not_return_a_tombstone_to_the_replicas_that_collect_it_first(repair):
+def test_repair_does_not_restore_tombstone_during_collection(repair):
     async def scenario(world):
         await world.start_all()
         await put_and_delete(world, "n1")
@@ -127,7 +127,7 @@ def test_repair_does_not_return_a_tombstone_to_the_replicas_that_collect_it_firs
 
 
 @pytest.mark.slow
-def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
+def test_down_node_blocks_tombstone_collection() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         (owner, replica, _), (other, _) = primaries_and_others(world)
@@ -145,7 +145,7 @@ def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
 
 
 @pytest.mark.slow
-def test_a_hint_for_the_key_keeps_its_tombstone_waiting() -> None:
+def test_hint_blocks_tombstone_collection() -> None:
     async def scenario(world: World) -> None:
         world.options = replace(
             UNHURRIED, settings=replace(UNHURRIED.settings, hinted_handoff=False)
@@ -173,7 +173,7 @@ def test_a_hint_for_the_key_keeps_its_tombstone_waiting() -> None:
 
 
 @pytest.mark.slow
-def test_a_replica_without_the_tombstone_keeps_it_waiting() -> None:
+def test_replica_missing_tombstone_blocks_collection() -> None:
     async def scenario(world: World) -> None:
         quiet = replace(UNHURRIED.settings, anti_entropy=False, read_repair=False)
         world.options = replace(UNHURRIED, settings=quiet)
@@ -192,7 +192,7 @@ def test_a_replica_without_the_tombstone_keeps_it_waiting() -> None:
 
 
 @pytest.mark.slow
-def test_tombstones_go_though_they_are_many_and_the_pace_is_slow(
+def test_many_tombstones_are_collected_at_low_pacer_rate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pacing, "RATE_START", 50.0)
@@ -210,7 +210,7 @@ def test_tombstones_go_though_they_are_many_and_the_pace_is_slow(
 
 
 @pytest.mark.slow
-def test_at_a_steady_rate_of_deletes_tombstones_stay_level_however_slow_requests_are(
+def test_tombstone_count_is_bounded_at_minimum_pacer_rate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pacing, "RATE_START", pacing.RATE_MIN)
@@ -234,12 +234,12 @@ def test_at_a_steady_rate_of_deletes_tombstones_stay_level_however_slow_requests
     in_world(1, HASTY, scenario)
 
 
-# -- what could bring a value back ---------------------------------------------------------------
+# -- what could resurrect a value ----------------------------------------------------------------
 
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_a_write_held_up_on_its_way_until_all_is_collected_brings_nothing_back(seed: int) -> None:
+def test_write_delayed_past_collection_does_not_resurrect_value(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         owner, writer, late = primaries_and_others(world)[0]
@@ -256,7 +256,7 @@ def test_a_write_held_up_on_its_way_until_all_is_collected_brings_nothing_back(s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(seed: int) -> None:
+def test_late_write_within_deadline_is_superseded_by_tombstone(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         owner, writer, late = first = primaries_and_others(world)[0]
@@ -266,7 +266,7 @@ def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(see
             for key in keys[number::40]:
                 await put(world, writer, key, "old", TWO)
                 assert await delete(world, owner, key, READ, TWO)
-            await asyncio.sleep(0.6)  # for longer, and the connection would be given up
+            await asyncio.sleep(0.6)  # any longer, and the connection would be closed
             world.network.heal_all()
             await asyncio.sleep(0.2)
         await until(lambda: not rows(world, Table.OBJECTS), within_s=COLLECTED_S)
@@ -277,7 +277,7 @@ def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(see
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int) -> None:
+def test_paused_coordinator_with_pending_write_does_not_resurrect_value(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         owner, writer, late = primaries_and_others(world)[0]
@@ -301,7 +301,7 @@ def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int
 
 
 SLOW = LatencyProfile(spike_share=0.1, spike_s=1.5)
-"""So slow that replicas are replaced, and what they were sent arrives late."""
+"""So slow that stand-ins replace replicas, whose messages then arrive late."""
 
 
 def change_weather(world: World, weather: LatencyProfile) -> None:
@@ -311,7 +311,7 @@ def change_weather(world: World, weather: LatencyProfile) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_nothing_that_was_deleted_on_a_slow_network_comes_back(seed: int) -> None:
+def test_deleted_keys_are_not_resurrected_on_slow_network(seed: int) -> None:
     async def scenario(world: World) -> None:
         world.options = replace(FIVE, settings=replace(FIVE.settings, replica_timeout_s=0.3))
         await world.start_all()
@@ -342,7 +342,7 @@ def test_nothing_that_was_deleted_on_a_slow_network_comes_back(seed: int) -> Non
 async def carried_out(
     world: World, steps: tuple[str, ...], key: Key, there: str, elsewhere: str
 ) -> set[str]:
-    """What must be left of a value after it is deleted there, and another written elsewhere."""
+    """Run `steps`: a delete on `there`, a write on `elsewhere`. Returns the surviving values."""
     covered: set[str] = set()
     await put(world, there, key, "old", ALL)
     for step in steps:
@@ -371,7 +371,7 @@ async def carried_out(
 
 @pytest.mark.parametrize("deletes_at", sized([1], thorough=[0, 1, 2]))
 @pytest.mark.slow
-def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> None:
+def test_delete_and_write_converge_in_any_order_with_partition(deletes_at: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         first, _ = primaries_and_others(world)
@@ -397,7 +397,7 @@ def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> No
 
 @pytest.mark.parametrize("seed", range(sized(4, thorough=10)))
 @pytest.mark.slow
-def test_a_key_that_is_written_anew_while_it_is_collected_keeps_the_new_value(seed: int) -> None:
+def test_key_rewritten_during_collection_keeps_new_value(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         rng = world.rng("scenario")
@@ -407,7 +407,7 @@ def test_a_key_that_is_written_anew_while_it_is_collected_keeps_the_new_value(se
         contexts = {key: seen_in(await get(world, "n1", key, READ)).context for key in keys}
 
         async def write_anew(key: Key) -> None:
-            # Some before the keys are dropped, some while they are, some after.
+            # Some writes happen before the collection, some during it, and some after it.
             await asyncio.sleep(SETTLING_S + rng.uniform(-0.5, 5.5))
             context = contexts[key] if rng.random() < 0.5 else None
             await put(world, rng.choice(world.names), key, "new", TWO, context=context)
@@ -423,7 +423,7 @@ def test_a_key_that_is_written_anew_while_it_is_collected_keeps_the_new_value(se
 
 
 @pytest.mark.slow
-def test_writes_with_a_context_of_before_the_collection_are_siblings_of_each_other() -> None:
+def test_writes_with_pre_collection_context_become_siblings() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await put(world, "n1", KEY, "old", ALL)
@@ -440,7 +440,7 @@ def test_writes_with_a_context_of_before_the_collection_are_siblings_of_each_oth
 
 
 @pytest.mark.slow
-def test_a_key_can_be_written_deleted_and_collected_again_and_again() -> None:
+def test_key_can_be_written_deleted_and_collected_repeatedly() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         for number in range(10):

@@ -1,4 +1,4 @@
-"""Values that expire, on whole nodes: absent nodes, wrong clocks, collection, touches."""
+"""Expiry on complete nodes, with outages, clock skew, collection and touches."""
 
 import asyncio
 import contextlib
@@ -46,7 +46,7 @@ def rows(world, table):
     return sum(machine.disk.count(table) for machine in world.machines.values())
 
 
-def test_expiry_writes_and_repairs_nothing_and_its_space_is_free_again():
+def test_expired_keys_are_collected_without_writes_or_repairs():
     async def scenario(world):
         await world.start_all()
         for number in range(20):
@@ -68,7 +68,7 @@ def test_expiry_writes_and_repairs_nothing_and_its_space_is_free_again():
 
 
 @pytest.mark.parametrize("bug", [None, expiry_bugs.drops_by_time])
-def test_a_node_that_is_away_for_longer_than_the_ttl_brings_nothing_back(bug):
+def test_node_down_longer_than_ttl_does_not_resurrect_old_value(bug):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", b"old", w=3)
@@ -89,7 +89,7 @@ def test_a_node_that_is_away_for_longer_than_the_ttl_brings_nothing_back(bug):
 
 
 @pytest.mark.parametrize("skew_ms", [30_000, YEAR_MS, -YEAR_MS])
-def test_one_wrong_clock_changes_no_ttl_even_right_after_its_start(skew_ms):
+def test_one_skewed_clock_does_not_affect_ttl_even_after_restart(skew_ms):
     async def scenario(world):
         await world.start_all()
         world.crash("n1")
@@ -107,7 +107,7 @@ def test_one_wrong_clock_changes_no_ttl_even_right_after_its_start(skew_ms):
     in_world(1, HASTY, scenario)
 
 
-def test_a_touch_through_a_node_that_missed_the_write_waits_for_its_repair():
+def test_touch_through_node_that_missed_the_write_waits_for_repair():
     async def scenario(world):
         await world.start_all()
         world.crash("n3")

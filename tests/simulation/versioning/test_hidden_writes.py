@@ -1,4 +1,4 @@
-"""The nodes count each concurrent write that a bucket without siblings hides, and no other."""
+"""Nodes count exactly those concurrent writes that a bucket without siblings hides."""
 
 import asyncio
 from dataclasses import replace
@@ -79,7 +79,7 @@ async def reported(world, node="n2"):
     return [(one.bucket, one.key, one.writes) for one in report.buckets]
 
 
-def test_of_two_clients_with_one_context_the_first_is_counted_through_any_node():
+def test_lost_update_is_counted_through_any_node():
     async def scenario(world):
         await world.start_all()
         for count, node in enumerate(world.names, 1):
@@ -90,7 +90,7 @@ def test_of_two_clients_with_one_context_the_first_is_counted_through_any_node()
     in_world(1, FIVE, scenario)
 
 
-def test_a_delete_without_a_context_hides_no_write_that_comes_after_its_read():
+def test_delete_without_context_does_not_hide_later_write():
     async def scenario(world):
         await world.start_all()
         first, *others = primaries(world.node("n1"), KEY)
@@ -107,7 +107,7 @@ def test_a_delete_without_a_context_hides_no_write_that_comes_after_its_read():
     in_world(1, FIVE, scenario)
 
 
-def test_a_split_hides_one_write_of_each_key_however_often_it_is_read_and_repaired():
+def test_partition_counts_one_hidden_write_per_key_despite_repairs():
     async def scenario(world):
         await world.start_all()
         keys = [Key(*BUCKET, b"k%d" % number) for number in range(12)]
@@ -121,7 +121,8 @@ def test_a_split_hides_one_write_of_each_key_however_often_it_is_read_and_repair
         [(bucket, key, writes)] = await reported(world)
         assert (bucket, Key(*BUCKET, key.encode()) in keys, writes) == ("b", True, len(keys))
 
-        first = primaries(world.node("n1"), keys[0])[0]  # its refill brings the old conflicts again
+        # Its rebuild transfers the old conflicts again.
+        first = primaries(world.node("n1"), keys[0])[0]
         world.crash(first)
         world.wipe(first)
         before = counted(world)
@@ -134,7 +135,7 @@ def test_a_split_hides_one_write_of_each_key_however_often_it_is_read_and_repair
 
 
 @pytest.mark.parametrize("repair", REPAIRS)
-def test_blind_overwrites_and_their_repair_count_nothing(repair):
+def test_blind_overwrites_and_their_repairs_are_not_counted(repair):
     async def scenario(world):
         await world.start_all()
         for node in (*world.names, *world.names):
@@ -156,7 +157,7 @@ def test_blind_overwrites_and_their_repair_count_nothing(repair):
     in_world(1, replace(FIVE, settings=settings), scenario)
 
 
-def test_a_conditional_write_hides_what_neither_its_context_nor_its_condition_names():
+def test_conditional_write_counts_only_if_context_and_condition_miss_version():
     any_version = Condition(if_match=(ANY_TAG,))
 
     async def scenario(world):
@@ -179,7 +180,7 @@ def test_a_conditional_write_hides_what_neither_its_context_nor_its_condition_na
     in_world(1, FIVE, scenario)
 
 
-def test_a_write_without_a_context_is_blind_also_with_a_session_token():
+def test_write_with_session_token_but_no_context_is_not_counted():
     async def scenario(world):
         await world.start_all()
         session = SessionState.from_token("new")
@@ -192,7 +193,7 @@ def test_a_write_without_a_context_is_blind_also_with_a_session_token():
 
 
 @pytest.mark.parametrize("remedy", ["allow_mult", "last_write_wins"])
-def test_a_bucket_that_has_chosen_is_neither_reported_nor_counted(remedy):
+def test_bucket_with_explicit_conflict_policy_is_not_counted(remedy):
     async def scenario(world):
         await world.start_all()
         await lose_an_update(world, "n2")
@@ -207,7 +208,7 @@ def test_a_bucket_that_has_chosen_is_neither_reported_nor_counted(remedy):
     in_world(1, WorldOptions(partitions=8), scenario)
 
 
-def test_two_clients_that_write_at_the_same_moment_count_once():
+def test_simultaneous_writes_count_once():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1")
@@ -219,7 +220,7 @@ def test_two_clients_that_write_at_the_same_moment_count_once():
     in_world(1, FIVE, scenario)
 
 
-def test_a_node_remembers_only_the_latest_buckets():
+def test_report_keeps_only_most_recent_buckets():
     async def scenario(world):
         await world.start_all()
         for number in range(BUCKETS_MAX + 2):
@@ -231,7 +232,7 @@ def test_a_node_remembers_only_the_latest_buckets():
     in_world(1, WorldOptions(partitions=8), scenario)
 
 
-def test_the_first_primary_counts_versions_that_have_met_in_its_absence():
+def test_first_primary_counts_conflicts_that_occurred_while_it_was_cut_off():
     async def scenario(world):
         await world.start_all()
         first, *others = primaries(world.node("n1"), KEY)
@@ -245,5 +246,5 @@ def test_the_first_primary_counts_versions_that_have_met_in_its_absence():
         await read_context(world)
         assert counted(world) == 1
 
-    settings = replace(FIVE.settings, hinted_handoff=False)  # hints would bring them one by one
+    settings = replace(FIVE.settings, hinted_handoff=False)  # hints would deliver them one by one
     in_world(1, WorldOptions(partitions=8, settings=settings), scenario)

@@ -1,9 +1,9 @@
-"""The ways in which Riak lost acknowledged writes when a clock went backwards (its issue kv679).
+"""Scenarios in which Riak lost acknowledged writes when a vector clock went backwards (kv679).
 
-A node forgot what it had minted (its disk was wiped, a hint was delivered and dropped, a tombstone
-was collected), began again from nothing under its old name, and what it wrote next lay below what
-others still had of it. Named after riak_test's `kv679_dataloss`, `_dataloss_fb`, `_dataloss_fb2`,
-`_tombstone` and `_tombstone2`.
+In each, a node forgot the dots that it had minted, because its disk was wiped, a hint was delivered
+and dropped, or a tombstone was collected. It restarted its counter under the same actor id, so its
+next write appeared older than the versions on other nodes. The tests are named after riak_test's
+`kv679_dataloss`, `_dataloss_fb`, `_dataloss_fb2`, `_tombstone` and `_tombstone2`.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ async def hints_gone(world: World) -> None:
     await until(lambda: not hints(world, KEY), within_s=10)
 
 
-def test_dataloss_a_coordinator_whose_data_is_wiped_between_blind_writes_loses_none() -> None:
+def test_dataloss_wiped_coordinator_does_not_lose_blind_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         coordinator, *others = primaries_and_others(world)[0]
@@ -71,7 +71,7 @@ def test_dataloss_a_coordinator_whose_data_is_wiped_between_blind_writes_loses_n
     in_world(1, FIVE, scenario)
 
 
-def test_dataloss_fb_a_fallback_that_coordinates_and_is_wiped_between_writes_loses_none() -> None:
+def test_dataloss_fb_wiped_fallback_does_not_lose_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         first, (fallback, other) = primaries_and_others(world)
@@ -93,7 +93,7 @@ def test_dataloss_fb_a_fallback_that_coordinates_and_is_wiped_between_writes_los
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-def test_dataloss_fb2_a_fallback_that_delivered_and_forgot_coordinates_again_and_loses_none(
+def test_dataloss_fb2_fallback_does_not_lose_writes_after_handoff(
     restarted: bool,
 ) -> None:
     async def scenario(world: World) -> None:
@@ -118,7 +118,7 @@ def test_dataloss_fb2_a_fallback_that_delivered_and_forgot_coordinates_again_and
 
 @pytest.mark.parametrize("with_context", [False, True])
 @pytest.mark.slow
-def test_tombstone_a_tombstone_left_on_a_dead_fallback_does_not_eat_a_newer_value(
+def test_tombstone_on_dead_fallback_does_not_supersede_newer_value(
     with_context: bool,
 ) -> None:
     async def scenario(world: World) -> None:
@@ -152,7 +152,7 @@ def test_tombstone_a_tombstone_left_on_a_dead_fallback_does_not_eat_a_newer_valu
 @pytest.mark.parametrize("with_context", [False, True])
 @pytest.mark.parametrize("wiped", [False, True])
 @pytest.mark.slow
-def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
+def test_tombstone2_on_crashed_primary_does_not_supersede_newer_value(
     with_context: bool, wiped: bool
 ) -> None:
     async def scenario(world: World) -> None:
@@ -165,7 +165,7 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
         assert holders(world, KEY) == {first[0], first[2]}
         context = seen_in(await get(world, first[0], KEY, READ)).context
         if wiped:
-            # The coordinator of all this forgets its part, and what comes next has a new actor.
+            # The coordinator loses its state, so its next write uses a new actor.
             world.crash(first[0])
             world.wipe(first[0])
             await world.start(first[0])
@@ -182,13 +182,13 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
 
 
 @pytest.mark.slow
-def test_a_tombstone_that_one_replica_dropped_and_others_keep_does_not_eat_a_newer_value() -> None:
+def test_partly_collected_tombstone_does_not_supersede_newer_value() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         first, _ = primaries_and_others(world)
         await put(world, first[0], KEY, "old", ALL)
         assert await delete(world, first[0], KEY, READ_ALL, ALL)
-        # The owner drops last: it is killed the moment another has.
+        # The owner collects last, so crash it as soon as another replica has collected.
         await asyncio.sleep(SETTLING_S)
         await until(lambda: len(holders(world, KEY)) < 3, within_s=COLLECTED_S, every_s=0.0001)
         world.crash(first[0])

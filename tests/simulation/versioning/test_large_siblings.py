@@ -1,4 +1,4 @@
-"""What is acknowledged can travel: siblings that together are larger than a message."""
+"""Acknowledged writes can be replicated even if their siblings together exceed a message."""
 
 import asyncio
 from dataclasses import replace
@@ -18,7 +18,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 FRAME_BYTES_MAX = 120_000
-"""Where a frame has 64 KiB for what surrounds a state."""
+"""A frame reserves 64 KiB for everything other than the state."""
 
 OPTIONS = WorldOptions(
     nodes=5,
@@ -54,7 +54,7 @@ def names(state):
 
 
 async def write_at_once(world, coordinators):
-    """Each node takes a write of 40,000 bytes before it hears of the others'."""
+    """Each node accepts a 40,000-byte write before it receives the other nodes' writes."""
     for one in coordinators:
         for other in coordinators:
             if one != other:
@@ -88,7 +88,7 @@ def test_siblings_larger_than_a_message_reach_every_replica_and_every_reader(out
     in_world(1, OPTIONS, scenario)
 
 
-def test_a_write_that_resolves_one_of_them_is_answered_with_all_that_it_leaves():
+def test_write_resolving_one_sibling_returns_all_remaining_siblings():
     async def scenario(world):
         await world.start_all()
         homes = primaries(world.node("n1"), KEY)
@@ -109,7 +109,7 @@ def test_a_write_that_resolves_one_of_them_is_answered_with_all_that_it_leaves()
 
 
 @pytest.mark.slow
-def test_an_owner_who_overwrites_a_large_value_during_an_outage_finds_the_last_one():
+def test_last_overwrite_of_large_value_wins_after_outage():
     async def scenario(world):
         await world.start_all()
         away = primaries(world.node("n1"), KEY)
@@ -129,7 +129,7 @@ def test_an_owner_who_overwrites_a_large_value_during_an_outage_finds_the_last_o
 
 
 @pytest.mark.slow
-def test_siblings_that_would_grow_too_large_during_an_outage_are_refused():
+def test_write_is_rejected_if_siblings_would_exceed_limit_during_outage():
     async def scenario(world):
         await world.start_all()
         away = primaries(world.node("n1"), KEY)
@@ -148,7 +148,7 @@ def test_siblings_that_would_grow_too_large_during_an_outage_are_refused():
     in_world(1, OPTIONS, scenario)
 
 
-def test_a_value_that_no_message_can_carry_is_refused():
+def test_value_larger_than_a_message_is_rejected():
     async def scenario(world):
         await world.start_all()
         for name in world.names:

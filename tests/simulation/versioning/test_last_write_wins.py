@@ -1,4 +1,4 @@
-"""Where clocks decide between concurrent writes, and between no others."""
+"""Under last-write-wins, timestamps decide only between concurrent writes."""
 
 import asyncio
 from dataclasses import replace
@@ -49,7 +49,7 @@ def names(state):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ends", ["put with context", "delete with context", "delete"])
-def test_what_a_request_was_shown_is_replaced_whatever_the_clocks_say(ends):
+def test_causally_later_write_wins_despite_clock_skew(ends):
     async def scenario(world):
         await world.start_all()
         fast, other, behind = primaries(world.node("n1"), KEY)
@@ -74,7 +74,7 @@ def test_what_a_request_was_shown_is_replaced_whatever_the_clocks_say(ends):
     )
 
 
-def test_of_concurrent_writes_the_one_with_the_later_clock_is_shown():
+def test_concurrent_write_with_later_timestamp_wins():
     async def scenario(world):
         await world.start_all()
         fast, slow, _ = primaries(world.node("n1"), KEY)

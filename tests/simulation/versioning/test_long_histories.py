@@ -1,6 +1,6 @@
-"""Keys whose coordinators restarted so often that a context names only the heads of their history.
+"""Keys with so many actors that their contexts list only the heads of their history.
 
-Here that begins with the third actor, so that a few restarts will do.
+These tests lower that threshold to the third actor, so that a few restarts are enough.
 """
 
 import asyncio
@@ -39,11 +39,11 @@ def _short_histories_are_long() -> Iterator[None]:
         yield
 
 
-def test_a_replica_that_missed_what_was_replaced_long_ago_does_not_bring_it_back() -> None:
+def test_stale_replica_does_not_resurrect_values_omitted_from_short_context() -> None:
     assert left_after_a_write_where_much_was_missed(1) == {"new"}
 
 
-def test_a_delete_with_heads_leaves_nothing_at_a_replica_that_missed_much() -> None:
+def test_delete_with_short_context_removes_values_on_stale_replica() -> None:
     async def scenario(world: World) -> None:
         (_, _, behind), context = await miss_much(world)
         assert await delete(world, behind, KEY, READ, ONE, context=context)
@@ -52,7 +52,7 @@ def test_a_delete_with_heads_leaves_nothing_at_a_replica_that_missed_much() -> N
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_a_node_without_a_copy_forwards_heads_as_they_are() -> None:
+def test_non_replica_forwards_short_context_unchanged() -> None:
     async def scenario(world: World) -> None:
         names, context = await miss_much(world)
         outside = next(name for name in world.names if name not in names)
@@ -64,7 +64,7 @@ def test_a_node_without_a_copy_forwards_heads_as_they_are() -> None:
 
 
 @pytest.mark.slow
-def test_a_write_is_taken_while_all_are_away_who_have_seen_its_heads() -> None:
+def test_short_context_write_succeeds_while_up_to_date_replicas_are_down() -> None:
     async def scenario(world: World) -> None:
         (first, second, behind), context = await miss_much(world)
         world.crash(first)
@@ -84,7 +84,7 @@ def test_a_write_is_taken_while_all_are_away_who_have_seen_its_heads() -> None:
 
 
 @pytest.mark.slow
-def test_heads_of_a_key_that_was_deleted_and_collected_can_be_written_with() -> None:
+def test_short_context_is_usable_after_key_is_collected() -> None:
     async def scenario(world: World) -> None:
         _, context = await miss_much(world)
         assert await delete(world, "n1", KEY, READ_ALL, ALL)

@@ -1,4 +1,4 @@
-"""Neither stand-ins nor the context of another key cost a value that its client never saw."""
+"""Neither stand-ins nor another key's context cause the loss of a value that a client never saw."""
 
 import asyncio
 
@@ -20,7 +20,7 @@ FIVE = WorldOptions(nodes=5, cluster=ClusterConfig(partitions=16, bucket_types=T
 
 
 async def in_a_split(world):
-    """Each step for each key, twice at once, on both sides. Returns the rules that were broken."""
+    """Run each step twice concurrently per key on both sides. Returns the violated invariants."""
     await world.start_all()
     await (clients := UnseenClients(world, None)).prepare()
     split(world, ["n1"], world.names[1:])
@@ -36,7 +36,7 @@ async def in_a_split(world):
     return {one.rule for one in clients.violations}
 
 
-def test_the_rules_hold_in_a_split():
+def test_invariants_hold_during_partition():
     assert in_world(1, FIVE, in_a_split) == set()
 
 
@@ -48,20 +48,20 @@ def test_the_rules_hold_in_a_split():
         (unseen_bugs.lists_look_complete, {"absent"}),
     ],
 )
-def test_a_planted_bug_breaks_its_rules(bug, rules):
+def test_planted_bug_violates_expected_invariants(bug, rules):
     with bug():
         assert in_world(1, FIVE, in_a_split) >= rules
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_rules_hold_in_the_swarm(seed):
+def test_invariants_hold_in_swarm(seed):
     result = runner.run(seed, only="unseen")
     assert not result.violations, f"{result.trace}\n{result}"
     assert result.seen["foreign contexts taken"]
 
 
 @pytest.mark.parametrize("primaries", [0, 1])
-def test_a_loose_redis_database_misses_keys_unless_it_asks_for_a_primary(primaries):
+def test_sloppy_redis_database_misses_keys_unless_it_requires_a_primary(primaries):
     async def story(world):
         await world.start_all()
         names = [name.decode() for name in NAMES]

@@ -65,7 +65,7 @@ def found(ours: Held, theirs: Held, *, breadth_max: int = 1000, turn: int = 0) -
 
 
 @given(st.lists(st.tuples(positions, digests, digests), max_size=20))
-def test_a_tree_after_changes_equals_a_new_tree(
+def test_incrementally_updated_tree_equals_rebuilt_tree(
     changes: list[tuple[int, int, int]],
 ) -> None:
     kept, anew = HashTree(LEAVES), HashTree(LEAVES)
@@ -78,7 +78,7 @@ def test_a_tree_after_changes_equals_a_new_tree(
 
 
 @given(holdings)
-def test_a_node_is_the_xor_of_the_keys_below_it(held: dict[tuple[int, int], int]) -> None:
+def test_node_digest_is_xor_of_keys_below_it(held: dict[tuple[int, int], int]) -> None:
     tree = shared(held)
     for node in range(ROOT, tree.nodes):
         expected = 0
@@ -108,7 +108,7 @@ def test_a_descent_finds_exactly_the_keys_that_differ(
     nodes = found(ours, theirs)
     covered = {key for node in nodes for key in below(tree, node, {**ours, **theirs})}
     assert differing <= covered
-    # Each node that it finds has differing keys.
+    # Every node that it finds covers at least one differing key.
     assert all(below(tree, node, {**ours, **theirs}) & differing for node in nodes)
 
 
@@ -135,7 +135,7 @@ def test_differences_skipped_by_a_narrow_descent_are_found_in_other_turns(
     assert differing <= {key for node in nodes for key in below(tree, node, everything)}
 
 
-def test_a_key_in_another_state_has_another_digest() -> None:
+def test_digest_depends_on_key_and_clock() -> None:
     assert digest_of(b"k", b"clock") != digest_of(b"k", b"other")
     assert digest_of(b"k", b"clock") != digest_of(b"kc", b"lock")
     assert digest_of(b"k", b"clock") == digest_of(b"k", b"clock") > 0

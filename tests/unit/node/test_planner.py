@@ -1,4 +1,4 @@
-"""A plan is made beside the event loop."""
+"""Placements are computed off the event loop."""
 
 import asyncio
 import threading
@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dynamo.node.placement.planner import PlacementComputeRunner
 
 
-async def test_the_loop_runs_while_a_placement_is_computed():
+async def test_event_loop_runs_while_placement_is_computed():
     loop, has_run = asyncio.get_running_loop(), threading.Event()
 
     def compute():

@@ -76,7 +76,7 @@ async def value_is_at_a_stranger() -> bool:
 
 
 async def value_is_new() -> bool:
-    """A value is written after the question, and before the request to collect the key."""
+    """A value is written after the check, but before the request to collect the key."""
     cluster = await settled(Cluster())
     member = cluster.members[cluster.primaries[1]]
     cluster.before[member.view.me, TombstoneCollect, 1] = lambda: member.store(cluster.key, LIVE)
@@ -94,7 +94,7 @@ async def value_is_new() -> bool:
         (value_is_new, planted.drops_whatever_is_there),
     ],
 )
-async def test_no_value_returns_or_is_lost_unless_a_step_is_missing(
+async def test_collection_is_safe_only_with_every_proof_step(
     is_safe: Callable[[], Awaitable[bool]], bug: Bug
 ) -> None:
     assert await is_safe()

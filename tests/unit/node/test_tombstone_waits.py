@@ -1,4 +1,4 @@
-"""The waits before a deleted key is collected outlast everything that may still happen."""
+"""The waits before a deleted key is collected outlast every message that may be in flight."""
 
 import pytest
 
@@ -18,13 +18,13 @@ async def late(seed: int) -> int:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_nothing_read_before_a_settled_round_is_taken_after_the_last(seed: int) -> None:
+async def test_no_stale_state_is_accepted_after_grace_period(seed: int) -> None:
     assert await late(seed) == 0
 
 
 @pytest.mark.parametrize(
     "bug", [planted.waits_once, planted.believes_the_first_clock, planted.waits_by_one_clock]
 )
-async def test_waits_that_are_too_short_are_found(bug: Bug) -> None:
+async def test_shortened_waits_are_detected(bug: Bug) -> None:
     with bug():
         assert any([await late(seed) for seed in SEEDS])

@@ -151,13 +151,13 @@ class Member:
         )
 
     async def asked(self, request: Request) -> Reply:
-        """The answer of this node."""
+        """Send a request to this node, and return its reply."""
         told: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         ask(self.answers, request, told.set_result)
         return await told
 
     def waits(self) -> dict[str, int]:
-        """The reasons in its report why tombstones wait."""
+        """The number of waiting tombstones in this node's report, by reason."""
         return {wait.reason: wait.count for wait in self.job.report().waits}
 
     async def look(self) -> dict[str, int]:
@@ -173,9 +173,9 @@ class Cluster:
     """Nodes that reach each other immediately.
 
     Attributes:
-        asked: number of questions by node and type.
-        before: called before a node answers its n-th question of a type; may return the answer.
-        after: called after a node has answered a question of a type.
+        asked: the number of requests, by node and type.
+        before: called before a node handles its n-th request of a type; may return the reply.
+        after: called after a node has replied to a request of a type.
         collects: the nodes that were asked to collect the key, in order.
         key: a key.
         primaries: the primaries of the key.
@@ -183,7 +183,7 @@ class Cluster:
     """
 
     def __init__(self, unknown: Mapping[NodeId, NodeId] | None = None) -> None:
-        """Store nothing. `unknown` names for a node another one that it does not know."""
+        """Create empty nodes. `unknown` maps a node to a peer that it does not know."""
         self._unknown = unknown or {}
         self.now_s = 1000.0
         self.asked: Counter[tuple[NodeId, type[Request]]] = Counter()
@@ -232,12 +232,12 @@ class Cluster:
             await self.members[name].store(self.key, DELETED)
 
     async def round(self) -> None:
-        """Make the next round, a moment later."""
+        """Advance the clock, and run the next clock poll."""
         self.now_s += ROUND_S
         await self.owner.rounds.poll_clocks()
 
     async def settle(self) -> None:
-        """Let so much time pass that everything stored before is settled."""
+        """Advance time until everything stored so far is settled."""
         for _ in range(int(self.owner.rounds.grace_period_s_max / ROUND_S) + 2):
             await self.round()
 

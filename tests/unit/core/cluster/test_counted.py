@@ -1,4 +1,4 @@
-"""What a peer sends is counted before memory is taken for it."""
+"""Decoders check the declared size of a peer's input before allocating memory for it."""
 
 import tracemalloc
 
@@ -18,7 +18,7 @@ MANY = 200_000
 
 
 def announced(size_bytes):
-    """Lists in lists, of which each claims an item for every byte."""
+    """Nested lists, each of which declares 60,000 items."""
     return ((b"\xdc" + (60_000).to_bytes(2, "big")) * 100).ljust(size_bytes, b"\x00")
 
 
@@ -36,7 +36,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_many_small_things_are_refused_before_they_are_built(case):
+def test_oversized_lists_are_rejected_before_allocation(case):
     decode, sent = CASES[case]()
     tracemalloc.start()
     try:

@@ -1,4 +1,4 @@
-"""The registry of facts: exchanges in any order end in equal registries."""
+"""Fact registries converge, regardless of the order of exchanges."""
 
 import pytest
 from hypothesis import given
@@ -30,7 +30,7 @@ _FACTS = st.lists(
 )
 
 
-def test_higher_version_replaces_lower_and_not_the_other_way() -> None:
+def test_merge_keeps_higher_version() -> None:
     registry = FactRegistry()
     assert registry.merge(Fact(b"ma", b"\x02", b"new"))
     assert not registry.merge(Fact(b"ma", b"\x01", b"old"))
@@ -44,7 +44,7 @@ def both(one: Fact, other: Fact) -> Fact:
     return Fact(one.name, max(one.version, other.version), body)
 
 
-def test_facts_of_a_kind_with_a_join_are_joined() -> None:
+def test_merge_uses_join_function_of_fact_kind() -> None:
     registry = FactRegistry(joins={b"p": both})
     assert registry.merge(Fact(b"pa", b"1", b"x"))
     assert registry.merge(Fact(b"pa", b"0", b"yy"))
@@ -54,7 +54,7 @@ def test_facts_of_a_kind_with_a_join_are_joined() -> None:
 
 
 @given(_FACTS, st.randoms())
-def test_books_are_equal_whatever_the_order(facts: list[Fact], random: st.DrawFn) -> None:
+def test_registry_is_independent_of_merge_order(facts: list[Fact], random: st.DrawFn) -> None:
     shuffled = list(facts)
     random.shuffle(shuffled)  # type: ignore[attr-defined]
     one, other = FactRegistry(facts), FactRegistry(shuffled)
@@ -74,7 +74,7 @@ _MANY = st.lists(
 
 
 def exchange(one: FactRegistry, other: FactRegistry, bytes_max: int) -> int:
-    """Complete an exchange between two registries. Returns the number of pieces."""
+    """Complete an exchange between two registries. Returns the number of batches."""
     trade = FactExchange(one, *other.digest(), bytes_max=bytes_max)
     pieces = 0
     while any(piece := trade.next_batch()):
@@ -95,7 +95,7 @@ def exchange(one: FactRegistry, other: FactRegistry, bytes_max: int) -> int:
 
 @pytest.mark.parametrize("joined", [False, True])
 @given(mine=_MANY, theirs=_MANY, bytes_max=st.integers(1, 2000))
-def test_an_exchange_in_pieces_brings_both_books_to_the_union(
+def test_batched_exchange_converges_to_union(
     mine: list[Fact], theirs: list[Fact], bytes_max: int, joined: bool
 ) -> None:
     joins = {b"p": both} if joined else {}
@@ -106,7 +106,7 @@ def test_an_exchange_in_pieces_brings_both_books_to_the_union(
     assert one.size_bytes == sum(len(field) for fact in one for field in fact)
 
 
-def test_an_interrupted_exchange_is_continued_by_the_next() -> None:
+def test_next_exchange_completes_interrupted_one() -> None:
     facts = [Fact(b"p%d" % number, b"1", bytes(100)) for number in range(50)]
     one, other = FactRegistry(facts[:25]), FactRegistry(facts[25:])
     trade = FactExchange(one, *other.digest(), bytes_max=1000)
@@ -117,7 +117,7 @@ def test_an_interrupted_exchange_is_continued_by_the_next() -> None:
     assert one.hash == other.hash == FactRegistry(facts).hash
 
 
-def test_facts_that_arrived_from_other_nodes_are_not_asked_for() -> None:
+def test_exchange_skips_facts_received_from_other_nodes() -> None:
     facts = [Fact(b"p%d" % number, b"1", b"x") for number in range(3)]
     one = FactRegistry()
     trade = FactExchange(one, *FactRegistry(facts).digest())
@@ -131,14 +131,14 @@ def test_member_records_are_sent_first() -> None:
     assert [decode_fact(encoded).name[:1] for encoded in given] == [b"m", b"m", b"p", b"p", b"t"]
 
 
-def test_a_peer_that_does_not_send_announced_facts_ends_the_exchange() -> None:
+def test_exchange_fails_if_peer_omits_announced_facts() -> None:
     trade = FactExchange(FactRegistry(), [b"p1", b"p2"], [b"12345678"] * 2)
     assert trade.next_batch() == ([], [b"p1", b"p2"])
     with pytest.raises(ProtocolError):
         trade.record_received([b"p3"])
 
 
-def test_a_piece_is_bounded_but_has_at_least_one_fact() -> None:
+def test_batch_is_bounded_but_never_empty() -> None:
     small = [Fact(b"p%d" % number, b"1", b"") for number in range(PIECE_FACTS_MAX + 1)]
     assert len(encode_one_gossip_batch(small)) == PIECE_FACTS_MAX
     large = [Fact(b"p%d" % number, b"1", bytes(200_000)) for number in range(9)]
@@ -150,7 +150,9 @@ def test_a_piece_is_bounded_but_has_at_least_one_fact() -> None:
 
 
 @given(_FACTS, _FACTS)
-def test_hashes_differ_where_books_do(mine: list[Fact], theirs: list[Fact]) -> None:
+def test_registry_hashes_are_equal_only_for_equal_contents(
+    mine: list[Fact], theirs: list[Fact]
+) -> None:
     one, other = FactRegistry(mine), FactRegistry(theirs)
     assert (one.hash == other.hash) == (set(one) == set(other))
 
@@ -161,12 +163,12 @@ def test_equal_registries_exchange_nothing() -> None:
 
 
 @given(st.builds(Fact, name=st.binary(min_size=2), version=st.binary(), body=st.binary()))
-def test_fact_survives_its_encoding(fact: Fact) -> None:
+def test_fact_encoding_round_trips(fact: Fact) -> None:
     assert decode_fact(encode_fact(fact)) == fact
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_fact_or_refused(data: bytes) -> None:
+def test_decode_fact_raises_only_codec_error_on_arbitrary_bytes(data: bytes) -> None:
     try:
         fact = decode_fact(data)
     except CodecError:
@@ -174,12 +176,12 @@ def test_any_bytes_are_a_fact_or_refused(data: bytes) -> None:
     assert isinstance(fact, Fact)
 
 
-def test_fact_beyond_its_limit_is_refused() -> None:
+def test_oversized_fact_is_rejected() -> None:
     with pytest.raises(CodecError):
         decode_fact(encode_fact(Fact(b"mx", b"1", bytes(FACT_BYTES_MAX))))
 
 
 @pytest.mark.parametrize("name", [b"", b"x", b"x" * (NAME_BYTES_MAX + 1)])
-def test_fact_with_a_name_too_short_or_too_long_is_refused(name: bytes) -> None:
+def test_fact_with_invalid_name_length_is_rejected(name: bytes) -> None:
     with pytest.raises(CodecError):
         decode_fact(encode_fact(Fact(name, b"1", b"")))

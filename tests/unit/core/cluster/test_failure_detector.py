@@ -20,11 +20,11 @@ def _beating(detector: FailureDetector, *, until_s: float, interval_s: float = 0
         now_s += interval_s
 
 
-def test_node_never_heard_of_is_suspect() -> None:
+def test_unknown_node_is_suspect() -> None:
     assert _detector().peer_status(PEER, 5.0) is PeerStatus.SUSPECT
 
 
-def test_node_that_answers_is_up() -> None:
+def test_responding_node_is_up() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
     assert detector.peer_status(PEER, 10.4) is PeerStatus.UP
@@ -37,7 +37,7 @@ def test_silent_node_is_suspected_within_three_seconds() -> None:
     assert detector.peer_status(PEER, 12.9) is PeerStatus.SUSPECT
 
 
-def test_slow_heartbeats_make_the_detector_patient_within_bounds() -> None:
+def test_slow_heartbeats_raise_tolerance_only_up_to_a_limit() -> None:
     regular, slow = _detector(), _detector()
     _beating(regular, until_s=60.0)
     _beating(slow, until_s=60.0, interval_s=0.75)
@@ -47,7 +47,7 @@ def test_slow_heartbeats_make_the_detector_patient_within_bounds() -> None:
     assert very_slow.peer_status(PEER, 63.0) is PeerStatus.SUSPECT
 
 
-def test_a_lost_connection_causes_suspicion_until_the_next_sign_of_life() -> None:
+def test_lost_connection_causes_suspicion_until_next_sign_of_life() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
     detector.on_connection_lost(PEER, 10.1)
@@ -56,7 +56,7 @@ def test_a_lost_connection_causes_suspicion_until_the_next_sign_of_life() -> Non
     assert detector.peer_status(PEER, 10.2) is PeerStatus.UP
 
 
-def test_a_long_suspicion_is_reported_as_down_and_ends_like_any_other() -> None:
+def test_long_suspicion_becomes_down_until_next_heartbeat() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
     assert detector.peer_status(PEER, 13.0) is PeerStatus.SUSPECT
@@ -66,7 +66,7 @@ def test_a_long_suspicion_is_reported_as_down_and_ends_like_any_other() -> None:
     assert detector.peer_status(PEER, 50.5) is PeerStatus.UP
 
 
-def test_an_absence_does_not_count_as_an_interval() -> None:
+def test_outage_is_not_recorded_as_heartbeat_interval() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
     assert detector.peer_status(PEER, 70.0) is PeerStatus.SUSPECT
@@ -75,7 +75,7 @@ def test_an_absence_does_not_count_as_an_interval() -> None:
     assert detector.peer_status(PEER, 73.4) is PeerStatus.SUSPECT
 
 
-def test_an_absence_that_ends_with_a_reply_does_not_count_either() -> None:
+def test_outage_ended_by_reply_is_not_recorded_as_interval() -> None:
     for lost in (True, False):
         detector = _detector()
         _beating(detector, until_s=10.0)
@@ -87,7 +87,7 @@ def test_an_absence_that_ends_with_a_reply_does_not_count_either() -> None:
         assert detector.peer_status(PEER, 73.0) is PeerStatus.SUSPECT
 
 
-def test_a_paused_node_does_not_suspect_its_peers() -> None:
+def test_local_pause_does_not_make_peers_suspect() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
     detector.on_local_pause(10.0)

@@ -30,11 +30,11 @@ def verdicts(checks, *, is_needed=False):
         (3, [], False),
     ],
 )
-def test_a_node_lags_only_far_behind_half_of_the_nodes(delay_s, peers_s, lags):
+def test_node_lags_only_if_far_slower_than_median(delay_s, peers_s, lags):
     assert [*verdicts([(delay_s, peers_s)] * 3)] == [False, False, lags]
 
 
-def test_short_delays_do_not_add_up():
+def test_intermittent_delays_do_not_cause_lagging():
     assert not any(verdicts([(9, QUICK), (9, QUICK), (0, QUICK)] * 9))
 
 
@@ -51,7 +51,7 @@ def test_short_delays_do_not_add_up():
         [(9, QUICK), (9, QUICK), (0, QUICK)],
     ],
 )
-def test_a_node_goes_on_lagging_only_at_delays_at_which_it_would_begin_to(then):
+def test_lagging_starts_and_ends_at_the_same_threshold(then):
     assert [*verdicts([(1, QUICK)] * 3 + then * 20)][-1] is [*verdicts(then * 20)][-1]
 
 

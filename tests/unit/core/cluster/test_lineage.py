@@ -1,4 +1,4 @@
-"""A directory knows its own starts, but not those of its copies or originals."""
+"""A directory recognizes its own process starts, but not those of its copies or originals."""
 
 from dataclasses import replace
 from functools import reduce
@@ -50,7 +50,7 @@ def test_a_copy_and_its_original_do_not_know_each_others_starts(
 
 
 @given(st.lists(st.booleans(), max_size=12), st.data())
-def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
+def test_restored_snapshot_never_catches_up_with_later_points(restarts, data):
     def after(lineage, is_restart):
         return started(lineage) if is_restart else lineage.with_run_counter_raised()
 
@@ -62,7 +62,7 @@ def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
     ]
 
 
-def test_a_directory_is_not_behind_after_an_earlier_release_has_dropped_its_counts():
+def test_directory_is_not_behind_after_older_release_drops_ticks():
     before = new().with_run_counter_raised().with_run_counter_raised()
     assert not started(replace(before, ticks={})).is_behind(before.last_point)
 
@@ -79,7 +79,7 @@ def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     assert is_start_of_original(started(original).last_start, copy.originals)
     assert not is_start_of_original(copy.last_start, copy.originals)
     assert not copy.lacks_process_start(original.last_start)
-    # Nodes that know it by a start on a copy belong to the copies, not to the original.
+    # Nodes that remember it by a start on a copy belong to the cloned cluster.
     known = without_start_number(original.last_start)
     assert not is_start_of_original(known, copy.originals)
     assert not copy.lacks_process_start(known)
@@ -92,7 +92,7 @@ def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     assert is_start_of_original(copy.last_start, of_copy.originals)
 
 
-def test_the_lineage_of_a_directory_is_bounded() -> None:
+def test_lineage_size_is_bounded() -> None:
     full = Lineage(
         directory=drawn(ID_BYTES), starts=tuple(drawn(ID_BYTES) for _ in range(STARTS_MAX))
     )

@@ -1,4 +1,4 @@
-"""Member records: which of two wins, and which bytes are valid."""
+"""Member records: precedence between versions, and validation."""
 
 from dataclasses import replace
 
@@ -32,11 +32,11 @@ RECORD = MemberRecord(
 )
 
 
-def test_record_survives_gossip() -> None:
+def test_record_encoding_round_trips() -> None:
     assert decode_member(RECORD.to_fact()) == RECORD
 
 
-def test_record_of_format_2_is_read() -> None:
+def test_format_2_record_is_decoded() -> None:
     fact = RECORD.to_fact()
     without_start = fact._replace(body=msgpack.packb(msgpack.unpackb(fact.body)[:-1]))
     assert decode_member(without_start) == replace(RECORD, start=b"")
@@ -57,7 +57,7 @@ def test_removal_wins_over_every_incarnation(incarnation: int) -> None:
 
 
 @given(st.permutations([MemberState.JOINING, MemberState.MEMBER, MemberState.REMOVED]))
-def test_records_of_one_incarnation_are_joined_alike_in_any_order(
+def test_records_of_same_incarnation_merge_in_any_order(
     states: list[MemberState],
 ) -> None:
     registry = FactRegistry(replace(RECORD, state=state).to_fact() for state in states)
@@ -92,7 +92,7 @@ def test_membership_separates_holders_joiners_and_removed_nodes() -> None:
         {"rpc": Address("h", 70000)},
     ],
 )
-def test_record_out_of_its_limits_is_refused(change: dict[str, object]) -> None:
+def test_record_with_out_of_range_field_is_rejected(change: dict[str, object]) -> None:
     with pytest.raises(CodecError):
         decode_member(replace(RECORD, **change).to_fact())  # type: ignore[arg-type]
 
@@ -106,13 +106,13 @@ def test_a_record_below_the_limit_can_be_superseded() -> None:
     assert decode_member(answer.to_fact()) == answer
 
 
-def test_version_that_does_not_fit_the_body_is_refused() -> None:
+def test_record_whose_version_does_not_match_body_is_rejected() -> None:
     fact = RECORD.to_fact()
     with pytest.raises(CodecError):
         decode_member(fact._replace(version=b"\xff" * 7))
 
 
 @given(st.binary(max_size=100), st.binary(max_size=100))
-def test_any_bytes_are_a_record_or_refused(name: bytes, body: bytes) -> None:
+def test_decode_member_rejects_arbitrary_bytes(name: bytes, body: bytes) -> None:
     with pytest.raises(CodecError):
         decode_member(Fact(b"m" + name, b"v", body))

@@ -31,7 +31,7 @@ rings = st.builds(dealt_ring, st.integers(1, 8), st.sampled_from(["x", "xxy", "x
 # -- keys and partitions -----------------------------------------------------------------------
 
 
-def test_a_partition_is_the_top_of_the_first_half_of_the_hash() -> None:
+def test_partition_is_top_bits_of_key_hash() -> None:
     encoded = encode_key(Key(b"default", b"carts", b"alice"))
     first_half = int.from_bytes(mmh3.hash_bytes(encoded)[:8], "little")
     assert Ring(256).partition_of(encoded) == first_half >> 56
@@ -40,11 +40,11 @@ def test_a_partition_is_the_top_of_the_first_half_of_the_hash() -> None:
 
 
 @pytest.mark.parametrize(("key", "partition"), [(b"", 0), (b"alice", 79), (b"bob", 181)])
-def test_the_partition_of_a_key_never_changes(key: bytes, partition: int) -> None:
+def test_partition_of_known_keys_is_stable(key: bytes, partition: int) -> None:
     assert Ring(256).partition_of(key) == partition
 
 
-def test_doubling_the_partitions_halves_each() -> None:
+def test_doubling_partition_count_splits_each_partition() -> None:
     few, many = Ring(128), Ring(256)
     for i in range(200):
         key = b"key %d" % i
@@ -59,7 +59,7 @@ def test_keys_spread_evenly_over_partitions() -> None:
 
 
 @pytest.mark.parametrize("partitions", [0, -8, 3, 100, 2 * PARTITIONS_MAX])
-def test_partitions_that_are_no_power_of_two_are_refused(partitions: int) -> None:
+def test_invalid_partition_count_is_rejected(partitions: int) -> None:
     with pytest.raises(ConfigError):
         Ring(partitions)
 
@@ -68,7 +68,7 @@ def test_partitions_that_are_no_power_of_two_are_refused(partitions: int) -> Non
 
 
 @given(rings)
-def test_every_list_has_all_members_in_one_order_of_which_the_first_n_are_primaries(ring):
+def test_preference_list_orders_all_members_with_primaries_first(ring):
     for partition, replicas in enumerate(ring.placement.replicas):
         order = replicas + ring.preference_list(partition, 3).stand_ins
         assert tuple(sorted(order)) == ring.nodes
@@ -77,7 +77,7 @@ def test_every_list_has_all_members_in_one_order_of_which_the_first_n_are_primar
             assert (preference.primaries, preference.stand_ins) == (order[:n], order[n:])
 
 
-def test_the_first_stand_in_is_of_a_zone_without_a_replica():
+def test_first_stand_in_is_in_zone_without_replica():
     ring = dealt_ring(8, "wxyz")
     for partition in range(32):
         preference = ring.preference_list(partition, 3)
@@ -86,7 +86,7 @@ def test_the_first_stand_in_is_of_a_zone_without_a_replica():
 
 
 @pytest.mark.parametrize("state", [PlacementRole.WAITS, PlacementRole.LEAVES, PlacementRole.GONE])
-def test_only_members_that_stay_stand_in(state):
+def test_only_staying_members_are_stand_ins(state):
     members = {**FOUR.placement.members, "e": PlacementMember(state=state), "f": PlacementMember()}
     ring = Ring(4, replace(FOUR.placement, members=members))
     assert ring.preference_list(0, 4).stand_ins == ("f",)
@@ -96,14 +96,14 @@ def test_preference_lists_are_cached():
     assert FOUR.preference_list(1, 2) is FOUR.preference_list(1, 2)
 
 
-def test_a_ring_without_a_placement_places_nothing():
+def test_ring_without_placement_is_empty():
     ring = Ring(8)
     assert ring.preference_list(5, 3).sloppy_slots_among("a") == ring.owners() == ring.nodes == ()
     assert ring.partition_counts(3) == ring.common_partitions("a", 3) == {}
 
 
 @given(rings, st.integers(1, 3))
-def test_loads_owners_and_shared_partitions_are_what_the_preference_lists_say(ring, n):
+def test_counts_owners_and_common_partitions_match_preference_lists(ring, n):
     lists = [ring.preference_list(partition, n).primaries for partition in range(32)]
     assert ring.partition_counts(n) == Counter(node for nodes in lists for node in nodes)
     assert ring.owners() == tuple(nodes[0] for nodes in lists)
@@ -113,7 +113,7 @@ def test_loads_owners_and_shared_partitions_are_what_the_preference_lists_say(ri
 
 
 @given(rings | st.just(moving(FOUR, "abe")), st.integers(1, 6))
-def test_a_node_serves_the_partitions_of_which_it_is_a_primary(ring, n):
+def test_partitions_of_matches_preference_lists(ring, n):
     lists = [ring.preference_list(partition, n).primaries for partition in range(ring.partitions)]
     for node in ring.nodes:
         assert ring.partitions_of(node, n) == {
@@ -135,7 +135,7 @@ def test_a_node_serves_the_partitions_of_which_it_is_a_primary(ring, n):
         ("def", 3, "abcdef", "def", ["abc", "def"]),
     ],
 )
-def test_a_bucket_has_two_sets_while_its_first_n_nodes_change(
+def test_preference_list_has_two_sets_while_first_n_nodes_change(
     target, n, primaries, newcomers, sets
 ):
     preference = moving(ring_in_order("abc", 1), target).preference_list(0, n)
@@ -143,14 +143,14 @@ def test_a_bucket_has_two_sets_while_its_first_n_nodes_change(
     assert preference.sets == tuple(map(set, sets))
 
 
-def test_a_raised_n_val_counts_in_the_old_set_until_its_partition_has_moved():
+def test_old_set_keeps_former_n_val_until_partition_has_moved():
     assert FOUR.preference_list(0, 3, ReplicaCount(1, 1)).sets == ({"a"}, {"a"})
     resizing = Ring(4, replace(moving(FOUR, "abcd").placement, resizing=frozenset([0])))
     assert resizing.preference_list(0, 3, ReplicaCount(3, 1)).sets == ({"a"}, {*"abc"})
     assert FOUR.preference_list(0, 3, ReplicaCount(3, 1)).sets == ()
 
 
-def test_newcomers_and_stand_ins_coordinate_no_writes_from_their_own_copy():
+def test_newcomers_and_stand_ins_cannot_coordinate():
     preference = moving(FOUR, "abe").preference_list(0, 3)
     route = Route(preference.sloppy_slots_among("bcde"), preference, 2)
     assert [*filter(route.can_coordinate, "abcde")] == ["b", "c"]

@@ -1,4 +1,4 @@
-"""Keys of data format 4 are looked for on the nodes on which that format put them."""
+"""A placement derived from tokens keeps keys on the nodes where data format 4 stored them."""
 
 from dataclasses import replace
 
@@ -31,11 +31,11 @@ RECORDED = [
         "acebd bceda ceadb deacb eacbd acebd caebd acebd",
     ),
 ]
-"""Zone and tokens of each member, and the preference lists that the ring of format 4 gave."""
+"""The zone and tokens of each member, and the preference lists that format 4 computed."""
 
 
 @pytest.mark.parametrize(("members", "lists"), RECORDED)
-def test_the_replicas_are_those_of_the_old_ring_in_any_order_of_the_records(members, lists):
+def test_placement_matches_legacy_ring_in_any_record_order(members, lists):
     records = [
         replace(record(node, tokens=tokens), zone=zone) for node, (zone, tokens) in members.items()
     ]
@@ -44,16 +44,16 @@ def test_the_replicas_are_those_of_the_old_ring_in_any_order_of_the_records(memb
     assert placement_of_tokens(reversed(records), 8).to_fact() == placement.to_fact()
 
 
-def test_a_node_that_is_removed_now_keeps_its_replica_slots_until_they_have_moved():
+def test_removed_node_keeps_its_replica_slots():
     records = [record("a", tokens=(0,)), record("b", tokens=(1,)).as_removed()]
     assert placement_of_tokens(records, 2).replicas == [("a", "b"), ("b", "a")]
 
 
-def test_a_large_cluster_lists_as_many_replicas_as_a_bucket_can_have():
+def test_large_cluster_lists_n_max_replicas():
     records = [record(f"n{token}", tokens=(token,)) for token in range(N_MAX + 1)]
     placement = decode_placement(placement_of_tokens(records, 128).to_fact())
     assert (placement.is_from_token_ring, placement.n_max) == (True, N_MAX)
 
 
-def test_members_without_tokens_make_no_placement():
+def test_placement_is_none_without_tokens():
     assert placement_of_tokens([record("a")], 8) is None

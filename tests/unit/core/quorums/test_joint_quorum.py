@@ -1,4 +1,4 @@
-"""Tallies of a partition that moves, against the rule in terms of sets."""
+"""Tallies for a moving partition, checked against a set-based statement of the rule."""
 
 from itertools import product
 
@@ -29,7 +29,7 @@ def tell(outcome, nodes):
 
 
 @given(THREE, THREE, st.integers(1, 3), st.permutations(NODES), st.sets(st.sampled_from(NODES)))
-def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, failing):
+def test_verdict_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, failing):
     write = asking(Tally, WriteQuorum(n=3, w=needed), old, new)
     read = asking(ReadTally, ReadQuorum(n=3, r=needed), old, new)
     good, bad = set(), set()
@@ -48,7 +48,7 @@ def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order
 
 
 @given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
-def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
+def test_min_acks_satisfies_joint_tally(old, new, w, pw, order):
     quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
     acks = min_acks(requirements_of(quorum, slots, (old, new), {}))
     count, among = acks.count, acks.required_nodes
@@ -58,7 +58,7 @@ def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
 
 
 @pytest.mark.parametrize("machines", [{}, {"n1": "m1", "n2": "m1"}])
-def test_the_usual_count_of_a_batch_is_that_of_the_requirements(machines):
+def test_min_acks_outside_move_matches_requirements(machines):
     for count, of_primaries, confirms in product(range(4), repeat=3):
         for quorum in (
             WriteQuorum(n=3, w=count, pw=of_primaries, node_confirms=confirms),
@@ -68,7 +68,7 @@ def test_the_usual_count_of_a_batch_is_that_of_the_requirements(machines):
             assert min_acks_outside_move(quorum, bool(machines)) == (acks and acks.count)
 
 
-def test_quorums_that_meet_do_so_in_a_set_of_any_size_and_across_a_change_of_n_val():
+def test_scaled_quorums_intersect_for_any_set_size_and_n_val():
     sizes = range(1, 8)
     quorums = [*sizes, "quorum", "all"]
     for read_n, write_n, r, w, size in product(sizes, sizes, quorums, quorums, sizes):
@@ -78,7 +78,7 @@ def test_quorums_that_meet_do_so_in_a_set_of_any_size_and_across_a_change_of_n_v
             assert readers + scaled_quorum(counts[write_n][1], size, write_n) > size
 
 
-def test_a_majority_spares_a_minority_of_a_set_of_any_size():
+def test_majority_scales_to_majority_for_any_set_size():
     for n, size in product(range(3, 9), range(1, 9)):
         assert scaled_quorum(n // 2 + 1, size, n) == size // 2 + 1
 
@@ -96,7 +96,7 @@ def test_a_replica_that_fails_without_a_stand_in_counts_as_unreachable(old, new,
     assert failing.verdict is QuorumVerdict.MET or not (sloppy and not pw and len(good) >= 2)
 
 
-def test_a_stand_in_counts_only_where_its_primary_does():
+def test_stand_in_counts_only_in_sets_of_its_primary():
     slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
     tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
     tell(tally.record_success, "a")
@@ -106,7 +106,7 @@ def test_a_stand_in_counts_only_where_its_primary_does():
     assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("W", 2, 1))
 
 
-def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
+def test_newcomer_not_found_counts_even_without_notfound_ok():
     tally = asking(ReadTally, ReadQuorum(n=3, r=2, notfound_ok=False))
     tell(tally.record_success, "ac")
     tell(tally.record_not_found, "d")

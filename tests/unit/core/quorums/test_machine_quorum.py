@@ -1,4 +1,4 @@
-"""Where nodes share machines, stand-ins avoid them and `node_confirms` counts them."""
+"""When nodes share machines, stand-ins spread over machines and `node_confirms` counts them."""
 
 from collections import Counter
 
@@ -19,7 +19,7 @@ moving_or_not = pytest.mark.parametrize("sets", [(), [{"a1", "a2", "b1"}, {"a1",
 
 
 @given(data=st.data(), machines=st.lists(st.sampled_from("abcd"), min_size=1, max_size=9))
-def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
+def test_slots_span_as_many_reachable_machines_as_possible(data, machines):
     seats = {f"n{i}": PlacementMember(machine=machine) for i, machine in enumerate(machines)}
     ring = Ring(8, founding_placement(seats, 8, {b"type": 3}, born_ms=1))
     up = data.draw(st.sets(st.sampled_from([*seats])))
@@ -47,7 +47,7 @@ def writing(sets, slots=SLOTS, machines=2):
 
 
 @moving_or_not
-def test_two_copies_on_one_machine_confirm_once(sets):
+def test_node_confirms_counts_each_machine_once(sets):
     tally = writing(sets)
     tally.record_success("a1")
     tally.record_success("a2")
@@ -57,14 +57,14 @@ def test_two_copies_on_one_machine_confirm_once(sets):
 
 
 @moving_or_not
-def test_a_write_that_can_ask_too_few_machines_is_lost_before_it_is_sent(sets):
+def test_write_fails_before_sending_with_too_few_machines(sets):
     tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")], machines=3)
     assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall(before_sending=True) == ("node_confirms", 3, 2)
 
 
 @moving_or_not
-def test_the_machine_of_the_last_stand_in_counts(sets):
+def test_node_confirms_counts_machine_of_latest_stand_in(sets):
     tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")])
     tally.record_failure("b1")
     tally.record_stand_in_asked("c1", "a2")
@@ -80,7 +80,7 @@ def reading(sets, **quorum):
 
 
 @moving_or_not
-def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
+def test_read_quorum_is_lost_when_second_machine_fails(sets):
     tally = reading(sets)
     for node, _ in SLOTS:
         tally.record_success(node)
@@ -92,7 +92,7 @@ def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
 @moving_or_not
 @pytest.mark.parametrize("notfound_ok", [True, False])
 @pytest.mark.parametrize("last", ["record_not_found", "record_failure"])
-def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_ok, last):
+def test_not_found_from_one_machine_does_not_meet_node_confirms(sets, notfound_ok, last):
     tally = reading(sets, notfound_ok=notfound_ok, basic_quorum=True)
     tally.record_not_found("a1")
     tally.record_not_found("a2")

@@ -1,4 +1,4 @@
-"""The tallies: tables for rules that are easy to get wrong, and models for the others."""
+"""Quorum tallies: examples for the subtle rules, and model-based tests for the rest."""
 
 from dataclasses import dataclass, field
 
@@ -25,7 +25,7 @@ def _read_tally(primaries, stand_ins=0, **quorum):
     return ReadTally(ReadQuorum(n=3, **{"r": 2, **quorum}), _slots(primaries, stand_ins))
 
 
-def test_write_is_met_at_the_wth_copy_and_not_before() -> None:
+def test_write_quorum_is_met_after_w_acks() -> None:
     tally = _write_tally(3)
     assert tally.verdict is QuorumVerdict.PENDING
     tally.record_success("a")
@@ -34,14 +34,14 @@ def test_write_is_met_at_the_wth_copy_and_not_before() -> None:
     assert tally.verdict is QuorumVerdict.MET
 
 
-def test_write_is_lost_as_soon_as_the_silent_nodes_are_too_few() -> None:
+def test_write_quorum_is_lost_once_too_few_nodes_are_pending() -> None:
     tally = _write_tally(3, w=3)
     tally.record_failure("a")
     assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("W", 3, 0)
 
 
-def test_a_stand_in_asked_before_the_failure_is_counted_keeps_a_write_alive() -> None:
+def test_stand_in_keeps_write_pending_after_primary_fails() -> None:
     tally = _write_tally(3, w=3)
     tally.record_stand_in_asked("x", "a")
     tally.record_failure("a")
@@ -82,7 +82,7 @@ def test_write_needs_the_highest_of_its_requirements(quorum: dict[str, int]) -> 
     assert tally.verdict is QuorumVerdict.MET
 
 
-def test_write_without_any_quorum_still_needs_one_copy() -> None:
+def test_write_with_w_0_still_needs_one_ack() -> None:
     tally = _write_tally(3, w=0)
     assert tally.verdict is QuorumVerdict.PENDING
     tally.record_success("a")
@@ -106,7 +106,7 @@ def test_shortfall_of_a_write_before_anything_is_sent(
     assert tally.shortfall(before_sending=True) == blamed
 
 
-def test_read_is_met_at_the_rth_answer() -> None:
+def test_read_quorum_is_met_after_r_replies() -> None:
     tally = _read_tally(3)
     tally.record_success("a")
     assert tally.verdict is QuorumVerdict.PENDING
@@ -124,7 +124,7 @@ def test_not_found_counts_only_with_notfound_ok() -> None:
     assert tally.failed_only_by_not_found
 
 
-def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
+def test_basic_quorum_fails_once_majority_reports_not_found() -> None:
     patient = _read_tally(3, r=1, notfound_ok=False)
     hasty = _read_tally(3, r=1, notfound_ok=False, basic_quorum=True)
     for tally in (patient, hasty):
@@ -134,7 +134,7 @@ def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
     assert hasty.verdict is QuorumVerdict.LOST
 
 
-def test_failure_among_missing_answers_is_not_only_not_found() -> None:
+def test_failed_only_by_not_found_is_false_after_replica_failure() -> None:
     tally = _read_tally(3, notfound_ok=False)
     tally.record_not_found("a")
     tally.record_failure("b")
@@ -142,7 +142,7 @@ def test_failure_among_missing_answers_is_not_only_not_found() -> None:
     assert not tally.failed_only_by_not_found
 
 
-def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
+def test_stand_in_not_found_does_not_count_while_primary_is_pending() -> None:
     tally = _read_tally(1, stand_ins=2)
     tally.record_not_found("x")
     tally.record_not_found("y")
@@ -151,7 +151,7 @@ def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
     assert tally.verdict is QuorumVerdict.MET
 
 
-def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
+def test_stand_in_not_found_counts_once_all_primaries_replied() -> None:
     tally = _read_tally(1, stand_ins=2)
     tally.record_not_found("x")
     tally.record_not_found("y")
@@ -159,14 +159,14 @@ def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
     assert tally.verdict is QuorumVerdict.MET
 
 
-def test_stand_in_with_the_key_counts_at_once() -> None:
+def test_stand_in_value_counts_while_another_primary_is_pending() -> None:
     tally = _read_tally(2, stand_ins=1)
     tally.record_success("x")
     tally.record_success("a")
     assert tally.verdict is QuorumVerdict.MET
 
 
-def test_retracted_answer_no_longer_counts() -> None:
+def test_failure_cancels_earlier_success() -> None:
     tally = _read_tally(2)
     tally.record_success("a")
     tally.record_success("b")
@@ -259,7 +259,7 @@ def test_write_tally_agrees_with_a_model(
         max_size=4,
     ),
 )
-def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
+def test_read_tally_without_stand_ins_agrees_with_model(
     r: int, pr: int, notfound_ok: bool, basic_quorum: bool, answers: list[str]
 ) -> None:
     quorum = ReadQuorum(n=4, r=r, pr=pr, notfound_ok=notfound_ok, basic_quorum=basic_quorum)
@@ -276,7 +276,7 @@ def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
     assert final is not QuorumVerdict.PENDING
 
 
-def test_lost_read_that_found_something_is_not_only_not_found() -> None:
+def test_failed_only_by_not_found_is_false_if_a_replica_has_the_key() -> None:
     tally = _read_tally(3, notfound_ok=False)
     tally.record_success("a")
     tally.record_not_found("b")

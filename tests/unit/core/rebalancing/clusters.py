@@ -17,7 +17,7 @@ SEAT = PlacementMember(voter=b"disk")
 
 
 def seats(size, zones=("",)):
-    """Equal members n1, n2, ..., which take the zones in turn."""
+    """Equally weighted members n1, n2, ..., assigned to the zones round robin."""
     return {f"n{i + 1}": SEAT._replace(zone=zones[i % len(zones)]) for i in range(size)}
 
 
@@ -32,7 +32,7 @@ def finished(placement):
 
 
 def incoming(placement):
-    """The node of each copy that is being made."""
+    """The receiving node of each copy in progress."""
     return [
         node for partition in placement.targets for node in placement.incoming_replicas(partition)
     ]
@@ -44,7 +44,7 @@ def held_by(placement, node):
 
 
 def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
-    """The answers of the members. `special` has by node, member or not, what it says otherwise."""
+    """The members' progress reports. `special` overrides fields by node, or adds non-members."""
     removed = placement.departed_members.union(removed)
     told = {}
     for node in sorted({*placement.members, *special} - {*silent, *removed}):

@@ -1,9 +1,9 @@
-"""How much the tests of moves try."""
+"""The number of cases that the rebalancing tests try."""
 
 from tests.search import SEARCH, sized
 
 IS_THOROUGH = SEARCH.is_thorough
-"""Every size of cluster, and ten times as many seeds. It takes some minutes."""
+"""Try every cluster size, and ten times as many seeds. This takes a few minutes."""
 
 
 def seeds(usual):

@@ -1,4 +1,4 @@
-"""Dealing shares the copies fairly, keeps zones and machines apart, and moves little."""
+"""Partition assignment balances the load, separates zones and machines, and moves few copies."""
 
 import random
 import zlib
@@ -30,7 +30,7 @@ def gained(before, after):
 
 
 def assert_even(replicas, size):
-    """Loads differ by one copy at most, which is a tenth of the mean at 10 copies a node."""
+    """Loads differ by at most one copy, which is 10% of the mean at 10 copies per node."""
     held = loads(replicas)
     assert len(held) == size
     assert max(held.values()) - min(held.values()) <= 1
@@ -42,7 +42,7 @@ def assert_even(replicas, size):
     [(256, size) for size in (range(2, 77) if IS_THOROUGH else (2, 3, 4, 7, 30, 76))]
     + [(1024, size) for size in (range(2, 301) if IS_THOROUGH else (300,))],
 )
-def test_equal_nodes_that_start_together_are_within_a_tenth_of_the_mean(partitions, size):
+def test_initial_loads_are_within_10_percent_of_mean(partitions, size):
     assert_even(born(equal(size), partitions), size)
 
 
@@ -52,7 +52,7 @@ def test_equal_nodes_that_start_together_are_within_a_tenth_of_the_mean(partitio
     if IS_THOROUGH
     else [(256, range(2, 13)), (1024, (5, 100, 299, 300))],
 )
-def test_a_cluster_that_grows_stays_even_and_moves_copies_only_to_new_nodes(partitions, sizes):
+def test_growth_stays_balanced_and_moves_copies_only_to_new_nodes(partitions, sizes):
     now = [("n0",)] * partitions
     for size in sizes:
         before, now = now, assign_partitions(now, equal(size), 3)
@@ -61,20 +61,20 @@ def test_a_cluster_that_grows_stays_even_and_moves_copies_only_to_new_nodes(part
 
 
 @pytest.mark.parametrize("partitions", [8, 32, 256, 1024, 4096])
-def test_a_sixth_node_moves_the_least_possible(partitions):
+def test_adding_sixth_node_moves_minimum_number_of_copies(partitions):
     five = born(equal(5), partitions)
     assert gained(five, assign_partitions(five, equal(6), 3)) == {"n5": 3 * partitions / 6}
 
 
 @pytest.mark.parametrize("size", [4, 6, 12, 30])
-def test_a_loss_moves_only_what_the_lost_node_held(size):
+def test_node_loss_moves_only_that_nodes_copies(size):
     before = born(equal(size))
     after = assign_partitions(before, equal(size - 1), 3)
     assert_even(after, size - 1)
     assert gained(before, after).total() == loads(before)[f"n{size - 1}"]
 
 
-def test_the_requests_of_a_node_that_is_down_spread_over_all_others():
+def test_failed_node_load_spreads_over_all_others():
     replicas = born(equal(8))
     for down in equal(8):
         partners = loads(nodes for nodes in replicas if down in nodes)
@@ -83,7 +83,7 @@ def test_the_requests_of_a_node_that_is_down_spread_over_all_others():
 
 
 @pytest.mark.parametrize("n", [1, 2])
-def test_buckets_with_fewer_replicas_are_even_too(n):
+def test_load_is_balanced_for_lower_n_val(n):
     now = [()] * 256
     for size in (5, 6, 12, 7):
         now = assign_partitions(now, equal(size), 3)
@@ -108,7 +108,7 @@ def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, z
         assert [loads(replicas)[node] for node in members] == held
 
 
-def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkeypatch):
+def test_maximum_partition_count_is_balanced_with_bounded_work(monkeypatch):
     takeovers, take = [], ReplicaSlotTable.replace_holder
     monkeypatch.setattr(
         ReplicaSlotTable, "replace_holder", lambda *what: takeovers.append(take(*what))
@@ -120,7 +120,7 @@ def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkey
     assert [*loads(seven).values()] == pytest.approx([3 * PARTITIONS_MAX / 7] * 7, rel=0.01)
 
 
-def test_many_partitions_that_do_not_repeat_stay_where_they_are_too():
+def test_balanced_non_repeating_assignment_is_unchanged():
     in_ranges = sorted(born(equal(4), 2048))
     assert assign_partitions(in_ranges, equal(4), 3) == in_ranges
 
@@ -133,7 +133,7 @@ def assert_fair(replicas, members):
 
 
 def assert_zones_apart(nodes, members):
-    """No zone has two copies more than another that has a node left."""
+    """No zone has two more copies than another zone that still has an unused node."""
     sizes = Counter(share.zone for share in members.values())
     taken = Counter()
     for node in nodes:
@@ -142,7 +142,7 @@ def assert_zones_apart(nodes, members):
 
 
 @pytest.mark.parametrize("seed", seeds(25))
-def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves_nothing(seed):
+def test_assignment_separates_zones_and_is_fair_and_stable(seed):
     rng = random.Random(seed)
     now, members, zones = [()] * rng.choice([8, 16, 32]), {}, rng.randint(1, 5)
     for _ in range(6):
@@ -161,7 +161,7 @@ def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves
 
 
 def assert_machines_apart(nodes, members):
-    """No machine has a second copy before each has one, and so on; the first round is by zones."""
+    """Copies are spread evenly over machines, and the first round over zones."""
     sites = failure_domains_of(members)
     sizes = Counter(sites.values())
     taken = Counter()
@@ -173,7 +173,7 @@ def assert_machines_apart(nodes, members):
 
 
 @pytest.mark.parametrize("seed", seeds(25))
-def test_after_any_change_machines_are_apart_too(seed):
+def test_assignment_separates_machines_and_is_fair_and_stable(seed):
     rng = random.Random(seed)
     now, members = [()] * rng.choice([8, 16, 32]), {}
     zones = [str(rng.randrange(rng.choice([1, 3]))) for _ in range(rng.randint(1, 6))]
@@ -200,8 +200,8 @@ def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
 
 
 @pytest.mark.parametrize(("seed", "checksum"), [(1, 1146926560), (3, 3602241688)])
-def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it(seed, checksum):
-    """A plan that a node of one release shows may be committed through a node of the other."""
+def test_assignment_without_machines_matches_release_0_1_0(seed, checksum):
+    """A plan that is previewed on one release may be committed on another."""
     # With seed 1 a tie depends on how a sum is rounded; the checksum is that on Python 3.11.
     rng, now, members, dealt = random.Random(seed), [()] * 32, {}, []
     for _ in range(20):

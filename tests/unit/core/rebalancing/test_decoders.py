@@ -1,4 +1,4 @@
-"""Placements, promises and progress that are damaged are refused, or can be used."""
+"""Damaged placements, promises and progress reports are either rejected or safe to use."""
 
 import contextlib
 import random
@@ -61,7 +61,7 @@ def use_progress(data):
     ],
     ids=["placement", "version", "promises", "progress"],
 )
-def test_damage_causes_no_other_error_than_a_refusal(data, use):
+def test_damaged_input_raises_only_codec_error(data, use):
     use(data)
     for wrong in data + b"\0", b"\x91" * 100_000, *(data[:end] for end in range(len(data))):
         with pytest.raises(CodecError):
@@ -73,7 +73,7 @@ def test_damage_causes_no_other_error_than_a_refusal(data, use):
             use(data[:at] + rng.randbytes(1) + data[at + rng.choice([0, 1, 1, 1, 2]) :])
 
 
-def test_promises_and_progress_survive_their_encoding():
+def test_promises_and_progress_round_trip():
     assert decode_acceptor_state(encode_acceptor_state(PROMISES)) == PROMISES
     assert decode_progress(encode_progress(PROGRESS)) == PROGRESS
 
@@ -96,7 +96,7 @@ def test_promises_and_progress_survive_their_encoding():
         {"members": seats(4) | {"n1": PlacementMember(state=9)}},
     ],
 )
-def test_a_placement_that_contradicts_itself_is_refused(wrong):
+def test_inconsistent_placement_is_rejected(wrong):
     with pytest.raises(CodecError):
         decode_placement(replace(PLACEMENT, **wrong).to_fact())
 
@@ -111,7 +111,7 @@ def test_a_placement_that_contradicts_itself_is_refused(wrong):
         {"value": "text"},
     ],
 )
-def test_promises_that_no_voter_makes_are_refused(wrong):
+def test_invalid_acceptor_state_is_rejected(wrong):
     with pytest.raises(CodecError):
         decode_acceptor_state(msgpack.packb(PROMISES._replace(**wrong)))
 
@@ -120,12 +120,12 @@ def test_promises_that_no_voter_makes_are_refused(wrong):
     "wrong",
     [{"held_bytes": -1}, {"room_bytes": -1}, {"copy_s": float("nan")}, {"obstacle": "x" * 201}],
 )
-def test_progress_out_of_its_limits_is_refused(wrong):
+def test_progress_with_out_of_range_field_is_rejected(wrong):
     with pytest.raises(CodecError):
         decode_progress(encode_progress(replace(PROGRESS, **wrong)))
 
 
-def test_the_placement_that_wins_has_grown_or_else_is_older_or_else_is_of_a_later_epoch():
+def test_placement_versions_order_by_growth_then_age_then_epoch():
     rising = [(False, 5, 9), (True, 7, 9), (True, 6, 255), (True, 6, 256)]
     versions = [
         replace(PLACEMENT, has_grown=has_grown, born_ms=born_ms, epoch=epoch).to_fact().version

@@ -1,4 +1,4 @@
-"""Random histories of placements keep what the proof in `core/cluster/placement.py` assumes."""
+"""Random placement histories meet the assumptions of the proof in `core/cluster/placement.py`."""
 
 import contextlib
 import random
@@ -49,7 +49,7 @@ def sets_of(placement, n_vals):
 
 
 class History:
-    """A cluster to which anything happens at any time. Every epoch is checked."""
+    """A cluster that undergoes random events. Every epoch is checked."""
 
     def __init__(self, seed):
         self.rng = random.Random(seed)
@@ -163,7 +163,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(30))
-def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_stay(seed):
+def test_random_history_keeps_invariants_and_ends_on_staying_members(seed):
     history = History(seed)
     end, n_vals = history.run(), history.n_vals[-1]
     assert not end.targets
@@ -184,7 +184,7 @@ def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_s
         ("begin_rebalance", lambda _, after: {"replicas": after.target_replicas}, "share a set"),
     ],
 )
-def test_the_histories_find_a_step_that_breaks_the_rule(monkeypatch, step, flaw, broken):
+def test_histories_detect_faulty_transition(monkeypatch, step, flaw, broken):
     right = getattr(transitions, step)
 
     def wrong(before, *arguments):
@@ -196,7 +196,7 @@ def test_the_histories_find_a_step_that_breaks_the_rule(monkeypatch, step, flaw,
         all(History(seed).run() for seed in range(10))
 
 
-def test_the_histories_find_a_wave_that_begins_without_a_new_stage(monkeypatch):
+def test_histories_detect_wave_without_new_stage(monkeypatch):
     def wrong(after, survey, bytes_max):
         return replace(waves.split_into_waves(after, survey, bytes_max), changed=after.changed)
 

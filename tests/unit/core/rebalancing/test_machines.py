@@ -1,4 +1,4 @@
-"""Placements with machines and gateways: what is due, what is planned, and what a plan says."""
+"""Placements with machines and gateways: automatic changes, plans and previews."""
 
 from dataclasses import replace
 
@@ -43,7 +43,7 @@ def machines_of(placement):
     }
 
 
-def test_a_seat_without_a_machine_has_the_four_fields_of_release_0_1_0():
+def test_member_without_machine_is_encoded_as_in_release_0_1_0():
     members, *_ = msgpack.unpackb(born(3).to_fact().body, strict_map_key=False)
     told = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
     assert {len(seat) for _, seat in members} == {len(told["seat"])} == {4}
@@ -57,14 +57,14 @@ def test_machines_and_gateways_survive_encoding():
     assert decode_progress(encode_progress(MoveProgress(epoch=1, seat=seat))).seat == seat
 
 
-def test_members_that_turn_out_to_share_a_machine_are_moved_apart():
+def test_replicas_are_separated_when_members_report_shared_machine():
     told = {node: {"seat": SEAT._replace(machine="m")} for node in ("n1", "n2")}
     after = next_of(surveyed(born(4), **told))
     assert machines_of(after) == {3}
     assert next_of(surveyed(finished(after))) is None
 
 
-def test_a_node_that_names_no_machine_any_more_is_a_machine_by_itself():
+def test_node_that_clears_machine_setting_becomes_its_own_machine():
     placement = on_machines(6, 3)
     assert next_of(surveyed(placement, n4={"seat": SEAT})).machines["n4"] == "n4"
     assert next_of(surveyed(placement, n4={"seat": SEAT, "awaits_level": True})) is None
@@ -77,12 +77,12 @@ def test_a_gateway_does_not_decide_the_zone_of_its_machine():
     assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
 
 
-def test_a_successor_on_another_machine_gets_no_replica_slot_beside_its_neighbours():
+def test_replacement_does_not_put_two_replicas_on_one_machine():
     survey = surveyed(on_machines(6, 3), n7=asking(machine="m2"))
     assert machines_of(planned_placement(MembershipChanges(replace={"n1": "n7"}), survey)) == {3}
 
 
-def test_a_zone_is_given_to_a_whole_machine():
+def test_zone_change_applies_to_whole_machine():
     survey = surveyed(on_machines(6, 3))
     assert planned_placement(MembershipChanges(zone={"n4": "a"}), survey).members["n1"].zone == "a"
     with pytest.raises(BadRequest, match="one machine"):
@@ -96,12 +96,12 @@ def test_a_gateway_joins_without_a_move_and_without_free_space():
     assert next_of(surveyed(after)) is None
 
 
-def test_a_gateway_does_not_count_as_a_member_that_is_left():
+def test_gateway_does_not_count_towards_minimum_member_count():
     with pytest.raises(BadRequest, match="2 would be left"):
         planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(3)))
 
 
-def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_others_die():
+def test_new_gateway_keeps_partitions_if_move_is_aborted_or_others_die():
     moving = planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(4)))
     assert held_by(finished(moving), "n1") == 0
     assert next_of(surveyed(transitions.abort_moves(moving))) is None
@@ -116,17 +116,17 @@ def notes_of(placement, **new):
 
 
 @pytest.mark.parametrize(("size", "zones"), [(3, "abc"), (6, "abc")])
-def test_a_plan_says_that_a_new_node_relieves_only_its_own_zone(size, zones):
+def test_preview_warns_if_new_node_relieves_only_its_zone(size, zones):
     (note,) = notes_of(born(size, zones), n9=asking(zone="a"))
     assert all(words in note for words in ("only zone 'a'", "'b' and 'c'"))
 
 
-def test_a_plan_says_that_a_new_node_relieves_only_its_own_machine():
+def test_preview_warns_if_new_node_relieves_only_its_machine():
     (note,) = notes_of(on_machines(6, 3), n9=asking(machine="m2"))
     assert "only machine 'm2'" in note
 
 
-def test_a_plan_has_no_such_note_if_all_are_relieved():
+def test_preview_has_no_warning_if_all_domains_are_relieved():
     assert not notes_of(born(4), n9=asking())
     assert not notes_of(born(8, "abcd"), n9=asking(zone="a"))
     assert not notes_of(born(3, "abc"), **{zone: asking(zone=zone) for zone in "abc"})

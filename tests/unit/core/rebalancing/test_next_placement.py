@@ -1,4 +1,4 @@
-"""What a cluster decides by itself, and what it waits for."""
+"""Which placement changes a cluster makes automatically, and when."""
 
 from dataclasses import replace
 
@@ -33,19 +33,19 @@ def next_of(survey, n_vals=N_IS_3, **how):
     )
 
 
-def test_neither_a_node_that_is_down_nor_other_settings_move_anything():
+def test_down_node_and_changed_settings_do_not_trigger_move():
     restarted = {"seat": SEAT._replace(weight=5, zone="new")}
     assert next_of(surveyed(FOUR, silent=["n2"], n3=restarted)) is None
 
 
-def test_new_nodes_are_taken_in_together_unless_they_wait_for_an_operator_or_their_disk():
+def test_ready_new_nodes_are_admitted_together():
     asks, unready = SEAT._replace(state=PlacementRole.WAITS), SEAT._replace(voter=b"")
     survey = surveyed(FOUR, n5={}, n6={}, n7={"seat": asks}, n8={"seat": unready})
     assert next_of(survey, may_admit=False) is None
     assert next_of(survey).joining_members == {"n5", "n6"}
 
 
-def test_partitions_switch_when_they_are_copied_and_the_last_ones_without_delay():
+def test_copied_partitions_switch_and_last_ones_do_so_immediately():
     first, *others = GROWING.targets
     assert next_of(surveyed(GROWING, copied=[first]), may_switch_some=False) is None
     assert [*next_of(surveyed(GROWING, copied=[first])).targets] == others
@@ -57,12 +57,12 @@ def test_partitions_switch_when_they_are_copied_and_the_last_ones_without_delay(
 
 @pytest.mark.parametrize("node", ["n1", "n5"])
 @pytest.mark.parametrize("says", [{"copied": frozenset()}, {"epoch": 1}, {"epoch": 3}])
-def test_a_switch_needs_the_word_of_every_new_replica_about_this_stage(node, says):
+def test_switch_needs_current_report_from_every_new_replica(node, says):
     after = next_of(surveyed(GROWING, copied=ALL, **{node: says})) or GROWING
     assert after.targets == {p: nodes for p, nodes in GROWING.targets.items() if node in nodes}
 
 
-def test_a_joiner_that_stays_away_is_given_up_and_nothing_moves():
+def test_overdue_joining_node_is_set_to_wait():
     after = next_of(surveyed(GROWING, silent=["n5"]), overdue=["n5"])
     assert (after.target_replicas, after.members["n5"].state) == (
         FOUR.replicas,
@@ -71,51 +71,51 @@ def test_a_joiner_that_stays_away_is_given_up_and_nothing_moves():
     assert next_of(surveyed(after)) is None
 
 
-def test_the_share_of_a_removed_node_is_copied_and_then_its_seat_is_dropped():
+def test_removed_node_is_dropped_after_its_partitions_are_copied():
     after = next_of(surveyed(FOUR, removed=["n4"]))
     assert len(incoming(after)) == held_by(FOUR, "n4")
     assert next_of(surveyed(finished(after))).members == seats(3)
 
 
-def test_a_leaver_is_gone_when_it_says_in_this_epoch_that_it_is_empty():
+def test_leaving_node_departs_once_it_reports_empty_in_current_epoch():
     dismissed = finished(planned_placement(MembershipChanges(leave=["n4"]), surveyed(FOUR)))
     assert next_of(surveyed(dismissed)) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True, "epoch": 2})) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True})).departed_members == {"n4"}
 
 
-def test_a_leaver_stays_if_a_removal_leaves_too_few_others():
+def test_leave_is_cancelled_if_removal_leaves_too_few_nodes():
     leaving = planned_placement(MembershipChanges(leave=["n4"]), surveyed(FOUR))
     assert next_of(surveyed(leaving, removed=["n1"])).staying_members == {"n2", "n3", "n4"}
 
 
-def test_a_new_disk_is_listed_once_its_node_has_seen_that_it_had_another():
+def test_new_disk_is_listed_once_its_node_reaches_current_epoch():
     wiped = SEAT._replace(voter=b"new")
     assert next_of(surveyed(FOUR, n2={"seat": wiped, "epoch": 0})) is None
     assert next_of(surveyed(FOUR, n2={"seat": wiped})).members["n2"] == wiped
 
 
-def test_a_proposal_that_was_left_half_way_is_decided():
+def test_abandoned_proposal_triggers_new_epoch():
     assert next_of(surveyed(FOUR, n2={"is_undecided": True})).epoch == 2
 
 
-def test_a_node_that_cannot_store_what_was_decided_causes_no_further_epochs():
+def test_undecided_node_on_old_epoch_does_not_trigger_new_epochs():
     assert next_of(surveyed(GROWING, n2={"is_undecided": True, "epoch": 1})) is None
 
 
-def test_an_n_val_is_followed_once_all_know_the_same_properties():
+def test_n_val_change_starts_once_gossip_has_converged():
     raised = NVals({TYPE: 3, BUCKET: 4}, {TYPE: 3})
     assert next_of(surveyed(FOUR, n2={"facts": b"others"}), raised) is None
     after = next_of(surveyed(FOUR), raised)
     assert (after.counts[BUCKET], after.resizing, len(incoming(after))) == ((4, 3), {*ALL}, 32)
 
 
-def test_giving_up_does_not_keep_replicas_that_a_lowered_n_val_leaves_empty():
+def test_abort_does_not_keep_replicas_beyond_lowered_n_val():
     lowering = next_of(surveyed(FOUR), NVals({TYPE: 2}, {TYPE: 3}))
     assert abort_moves(lowering).target_replicas == [nodes[:2] for nodes in FOUR.replicas]
 
 
-def test_the_ring_of_tokens_is_recorded_as_it_is_once_all_know_the_same_tokens():
+def test_token_ring_is_converted_unchanged_once_gossip_has_converged():
     old = replace(born(5, n=5), born_ms=0, counts={})
     assert next_of(surveyed(old, n2={"facts": b"others"})) is None
     after = next_of(surveyed(old))

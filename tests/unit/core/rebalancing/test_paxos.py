@@ -1,4 +1,4 @@
-"""A majority of voters decides one value for an epoch, whatever happens to messages."""
+"""Paxos decides at most one value per epoch, despite lost, duplicated and reordered messages."""
 
 import random
 
@@ -19,7 +19,7 @@ from tests.unit.core.rebalancing.sizes import seeds
 
 
 def decide(proposal, voters):
-    """Ask all voters until nothing changes any more."""
+    """Ask all voters until the request stops changing."""
     while True:
         request = proposal.request
         for name in voters:
@@ -30,14 +30,14 @@ def decide(proposal, voters):
 
 
 @pytest.mark.parametrize(("size", "majority"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)])
-def test_a_majority_decides_and_strangers_do_not_make_one(size, majority):
+def test_majority_decides_and_non_voters_do_not_count(size, majority):
     voters = "abcde"[:size]
     for reached, decided in (majority, b"value"), (majority - 1, None):
         asked = dict.fromkeys("xyz" + voters[:reached], AcceptorState())
         assert decide(Proposal(1, Ballot(1, "a"), b"value", voters), asked) == decided
 
 
-def test_a_proposer_that_was_outbid_tries_again_and_finishes_what_the_other_began():
+def test_outbid_proposer_retries_and_adopts_accepted_value():
     voters = dict.fromkeys("abc", AcceptorState(1, Ballot(7, "b"), Ballot(7, "b"), b"theirs"))
     first = Proposal(1, Ballot(1, "x"), b"mine", voters)
     assert decide(first, voters) is None
@@ -50,7 +50,7 @@ def test_a_proposer_that_was_outbid_tries_again_and_finishes_what_the_other_bega
     ("epoch", "number", "by"),
     [(4, 1, "a"), (NUMBER_MAX + 1, 1, "a"), (5, 0, "a"), (5, NUMBER_MAX + 1, "a"), (5, 1, "")],
 )
-def test_there_is_no_vote_on_an_earlier_epoch_or_an_invalid_ballot(epoch, number, by):
+def test_vote_rejects_earlier_epoch_or_invalid_ballot(epoch, number, by):
     with pytest.raises(ValueError, match="no vote"):
         AcceptorState(5).vote(VoteRequest(epoch, Ballot(number, by), None))
 
@@ -67,7 +67,7 @@ def test_there_is_no_vote_on_an_earlier_epoch_or_an_invalid_ballot(epoch, number
         ("", "", "abcd", False),
     ],
 )
-def test_without_a_majority_that_remembers_all_that_are_left_decide(
+def test_quorum_is_majority_with_intact_disks_or_all_remaining_voters(
     remembering, wiped, removed, decides
 ):
     answered = dict.fromkeys(remembering, True) | dict.fromkeys(wiped, False)
@@ -77,8 +77,8 @@ def test_without_a_majority_that_remembers_all_that_are_left_decide(
 class Election:
     """Proposers compete for one epoch. Messages are lost, repeated, and arrive in any order.
 
-    Up to half of the voters lose their disks or are removed, so one of each majority is left.
-    A removed voter goes on voting, and not every proposer has heard of its removal.
+    Up to half of the voters lose their disks or are removed, so one of each majority is left. A
+    removed voter keeps voting, and not every proposer knows of its removal.
     """
 
     def __init__(self, seed):
@@ -91,7 +91,7 @@ class Election:
         self.messages = []
 
     def decided(self):
-        """The values that any proposer takes for decided in the end."""
+        """Run the election, and return every value that some proposer considers decided."""
         events = self.propose, self.wipe, self.deliver
         for event in self.rng.choices(events, (10, 3, 87), k=120):
             event()
@@ -156,7 +156,7 @@ class HidesLostDisks(Election):
 
 
 class RemovesEachOther(Election):
-    """The limit of the proof: an operator removes nodes that run, on both sides of a split."""
+    """The limit of the proof: an operator removes live nodes on both sides of a partition."""
 
     def removed(self):
         return {voter for voter in self.voters if self.rng.random() < 0.5}
@@ -165,7 +165,7 @@ class RemovesEachOther(Election):
 SEEDS = seeds(1000)
 
 
-def test_no_two_values_are_decided():
+def test_at_most_one_value_is_decided():
     values = {seed: len(Election(seed).decided()) for seed in SEEDS}
     assert [seed for seed in SEEDS if values[seed] > 1] == []
     assert sum(values.values()) > len(SEEDS) / 2
@@ -174,5 +174,5 @@ def test_no_two_values_are_decided():
 @pytest.mark.parametrize(
     "flawed", [ForgetsPromises, ForgetsValues, HidesLostDisks, RemovesEachOther]
 )
-def test_the_same_elections_decide_two_values_if_a_rule_is_broken(flawed):
+def test_two_values_are_decided_if_a_rule_is_broken(flawed):
     assert any(len(flawed(seed).decided()) > 1 for seed in SEEDS)

@@ -1,4 +1,4 @@
-"""The figures of a preview and of a status."""
+"""The counts and estimates in plan previews and move status reports."""
 
 from dataclasses import replace
 
@@ -53,7 +53,7 @@ def test_there_is_no_estimate_before_the_first_copy():
     assert move_status_of(surveyed(REPLACING)).left_s is None
 
 
-def test_a_pace_that_nodes_have_measured_replaces_the_assumed_one():
+def test_measured_copy_rate_replaces_assumed_rate():
     paces = {f"n{number}": {"copy_bytes_per_s": number * COPY_BYTES} for number in (1, 2, 3)}
     survey = surveyed(REPLACING, **paces)
     preview = preview_of("p", REPLACING, survey.progress_by_node)
@@ -62,26 +62,26 @@ def test_a_pace_that_nodes_have_measured_replaces_the_assumed_one():
     assert move_status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
 
 
-def test_a_move_that_is_held_up_names_the_node_instead_of_an_estimate():
+def test_blocked_move_reports_blocker_instead_of_estimate():
     stuck = {"copy_s": 2.0, "obstacle": "is full"}
     for silent, wait in ([], ("n5", 24, "is full")), (["n4"], ("n4", 24, "does not answer")):
         status = move_status_of(surveyed(REPLACING, silent=silent, n5=stuck))
         assert ([*map(astuple, status.waits)], status.left_s) == ([wait], None)
 
 
-def test_a_removed_node_is_dead_at_once_and_nothing_waits_for_it():
+def test_removed_node_is_reported_dead_and_does_not_block_move():
     status = move_status_of(surveyed(REPLACING, removed=["n4"]))
     assert (states(status)["n4"], status.waits) == ("dead", [])
 
 
-def test_a_node_that_will_be_taken_in_without_an_operator_is_joining_already():
+def test_auto_admitted_node_is_reported_as_joining():
     status = move_status_of(
         surveyed(FOUR, n5={}, n6={"seat": SEAT._replace(state=PlacementRole.WAITS)})
     )
     assert (status.waiting, states(status)) == (["n5", "n6"], {"n5": "joining"})
 
 
-def test_fewer_are_reached_than_needed_exactly_if_nothing_can_be_decided():
+def test_majority_report_shows_shortfall_only_without_voter_quorum():
     wiped = {"seat": SEAT._replace(voter=b"new")}
     for survey, needed_and_reached in [
         (surveyed(FOUR), (3, 4)),

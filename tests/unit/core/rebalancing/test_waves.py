@@ -1,4 +1,4 @@
-"""A large move has few joint partitions at a time, and ends where a small one would."""
+"""A large move keeps few partitions joint at a time, and reaches the same final placement."""
 
 from collections import Counter
 
@@ -45,7 +45,7 @@ def joint_copies(placement):
     ("bytes_max", "copies"),
     [(1, WAVE_COPIES_MIN), (10 * COPY_BYTES, 10), (1000 * COPY_BYTES, 48)],
 )
-def test_a_wave_has_as_many_copies_as_fit(bytes_max, copies):
+def test_wave_size_follows_byte_limit(bytes_max, copies):
     assert joint_copies(growing(bytes_max=bytes_max)) == {"n4": copies}
 
 
@@ -53,7 +53,7 @@ def test_each_new_node_has_its_own_wave():
     assert joint_copies(growing(6, by=2)) == {"n7": WAVE_COPIES, "n8": WAVE_COPIES}
 
 
-def test_requests_of_a_queued_partition_go_on_as_before():
+def test_queued_partition_is_served_by_old_replicas_only():
     before, placement = born(3, partitions=64), growing()
     ring = Ring(64, placement)
     assert placement.queued
@@ -78,11 +78,11 @@ def test_the_epoch_that_ends_a_wave_begins_the_next():
     assert (placement.replicas, placement.targets) == (first.target_replicas, {})
 
 
-def test_no_epoch_is_due_while_a_wave_is_copied():
+def test_no_new_epoch_while_wave_is_copying():
     assert following(growing()) is None
 
 
-def test_partitions_that_wait_for_a_silent_node_hold_up_no_others():
+def test_partitions_waiting_for_silent_node_do_not_block_others():
     placement = growing(6, bytes_max=1)
     for _ in range(20):
         placement = following(placement, silent=["n1"], copied=_without(placement)) or placement
@@ -107,7 +107,7 @@ def test_partitions_that_get_more_replicas_are_not_queued():
     assert not following(growing(5), NVals({TYPE: 4}, {TYPE: 3})).queued
 
 
-def test_giving_up_changes_the_stage_only_of_partitions_that_had_begun():
+def test_abort_changes_epoch_only_of_started_partitions():
     placement = growing()
     after = transitions.abort_moves(placement)
     assert (after.targets, after.queued) == ({}, frozenset())
@@ -139,7 +139,7 @@ def test_a_partition_stays_queued_until_its_new_replicas_have_its_chunks():
     ] == sent
 
 
-def test_a_lost_replica_waits_for_no_chunks():
+def test_replacing_lost_replica_does_not_wait_for_chunks():
     before = born(4)
     after = following(before, removed=["n4"], **with_chunks(before))
     lost = {p for p, nodes in enumerate(before.replicas) if "n4" in nodes}

@@ -1,4 +1,4 @@
-"""A model of causality, with which tests compare the store's states: causal histories.
+"""A reference model of causality (causal histories), against which tests check the store's states.
 
 Every write is an event, and every value carries the set of all events that its writer had seen. A
 value is obsolete if its event is in the past of another (Schwarz and Mattern, "Detecting causal
@@ -102,7 +102,7 @@ class World:
 
     def new_actor(self) -> Actor:
         self._actors += 1
-        # In no order, so that no test passes only because actors are sorted.
+        # Not in ascending order, so that no test passes only because actors are sorted.
         return Actor((self._actors * 0x9E3779B97F4A7C15 % 2**64).to_bytes(ACTOR_BYTES))
 
     def read(self, replica: Replica) -> Shown:

@@ -1,4 +1,4 @@
-"""The generator of dots, and its new actor after a loss."""
+"""The dot generator, and its switch to a new actor after data loss."""
 
 import random
 
@@ -15,12 +15,12 @@ def dot_generator() -> DotGenerator:
     return DotGenerator(lambda: rng.randbytes(ACTOR_BYTES))
 
 
-def test_the_floor_counts_the_dots_minted_before() -> None:
+def test_next_dot_returns_count_of_earlier_dots() -> None:
     subject = dot_generator()
     assert [subject.next_dot() for _ in range(3)] == [(subject.actor, floor) for floor in range(3)]
 
 
-def test_a_renewed_minter_has_a_new_actor_without_dots() -> None:
+def test_renew_actor_changes_actor_and_resets_count() -> None:
     subject = dot_generator()
     before, _ = subject.next_dot()
     subject.renew_actor()
@@ -29,7 +29,7 @@ def test_a_renewed_minter_has_a_new_actor_without_dots() -> None:
     assert floor == 0
 
 
-def test_an_actor_of_the_wrong_length_is_refused() -> None:
+def test_actor_of_wrong_length_is_rejected() -> None:
     with pytest.raises(AssertionError):
         DotGenerator(lambda: b"short")
 
@@ -43,7 +43,7 @@ def test_an_actor_of_the_wrong_length_is_refused() -> None:
         ("other/n2", "", "#6162"),
     ],
 )
-def test_an_actor_is_named_by_its_node_only_in_its_own_cluster(owner, region, name):
+def test_actor_resolves_to_node_name_only_in_its_own_cluster(owner, region, name):
     subject = DotGenerator(lambda: b"abcdefgh", owner)
     subject.enter_region(region)
     card = Card(name="us", identity="there", cluster="shop", partitions=8, addresses=())
@@ -52,7 +52,7 @@ def test_an_actor_is_named_by_its_node_only_in_its_own_cluster(owner, region, na
     assert [*map(str, ActorNames(clock, origins).name_clock(clock))] == [f"{name}:7"]
 
 
-def test_actors_that_begin_alike_get_different_names():
+def test_actors_with_common_prefix_get_distinct_names():
     clock = {b"abcdefgh": 1, b"abcdefgi": 1}
     names = ActorNames(clock, ActorOwners("shop", [], RegionConfig()))
     assert len({dot.name for dot in names.name_clock(clock)}) == 2

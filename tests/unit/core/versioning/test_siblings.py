@@ -144,7 +144,7 @@ def worlds(draw: st.DrawFn, replicas: int = REPLICAS) -> World:
 
 
 @given(worlds())
-def test_merge_is_commutative_associative_and_idempotent_to_the_byte(world: World) -> None:
+def test_merge_is_commutative_associative_and_idempotent(world: World) -> None:
     a, b, c = (replica.state for replica in world.replicas)
     assert encode_siblings(a.merge(b)) == encode_siblings(b.merge(a))
     assert encode_siblings(a.merge(b).merge(c)) == encode_siblings(a.merge(b.merge(c)))
@@ -174,7 +174,7 @@ def test_clocks_merge_like_their_states(world: World, rng: random.Random) -> Non
 
 
 @given(worlds(), replica_numbers, replica_numbers, st.booleans())
-def test_two_clients_that_read_the_same_version_and_write_leave_two_siblings(
+def test_concurrent_writes_from_same_version_become_siblings(
     world: World, first: int, second: int, exchange_between: bool
 ) -> None:
     for source, target in itertools.permutations(world.replicas, 2):
@@ -193,7 +193,7 @@ def test_two_clients_that_read_the_same_version_and_write_leave_two_siblings(
 
 
 @given(worlds(), replica_numbers, replica_numbers)
-def test_a_write_with_the_context_of_all_siblings_leaves_one_value_everywhere(
+def test_write_with_full_context_replaces_all_siblings(
     world: World, number: int, other: int
 ) -> None:
     everything = EMPTY
@@ -324,22 +324,22 @@ def test_supersede_equals_a_merge_with_a_state_without_values(
         assert after is state
 
 
-def test_a_superseded_value_that_arrives_late_stays_gone() -> None:
+def test_late_superseded_value_is_not_resurrected() -> None:
     late = EMPTY.write(A, b"old", {}, 0)
     overwritten = EMPTY.write(B, b"new", late.context(), 0)
     assert [value for _, value in overwritten.merge(late).dots()] == [b"new"]
 
 
-def test_a_collected_state_does_not_mint_a_dot_again() -> None:
+def test_write_after_collection_does_not_reuse_dot() -> None:
     deleted = EMPTY.write(A, b"v1", {}, 0)
     deleted = deleted.write(A, b"tombstone", deleted.context(), 1)
     stale = deleted.context()
     written = EMPTY.write(A, b"v3", {}, minted_count=2)
-    # A client of before the deletion has not seen v3, so it must not overwrite it.
+    # A client whose context predates the delete has not seen v3, so it must not overwrite it.
     assert {v for _, v in written.write(A, b"v4", stale, 3).dots()} == {b"v3", b"v4"}
 
 
-def test_a_collected_state_restored_by_an_old_context_does_not_mint_a_dot_again() -> None:
+def test_dot_is_not_reused_after_old_context_restores_collected_state() -> None:
     state = EMPTY
     old: list[Context] = []
     for n in range(5):
@@ -352,13 +352,13 @@ def test_a_collected_state_restored_by_an_old_context_does_not_mint_a_dot_again(
     assert {value for _, value in written.merge(latest).dots()} == {b"a", b"b", b"c"}
 
 
-def test_a_replica_that_lost_its_state_keeps_other_values_by_writing_as_a_new_actor() -> None:
+def test_new_actor_does_not_supersede_values_after_state_loss() -> None:
     kept = EMPTY.write(A, b"acknowledged", {}, 0)
     rewritten = EMPTY.write(D, b"new", {}, 0)
     assert {v for _, v in kept.merge(rewritten).dots()} == {b"acknowledged", b"new"}
 
 
-def test_a_made_up_context_affects_only_its_own_key() -> None:
+def test_forged_context_affects_only_its_own_key() -> None:
     minted = 0
     spoilt = EMPTY.write(A, b"x", {A: 2**48}, minted)
     minted += 1
@@ -384,7 +384,7 @@ def test_a_made_up_context_affects_only_its_own_key() -> None:
         pytest.param({A: (3, 2), B: (4, 4)}, 0, {A: 2, B: 4}, False, id="gone unseen"),
     ],
 )
-def test_a_clock_tells_what_to_fetch_to_drop_and_to_repair(
+def test_clock_comparison_finds_missing_superseded_and_stale_dots(
     theirs: dict[Actor, tuple[int, int]], missing: int, gone: Context, behind: bool
 ) -> None:
     mine = Siblings(entries={A: (3, (b"a3",))})

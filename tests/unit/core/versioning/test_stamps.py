@@ -1,4 +1,4 @@
-"""The order of stamps, and which siblings count."""
+"""The order of stamps, and which siblings are visible."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -32,23 +32,23 @@ def of_update(base, term=FIRST, floor_us=0, serial=5):
     return stamps.stamp_after(base, stamps.ballot_of_ordered_update(OWN, floor_us, term), serial)
 
 
-def test_an_update_comes_between_its_base_and_the_next_set():
+def test_update_sorts_between_its_base_and_next_set():
     first = of_update(base := of_set(10))
     later = [of_update(first, serial=6), of_update(base, SECOND, serial=1), of_set(3, base)]
     assert sorted({base, first, *later}) == [base, first, *later]
 
 
-def test_an_update_outranks_all_up_to_its_floor_and_no_later_set():
+def test_update_outranks_sets_only_up_to_its_floor():
     assert of_update(of_set(20), SECOND) < of_update(b"", floor_us=20) < of_set(21)
 
 
-def test_the_highest_stamp_of_each_cluster_counts_and_so_does_none():
+def test_winning_stamps_are_highest_per_cluster_and_unstamped_values():
     highest = {b"", of_set(2), of_set(1, cluster=OTHER)}
     assert stamps.winning_stamps([of_set(1), *highest]) == highest
 
 
 @given(st.integers(0, 40), st.integers(1, 300))
-def test_a_stamp_is_found_whatever_the_length_of_the_state(actors, counter):
+def test_stamp_is_found_in_state_of_any_length(actors, counter):
     seen = {bytes([number]) * 8: counter + number for number in range(actors)}
     value = encode_version(DatatypeVersion(seen, stamp=of_set(7)), 0)
     assert stamp_of(encode_value(value)) == decode_version(value).stamp == of_set(7)
@@ -57,18 +57,18 @@ def test_a_stamp_is_found_whatever_the_length_of_the_state(actors, counter):
     )
 
 
-def test_the_body_of_a_plain_object_is_never_taken_for_a_stamp():
+def test_plain_object_body_is_not_mistaken_for_stamp():
     body = bytes([STAMPED, len(of_set(7))]) + of_set(7)
     assert stamp_of(encode_value(Value(body=body, expires_at_ms=0xCD01))) == b""
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_can_be_searched_for_stamps(data):
+def test_stamps_in_accepts_arbitrary_bytes(data):
     assert all(stamp in data for stamp in stamps_in(data))
 
 
 @given(st.none() | st.integers(0, 2**53), st.sampled_from([5, 1_800_000_000_000]), st.booleans())
-def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_deleted):
+def test_stamp_does_not_affect_expiry_time(until_ms, now_ms, is_deleted):
     lives = [] if is_deleted else [Content(Kind.STRING, ContentNode(), now_ms, until_ms)]
     values = [
         encode_version(DatatypeVersion({}, lives, 3, stamp=stamp), now_ms)
@@ -81,7 +81,7 @@ def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_del
     assert [*map(are_all_stamped, (stamped, plain, b""))] == [True, False, False]
 
 
-def test_a_merging_value_hides_what_the_values_that_it_replaces_have_hidden():
+def test_inherited_stamps_keep_lower_stamps_hidden():
     merging = stamps.inherited_stamps(
         [stamps.inherited_stamps([of_set(5)]), of_set(5, cluster=OTHER), b""]
     )

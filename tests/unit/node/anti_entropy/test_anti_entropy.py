@@ -1,4 +1,4 @@
-"""The cost of an exchange between two replicas, and answers of peers that are not valid."""
+"""The cost of an exchange between two replicas, and the handling of invalid peer replies."""
 
 import asyncio
 import random
@@ -195,10 +195,10 @@ async def pair(names: Sequence[bytes]) -> tuple[Node, Node, Traffic]:
 
 
 @pytest.mark.slow
-async def test_the_cost_depends_on_the_keys_that_differ_and_not_on_all_keys() -> None:
+async def test_exchange_cost_depends_only_on_differing_keys() -> None:
     one, other, traffic = await pair(KEYS)
     await one.anti_entropy.compare_and_repair(N2)
-    # Equal replicas: one question and one hash.
+    # Equal replicas need one request and one hash.
     assert traffic.counts == {"messages": 1, "objects": 0, "hashes": 1}
     differing = random.Random(1).sample(KEYS, 10)
     for number, name in enumerate(differing):
@@ -217,10 +217,10 @@ async def test_the_cost_depends_on_the_keys_that_differ_and_not_on_all_keys() ->
     assert traffic.counts == {"messages": 2, "objects": 0, "hashes": 2}
 
 
-async def test_a_replica_with_nothing_gets_everything_at_the_cost_of_a_few_hashes(
+async def test_empty_replica_receives_all_keys_with_few_hashes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # As if there were many more keys: listings of several pages, and several exchanges.
+    # Simulate many more keys: multi-page listings, and several exchanges.
     monkeypatch.setattr(comparison, "KEYS_PAGE_MAX", 100)
     monkeypatch.setattr(anti_entropy, "KEYS_MAX", 1000)
     one, other, traffic = await pair([])
@@ -238,7 +238,7 @@ async def test_a_replica_with_nothing_gets_everything_at_the_cost_of_a_few_hashe
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_however_small_the_messages_two_replicas_end_equal(
+async def test_replicas_converge_with_tiny_message_limits(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for bound in ("NODES_MAX", "LISTED_NODES_MAX", "KEYS_PAGE_MAX"):
@@ -262,7 +262,7 @@ async def test_however_small_the_messages_two_replicas_end_equal(
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_a_comparison_in_small_pages_names_the_keys_that_differ_and_no_others(
+async def test_paged_comparison_finds_exactly_the_differing_keys(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(comparison, "KEYS_PAGE_MAX", 3)
@@ -303,7 +303,7 @@ BITS = comparison.partitions_to_bits(range(PARTITIONS), PARTITIONS)
         ListTreeKeys(-3, BITS, [1], b"", 10),
     ],
 )
-async def test_invalid_requests_are_refused(
+async def test_invalid_requests_are_rejected(
     request_: ReadTrees | ListTreeKeys,
 ) -> None:
     node, _, _ = await pair(KEYS[:10])
@@ -311,7 +311,7 @@ async def test_invalid_requests_are_refused(
         node.answer(request_, lambda reply: None)
 
 
-async def test_a_page_may_begin_after_any_bytes() -> None:
+async def test_list_keys_accepts_arbitrary_cursor() -> None:
     node, _, _ = await pair(KEYS[:10])
     for after in (b"\xff" * 9000, b"\0", KEYS[20]):
         page = node.answers.list_keys(ListTreeKeys(3, BITS, [1], after, 10))
@@ -320,7 +320,7 @@ async def test_a_page_may_begin_after_any_bytes() -> None:
 
 
 class InvalidPeer:
-    """Gives the same answer to all requests."""
+    """A peer that gives the same reply to every request."""
 
     def __init__(self, digests: TreeDigests, keys: TreeKeys) -> None:
         states = StatesReply([b"nonsense"], 0)  # the caller lets only the right type through
@@ -346,7 +346,7 @@ class InvalidPeer:
     ],
 )
 @pytest.mark.parametrize("absent", [b"", BITS, bytes(32), b"\1", b"\xff" * 100])
-async def test_invalid_answers_end_the_exchange_and_change_nothing(
+async def test_invalid_replies_end_exchange_without_changes(
     digests: list[int], keys: TreeKeys, absent: bytes
 ) -> None:
     node, _, _ = await pair(KEYS[:10])
@@ -359,7 +359,7 @@ async def test_invalid_answers_end_the_exchange_and_change_nothing(
 
 
 @pytest.mark.parametrize("absent", [b"\1", bytes(31), bytes(33), b"\xff" * 2**20])
-async def test_an_answer_with_a_wrong_number_of_partitions_is_invalid(
+async def test_reply_with_wrong_partition_count_is_rejected(
     absent: bytes,
 ) -> None:
     node, _, _ = await pair(KEYS[:10])
@@ -369,13 +369,13 @@ async def test_an_answer_with_a_wrong_number_of_partitions_is_invalid(
 
 
 @pytest.mark.parametrize("absent", [bytes(31), bytes(33)])
-async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
+async def test_report_marks_replica_with_invalid_reply_as_silent(
     absent: bytes,
 ) -> None:
     node, other, _ = await pair(KEYS[:10])
 
     class Padded(InvalidPeer):
-        """Answers correctly, apart from the absent partitions."""
+        """Replies correctly, apart from the absent partitions."""
 
         def answer(self, request: Request, respond: Respond) -> None:
             assert isinstance(request, ReadTrees)

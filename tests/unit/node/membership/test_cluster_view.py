@@ -27,7 +27,7 @@ def later(number: int, body: bytes = b"") -> Fact:
 
 
 def fill(known: ClusterView) -> int:
-    """Learn large facts until there is no space. Returns their number."""
+    """Merge large facts until the limit is reached. Returns their number."""
     body = bytes(FACT_BYTES_MAX - 100)
     for number in range(FACTS_BYTES_MAX // len(body) + 1):
         try:
@@ -37,12 +37,12 @@ def fill(known: ClusterView) -> int:
     raise AssertionError("there is no bound")
 
 
-def test_the_bytes_of_facts_are_bounded_well_above_what_clients_may_change() -> None:
+def test_fact_size_limit_is_well_above_client_limit() -> None:
     known = view()
     count = fill(known)
     assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
     assert len(known.facts) == count
-    # What is not new, or takes no more space than before, needs none.
+    # A fact that is already known, or no larger than before, needs no extra space.
     assert not known.merge_fact(later(0))
     assert known.merge_fact(later(0)._replace(version=b"2"))
 
@@ -57,7 +57,7 @@ def test_the_number_of_facts_is_limited() -> None:
     assert known.merge_fact(record(2))
 
 
-def test_members_have_space_when_nothing_else_has() -> None:
+def test_space_is_reserved_for_member_records() -> None:
     known = view()
     fill(known)
     for number in range(2, 20):
@@ -65,7 +65,7 @@ def test_members_have_space_when_nothing_else_has() -> None:
     assert len(known.peers()) == 18
 
 
-def test_the_hash_of_the_members_depends_on_their_records_only() -> None:
+def test_members_hash_depends_only_on_member_records() -> None:
     one, other = view(), view()
     for number in range(3):
         one.merge_fact(record(number))

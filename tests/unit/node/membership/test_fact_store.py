@@ -26,14 +26,14 @@ async def test_newest_facts_are_loaded_after_a_restart() -> None:
     assert sorted(loaded) == [NEW, Fact(b"mn2", b"1", b"x")]
 
 
-async def test_fact_that_is_not_learnt_yet_is_loaded_too() -> None:
+async def test_write_stores_fact_that_is_not_in_registry() -> None:
     disk = SimulatedDisk()
     memory = FactStore(MemoryEngine(disk), FactRegistry([OLD]))
     await memory.write(NEW)
     assert FactStore(MemoryEngine(disk), FactRegistry()).load() == [NEW]
 
 
-async def test_fact_that_does_not_decode_is_left_out() -> None:
+async def test_load_skips_malformed_fact() -> None:
     disk = SimulatedDisk()
     memory = FactStore(MemoryEngine(disk), FactRegistry([NEW]))
     await memory.save_durably(b"mn1")
@@ -41,14 +41,14 @@ async def test_fact_that_does_not_decode_is_left_out() -> None:
     assert FactStore(MemoryEngine(disk), FactRegistry()).load() == [NEW]
 
 
-async def test_fact_that_could_not_be_stored_is_reported() -> None:
+async def test_save_durably_raises_if_commit_fails() -> None:
     engine = MemoryEngine(SimulatedDisk())
     engine.fail_next_commit(CommitFault.FULL)
     with pytest.raises(CommitFailed):
         await FactStore(engine, FactRegistry([NEW])).save_durably(b"mn1")
 
 
-async def test_fact_that_could_not_be_stored_is_stored_later(
+async def test_failed_background_save_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(fact_memory, "RETRY_S", 0.001)
@@ -63,7 +63,7 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
     assert sorted(memory.load()) == [OLD, Fact(b"mn2", b"1", b"x")]
 
 
-async def test_longest_name_that_gossip_brings_fits_the_disk() -> None:
+async def test_longest_valid_fact_name_can_be_stored() -> None:
     name = b"?" * NAME_BYTES_MAX
     assert decode_fact(encode_fact(Fact(name, b"1", b"x"))).name == name
     memory = FactStore(MemoryEngine(SimulatedDisk()), FactRegistry([Fact(name, b"1", b"x")]))

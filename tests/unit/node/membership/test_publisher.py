@@ -1,4 +1,4 @@
-"""A published fact is in effect at once. If it is not on disk, the outcome is unknown."""
+"""A published fact takes effect immediately. If storing it fails, the outcome is unknown."""
 
 from typing import cast
 
@@ -19,7 +19,7 @@ BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"b")
 
 
 class Pushes:
-    """Replaces gossip."""
+    """A fake for `Gossip` that records pushed facts."""
 
     def __init__(self) -> None:
         self.facts: list[Fact] = []
@@ -48,14 +48,14 @@ class Publishing:
         return None if properties is None else properties.r
 
 
-async def test_a_published_fact_is_in_effect_and_sent_to_others() -> None:
+async def test_publish_applies_fact_and_pushes_it_to_peers() -> None:
     node = Publishing()
     await node.publish(1)
     assert node.r == 1
     assert len(node.pushes.facts) == 1
 
 
-async def test_a_fact_that_could_not_be_stored_is_in_effect_and_not_definite() -> None:
+async def test_publish_applies_fact_but_raises_outcome_unknown_if_commit_fails() -> None:
     node = Publishing()
     node.engine.fail_next_commit(CommitFault.FULL)
     with pytest.raises(OutcomeUnknown) as failed:

@@ -27,7 +27,7 @@ OVERLOADED = Overloaded("too much to do")
 
 
 class Holder:
-    """A node that keeps hints; other nodes answer when the test says so."""
+    """A node that holds hints. The test controls when other nodes reply."""
 
     def __init__(self, *, delivers: bool = True, interval_s: float = 60.0) -> None:
         self.replicas = Replicas()
@@ -76,7 +76,7 @@ class Holder:
         ]
 
     async def quiet(self) -> None:
-        """Wait until nothing more happens without an answer."""
+        """Wait until no further progress is possible without a reply."""
         for _ in range(50):
             await asyncio.sleep(0)
 
@@ -119,7 +119,7 @@ async def test_hints_are_sent_in_order_and_limited_in_number_and_rate() -> None:
         assert await holder.held() == {N2: len(NAMES) - BATCH}
 
 
-async def test_a_node_without_clients_sends_more_hints_at_once(monkeypatch) -> None:
+async def test_idle_node_sends_larger_hint_batches(monkeypatch) -> None:
     monkeypatch.setattr(Pace, "is_load_light", True)
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, *NAMES)
@@ -129,7 +129,7 @@ async def test_a_node_without_clients_sends_more_hints_at_once(monkeypatch) -> N
         assert await holder.held() == {}
 
 
-async def test_fewer_large_hints_are_sent_at_once() -> None:
+async def test_large_hints_are_sent_in_smaller_batches() -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, *NAMES[:9], text=b"x" * (BATCH_BYTES // 3))
         start(holder)
@@ -138,7 +138,7 @@ async def test_fewer_large_hints_are_sent_at_once() -> None:
         assert await holder.sent(2) == [(N2, key(name)) for name in NAMES[2:4]]
 
 
-async def test_a_hint_is_dropped_when_its_target_has_it_and_not_before() -> None:
+async def test_hint_is_dropped_only_after_target_confirms() -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, b"1", b"2")
         start(holder)
@@ -149,7 +149,7 @@ async def test_a_hint_is_dropped_when_its_target_has_it_and_not_before() -> None
         assert holder.store.counts.delivered == 1
 
 
-async def test_a_hint_that_changed_meanwhile_stays() -> None:
+async def test_hint_changed_during_delivery_is_kept() -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, b"1")
         start(holder)
@@ -163,7 +163,7 @@ async def test_a_hint_that_changed_meanwhile_stays() -> None:
 
 
 @pytest.mark.parametrize("reply", [PeerLost("gone"), OVERLOADED, Overloaded("full")])
-async def test_nothing_more_is_sent_to_a_lost_or_overloaded_target(
+async def test_delivery_stops_if_target_is_lost_or_overloaded(
     reply: DynamoError,
 ) -> None:
     async with holding(reachable=[N2]) as holder:
@@ -181,7 +181,7 @@ async def test_nothing_more_is_sent_to_a_lost_or_overloaded_target(
         ]
 
 
-async def test_a_refused_hint_does_not_block_others() -> None:
+async def test_rejected_hint_does_not_block_others() -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, b"1", b"2", b"3")
         start(holder)
@@ -192,7 +192,7 @@ async def test_a_refused_hint_does_not_block_others() -> None:
         assert holder.store.get(N2, key(b"1")) is not None
 
 
-async def test_a_refused_hint_is_dropped_if_its_target_has_the_write():
+async def test_rejected_hint_is_dropped_if_target_has_the_write():
     """Otherwise the tombstone of a key that was deleted since could never be collected."""
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, b"1", b"2")
@@ -254,7 +254,7 @@ async def test_nothing_is_sent_to_unreachable_nodes_or_if_handoff_is_off() -> No
 # -- removed nodes ---------------------------------------------------------------------------------
 
 
-async def test_hints_of_a_removed_node_are_dropped_when_all_who_hold_the_key_have_them() -> None:
+async def test_hint_for_removed_node_is_dropped_once_all_primaries_confirm() -> None:
     async with holding(reachable=[N1, N2, N3]) as holder:
         holder.know(N1, N2, N3)
         holder.know(N4, state=MemberState.REMOVED)
@@ -269,7 +269,7 @@ async def test_hints_of_a_removed_node_are_dropped_when_all_who_hold_the_key_hav
         assert (holder.store.counts.delivered, holder.counters.hints_rehomed) == (1, 1)
 
 
-async def test_hints_of_a_removed_node_stay_when_one_does_not_take_them() -> None:
+async def test_hint_for_removed_node_is_kept_if_a_primary_fails() -> None:
     async with holding(reachable=[N1, N2, N3]) as holder:
         holder.know(N1, N2, N3)
         holder.know(N4, state=MemberState.REMOVED)
@@ -282,7 +282,7 @@ async def test_hints_of_a_removed_node_stay_when_one_does_not_take_them() -> Non
 
 
 @pytest.mark.parametrize("why", ["one is away", "no current facts yet"])
-async def test_hints_of_a_removed_node_wait_until_all_receivers_can_be_reached(
+async def test_hint_for_removed_node_waits_until_all_primaries_are_reachable(
     why: str,
 ) -> None:
     async with holding(reachable=[N1, N2]) as holder:
@@ -304,7 +304,7 @@ def counts(waited):
     return waited.waited_for, waited.targets
 
 
-async def test_waiting_starts_delivery_immediately() -> None:
+async def test_wait_for_delivery_starts_delivery_immediately() -> None:
     async with holding() as holder:
         await holder.keep(N2, b"1")
         start(holder)
@@ -316,7 +316,7 @@ async def test_waiting_starts_delivery_immediately() -> None:
         assert counts(await waiting) == (1, {})
 
 
-async def test_waiting_ends_after_its_time_and_returns_what_is_left() -> None:
+async def test_wait_for_delivery_returns_remaining_hints_on_timeout() -> None:
     async with holding() as holder:
         await holder.keep(N2, b"1", b"2")
         assert counts(await holder.handoff.wait_for_delivery(0.001)) == (2, {N2: 2})

@@ -35,7 +35,7 @@ OLD_S = 1_000.0
 
 
 class Keeper:
-    """A node that keeps hints for N2, which is away, and the replicas of all keys.
+    """A node that holds hints for N2, which is down, together with the replicas of all keys.
 
     Attributes:
         disks: the disks of the replicas.
@@ -106,7 +106,7 @@ class Keeper:
             self.replicas[node].put(request, respond)
 
     def copy(self, node, name=b"k"):
-        """What a replica holds."""
+        """The state that a replica holds."""
         return self.replicas[node].get(ReplicaGet(key(name), "", False)).data or None
 
     async def keep(self, *names, hint=VALUE):
@@ -116,13 +116,13 @@ class Keeper:
             assert await told.error() is None
 
     async def give(self, node, held=VALUE):
-        """Let a replica hold a state of the first key."""
+        """Store a state of the key `K` on a replica."""
         stored = asyncio.get_running_loop().create_future()
         self.replicas[node].put(ReplicaPut(K, held, ""), stored.set_result)
         assert await stored == Done()
 
     async def look(self):
-        """Let the job take a step. Returns how many hints are left."""
+        """Run one expiry scan. Returns the number of remaining hints."""
         await self.expiry.start_expiry_scan()
         for _ in range(500):
             await asyncio.sleep(0)
@@ -130,7 +130,7 @@ class Keeper:
         return self.store.hint_count
 
     async def grow_old(self):
-        """Let all hints become too old."""
+        """Advance the clock until all hints are too old."""
         await self.look()
         self.now_s += OLD_S + 1
 
@@ -150,7 +150,7 @@ async def test_an_old_hint_is_dropped_when_all_other_primaries_have_its_write():
     assert keeper.asked == [(N3, ReplicaGet), (N4, ReplicaGet)]
 
 
-async def test_a_primary_without_the_write_is_sent_it_first():
+async def test_hint_is_sent_to_primary_without_the_write_before_expiry():
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
     await keeper.give(N3, held=state(B, b"another"))
@@ -161,7 +161,7 @@ async def test_a_primary_without_the_write_is_sent_it_first():
 
 
 @pytest.mark.parametrize("why", ["one is away", "one does not answer", "one cannot store it"])
-async def test_a_hint_stays_while_another_primary_may_lack_it(why):
+async def test_hint_is_kept_while_another_primary_may_lack_the_write(why):
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
     await keeper.give(N3)
@@ -176,7 +176,7 @@ async def test_a_hint_stays_while_another_primary_may_lack_it(why):
     assert keeper.store.counts == HintCounts(stored=1)
 
 
-async def test_the_hint_of_a_key_with_one_replica_stays():
+async def test_hint_is_kept_if_key_has_one_replica():
     keeper = Keeper([N2])
     await keeper.keep(b"k")
     await keeper.grow_old()
@@ -184,7 +184,7 @@ async def test_the_hint_of_a_key_with_one_replica_stays():
 
 
 @pytest.mark.parametrize(("other", "left"), [(N3, 1), (N1, 0)])
-async def test_a_write_on_two_machines_remains_on_two(other, left):
+async def test_expiry_keeps_write_on_two_machines(other, left):
     """With two replicas, the copy and the hint are on two machines, unless this node has both."""
     keeper = Keeper([N2, other])
     await keeper.keep(b"k")
@@ -217,7 +217,7 @@ with_large_copies = pytest.mark.parametrize(
 
 @with_large_copies
 @pytest.mark.parametrize("delivers", [True, False])
-async def test_a_hint_is_not_dropped_for_the_clock_of_a_damaged_copy(hint, held, delivers):
+async def test_damaged_copy_with_matching_clock_does_not_confirm_hint(hint, held, delivers):
     keeper = Keeper([N2, N1], delivers=delivers)
     await keeper.keep(b"k", hint=hint)
     await keeper.give(N1, held)
@@ -228,7 +228,7 @@ async def test_a_hint_is_not_dropped_for_the_clock_of_a_damaged_copy(hint, held,
 
 
 @with_large_copies
-async def test_a_hint_is_dropped_for_a_sound_large_copy_also_if_handoff_is_off(hint, held):
+async def test_intact_large_copy_confirms_hint_even_if_handoff_is_off(hint, held):
     keeper = Keeper([N2, N1], delivers=False)
     await keeper.keep(b"k", hint=hint)
     await keeper.give(N1, held)
@@ -236,7 +236,7 @@ async def test_a_hint_is_dropped_for_a_sound_large_copy_also_if_handoff_is_off(h
     assert await keeper.look() == 0
 
 
-async def test_a_hint_that_changed_meanwhile_stays():
+async def test_hint_changed_during_expiry_is_kept():
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
     await keeper.give(N3)
@@ -259,7 +259,7 @@ async def test_nothing_is_sent_if_handoff_is_off():
     assert keeper.copy(N3, b"2") is None
 
 
-async def test_a_hint_stays_for_a_copy_without_its_write_if_handoff_is_off():
+async def test_hint_is_kept_if_copy_lacks_write_and_handoff_is_off():
     keeper = Keeper([N2, N1], delivers=False)
     await keeper.keep(b"k")
     await keeper.give(N1, state(B, b"another"))
@@ -290,7 +290,7 @@ async def test_hints_that_can_be_delivered_are_not_dropped_for_space():
     assert await keeper.look() == 90
 
 
-async def test_hints_that_must_stay_do_not_block_others():
+async def test_retained_hints_do_not_block_expiry_of_others():
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(*(b"%02d" % number for number in range(40)))
     keeper.refused = {key(b"%02d" % number) for number in range(20)}
@@ -299,8 +299,8 @@ async def test_hints_that_must_stay_do_not_block_others():
     assert {row.key for row in keeper.store.oldest_rows()} == keeper.refused
 
 
-async def test_the_pause_depends_on_the_duration_of_the_run():
-    """Hints that must stay are checked every time, which is much work for a million."""
+async def test_pause_between_scans_grows_with_scan_duration():
+    """Every scan rechecks the hints that must be kept, which is expensive for a million hints."""
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
     keeper.silent = {N3}
@@ -327,17 +327,17 @@ async def test_no_hint_expires_because_the_wall_clock_is_corrected():
         assert await keeper.look() == 1
 
 
-def test_no_hint_is_too_old_before_the_process_is():
+def test_cutoff_is_none_until_uptime_reaches_age_limit():
     age = HintAgeCutoff(100.0)
     assert [age.cutoff_ms(now_s, 10**12) for now_s in (5.0, 50.0, 104.9)] == [None] * 3
     assert age.cutoff_ms(105.0, 10**12) is not None
 
 
 @given(jumps=st.lists(st.tuples(st.floats(0.1, 60.0), st.integers(-200_000, 200_000)), max_size=60))
-def test_no_hint_expires_early_whatever_the_wall_clock_shows(jumps):
-    """After the wall clock was right for long enough, ages are exact."""
+def test_hints_never_expire_early_despite_wall_clock_jumps(jumps):
+    """Once the wall clock has been stable for long enough, ages are exact."""
     age, now_s, ahead_ms = HintAgeCutoff(100.0), 1_000.0, 0
-    hints: list[tuple[float, int]] = []  # when each was taken, and its stamp
+    hints: list[tuple[float, int]] = []  # when each was stored, and its timestamp
     calm = [(1.0, 0)] * 202
     for passed_s, jump_ms in [*jumps, *calm]:
         now_s += passed_s

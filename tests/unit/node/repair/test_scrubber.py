@@ -1,4 +1,4 @@
-"""Whatever happens, trees and index match the objects, and damaged records are found."""
+"""Hash trees and their index always match the objects, and damaged records are detected."""
 
 import asyncio
 import random
@@ -44,7 +44,7 @@ def in_loop(
 
 
 @pytest.mark.parametrize("name", [KEYS[0], LONG[0]], ids=["short key", "long key"])
-def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop(name) -> None:
+def test_scrub_adds_missing_head_and_reads_large_object_off_event_loop(name) -> None:
     async def scenario(kept: Kept) -> None:
         large = state(A, bytes(LARGE_BYTES_MIN))
         await kept.merge(name, large)
@@ -65,7 +65,7 @@ def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop
     in_loop(scenario)
 
 
-# -- whatever happens ----------------------------------------------------------------------------
+# -- random histories ----------------------------------------------------------------------------
 
 
 actions = st.one_of(
@@ -84,7 +84,7 @@ actions = st.one_of(
 
 @given(st.lists(actions, max_size=40))
 @settings(max_examples=sized(100, thorough=1500))
-def test_trees_and_index_match_the_objects_whatever_happened(
+def test_trees_and_index_match_objects_after_random_history(
     history: list[tuple[str, bytes | None]],
 ) -> None:
     async def scenario(kept: Kept) -> None:
@@ -92,7 +92,7 @@ def test_trees_and_index_match_the_objects_whatever_happened(
             await act(kept, action, turn)
         await kept.settled()
         if any(what.startswith("damage") for what, _ in history):
-            kept.crash(survivors=0)  # no planned failure may happen from here on
+            kept.crash(survivors=0)  # discard any injected failure that is still pending
             await kept.settled()
             for partition in range(PARTITIONS):
                 await kept.scrubber.scrub_partition(partition)
@@ -110,7 +110,7 @@ def test_trees_and_index_match_the_objects_whatever_happened(
     in_loop(scenario)
 
 
-# -- one by one ----------------------------------------------------------------------------------
+# -- individual cases ----------------------------------------------------------------------------
 
 
 def test_a_damaged_object_is_found_and_its_entry_removed() -> None:
@@ -130,7 +130,7 @@ def test_a_damaged_object_is_found_and_its_entry_removed() -> None:
 
 
 @pytest.mark.parametrize("name", [KEYS[0], LONG[0]])
-def test_a_damaged_entry_is_written_again(name: bytes) -> None:
+def test_damaged_index_entry_is_rewritten(name: bytes) -> None:
     async def scenario(kept: Kept) -> None:
         await kept.merge(name, state(A, b"x"))
         await kept.settled()
@@ -179,7 +179,7 @@ def test_a_damaged_object_with_a_damaged_entry_is_removed() -> None:
     in_loop(scenario)
 
 
-def test_objects_older_than_the_index_get_their_entries_at_the_first_start() -> None:
+def test_objects_predating_index_are_indexed_at_first_start() -> None:
     async def scenario(kept: Kept) -> None:
         for name in KEYS + LONG:
             await kept.merge(name, state(A, b"x"))
@@ -216,7 +216,7 @@ def test_an_entry_without_an_object_is_removed() -> None:
     in_loop(scenario)
 
 
-def test_keys_move_to_other_trees_when_their_bucket_gets_another_n() -> None:
+def test_keys_move_to_other_trees_when_n_val_changes() -> None:
     async def scenario(kept: Kept) -> None:
         await kept.merge(KEYS[0], state(A, b"x"))
         await kept.settled()
@@ -230,7 +230,7 @@ def test_keys_move_to_other_trees_when_their_bucket_gets_another_n() -> None:
     in_loop(scenario)
 
 
-def test_a_change_of_properties_that_changes_no_n_loads_nothing() -> None:
+def test_property_change_without_n_val_change_keeps_trees_loaded() -> None:
     async def scenario(kept: Kept) -> None:
         await kept.merge(KEYS[0], state(A, b"x"))
         await kept.settled()
@@ -240,7 +240,7 @@ def test_a_change_of_properties_that_changes_no_n_loads_nothing() -> None:
     in_loop(scenario)
 
 
-def test_the_scan_reads_everything_by_itself() -> None:
+def test_daily_scan_detects_corrupt_object() -> None:
     async def scenario(kept: Kept) -> None:
         for name in KEYS:
             await kept.merge(name, state(A, b"x"))
@@ -253,7 +253,7 @@ def test_the_scan_reads_everything_by_itself() -> None:
 
 
 @pytest.mark.parametrize(("round_s", "rate"), [(400, 100), (8, 500)])
-def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate):
+def test_scan_rate_adapts_to_round_duration(monkeypatch, round_s, rate):
     monkeypatch.setattr(scrubber, "ROUND_S_MIN", round_s)
 
     async def most_rows_per_s(_loop):
@@ -271,13 +271,13 @@ def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate)
     assert simulate(most_rows_per_s) == pytest.approx(rate, abs=2 * scrubber.OBJECTS_AT_ONCE)
 
 
-def test_a_scrub_ends_although_a_damaged_storage_key_leads_backwards() -> None:
+def test_scrub_terminates_despite_out_of_order_storage_key() -> None:
     async def scenario(kept: Kept) -> None:
         for name in KEYS:
             await kept.merge(name, state(A, b"x"))
         await kept.settled()
         sound, last = kept.engine.keys, kept.store.storage_keys(0, b"", 100)[-1]
-        damaged = last[:2] + b"\0" * (len(last) - 2)  # it stays where it was on its page
+        damaged = last[:2] + b"\0" * (len(last) - 2)  # it keeps its position in the page
         kept.engine.keys = lambda *asked: [  # type: ignore[method-assign]
             damaged if storage_key == last else storage_key for storage_key in sound(*asked)
         ]

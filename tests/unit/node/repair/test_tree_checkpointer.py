@@ -1,4 +1,4 @@
-"""Whatever happens, a start restores only right trees; and usually it restores all."""
+"""A restart never restores an incorrect hash tree, and usually restores all of them."""
 
 import asyncio
 import random
@@ -57,7 +57,7 @@ class Stored(Kept):
         return restored(engine, PARTITIONS, RING.partition_of, *n_vals)
 
     def wrongs(self):
-        """What a start would get wrong after a power cut now."""
+        """The partitions that a restart would restore incorrectly after a power failure now."""
         engine = MemoryEngine(self.disk)
         return wrong_partitions(engine, self.restored(engine), PARTITIONS)
 
@@ -93,7 +93,7 @@ actions = st.one_of(
 
 @given(st.lists(actions, max_size=50), st.sampled_from([2**8, 2**11]))
 @settings(max_examples=sized(40, thorough=1500), deadline=None)
-def test_a_power_cut_at_any_moment_leaves_the_trees_of_a_rebuild(history, journal_bytes):
+def test_restored_trees_match_rebuild_after_power_failure_at_any_point(history, journal_bytes):
     async def scenario(kept):
         await kept.filled(KEYS[::3])
         for turn, (what, name) in enumerate(history):
@@ -118,7 +118,7 @@ def test_a_power_cut_at_any_moment_leaves_the_trees_of_a_rebuild(history, journa
     run(scenario, journal_bytes)
 
 
-def test_writes_are_refused_while_checkpoints_lag_and_taken_again_afterwards(monkeypatch):
+def test_writes_are_rejected_only_while_checkpoints_lag(monkeypatch):
     monkeypatch.setattr(tree_journal, "BEHIND_BYTES_MAX", 2 * JOURNAL_BYTES)
 
     async def scenario(kept):
@@ -135,7 +135,7 @@ def test_writes_are_refused_while_checkpoints_lag_and_taken_again_afterwards(mon
     run(scenario)
 
 
-def test_a_start_reads_no_entry_of_the_index_and_a_bounded_journal():
+def test_startup_reads_bounded_journal_and_no_index_entries():
     async def scenario(kept):
         await kept.filled(MANY + LONG)
         assert sum(len(record) for _, record in kept.rows(tree_journal.PREFIX)) < 2 * JOURNAL_BYTES
@@ -174,7 +174,7 @@ def test_listings_merge_the_journal_with_the_index_on_the_disk():
     run(scenario, 2**20)
 
 
-def test_a_write_that_builds_on_a_refused_one_voids_the_snapshots():
+def test_write_based_on_failed_commit_invalidates_snapshots():
     async def scenario(kept):
         await kept.filled()
         kept.engine.fail_next_commit(CommitFault.FULL)
@@ -204,7 +204,7 @@ def test_damaged_rows_are_replaced_after_a_start(prefix):
     run(scenario, 2**20)
 
 
-def test_the_scrubber_replaces_a_wrong_tree_and_its_snapshot_and_leaves_right_ones_in_use():
+def test_scrubber_replaces_only_incorrect_tree_and_snapshot():
     async def scenario(kept):
         await kept.filled()
         kept.trees.trees_of(0)[3].toggle_digest(1, 1)
@@ -222,7 +222,7 @@ def test_the_scrubber_replaces_a_wrong_tree_and_its_snapshot_and_leaves_right_on
 
 
 @pytest.mark.parametrize("buckets_max", [10_000, 1], ids=["few buckets", "many buckets"])
-def test_snapshots_are_used_only_while_each_bucket_has_its_n(monkeypatch, buckets_max):
+def test_snapshots_are_discarded_when_n_val_changes(monkeypatch, buckets_max):
     monkeypatch.setattr(bucket_ns, "_BUCKETS_MAX", buckets_max)
 
     async def scenario(kept):
@@ -247,7 +247,7 @@ def test_snapshots_are_used_only_while_each_bucket_has_its_n(monkeypatch, bucket
     run(scenario)
 
 
-def test_a_short_disk_gets_the_space_of_the_journal_back_and_its_trees_are_stored_again_later():
+def test_low_disk_space_drains_journal_and_snapshots_resume_later():
     async def scenario(kept):
         await kept.filled(MANY)
         kept.disk.bytes_max, held_bytes = 2**20, kept.disk.held_bytes
@@ -264,7 +264,7 @@ def test_a_short_disk_gets_the_space_of_the_journal_back_and_its_trees_are_store
     run(scenario, 2**20)
 
 
-def test_a_node_that_stops_leaves_no_journal():
+def test_close_empties_journal():
     async def scenario(kept):
         await kept.filled()
         assert kept.rows(tree_journal.PREFIX)
@@ -275,7 +275,7 @@ def test_a_node_that_stops_leaves_no_journal():
     run(scenario, 2**20)
 
 
-def test_a_stop_that_runs_out_of_time_keeps_its_progress():
+def test_close_keeps_progress_on_timeout():
     async def scenario(kept):
         await kept.filled(MANY)
         for _ in range(2 * PARTITIONS):
@@ -288,7 +288,7 @@ def test_a_stop_that_runs_out_of_time_keeps_its_progress():
         run(scenario, 2**20)
 
 
-def test_a_start_that_fails_before_it_restores_the_trees_leaves_their_snapshots():
+def test_failed_startup_preserves_snapshots():
     async def scenario(kept):
         await kept.filled()
         kept.task.cancel()
@@ -300,7 +300,7 @@ def test_a_start_that_fails_before_it_restores_the_trees_leaves_their_snapshots(
     run(scenario)
 
 
-def test_a_store_with_only_an_index_gets_its_snapshots_while_it_takes_writes():
+def test_index_only_store_gains_snapshots_while_accepting_writes():
     async def scenario(kept):
         kept.may_store = False
         await kept.filled(MANY)

@@ -1,4 +1,4 @@
-"""The pace that a node measures in a move."""
+"""The copy rate that a node measures during a move."""
 
 from dynamo.node.calls import await_commit
 from dynamo.node.streaming.copy_rate import BYTES_MIN, MoveMeter
@@ -7,7 +7,7 @@ from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
 
-async def test_the_pace_of_a_large_move_outlasts_a_small_move_and_a_restart():
+async def test_rate_of_large_move_survives_small_move_and_restart():
     now_s, engine = 0.0, MemoryEngine(SimulatedDisk())
     pace = MoveMeter(engine, lambda: now_s)
     assert pace.bytes_per_s == 0

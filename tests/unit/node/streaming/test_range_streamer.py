@@ -1,4 +1,4 @@
-"""Which range of a partition is streamed, by a sample of its keys."""
+"""How the range to stream is chosen from a sample of a partition's keys."""
 
 import pytest
 from hypothesis import given
@@ -10,7 +10,7 @@ from tests.unit.storage.samples import key
 
 
 def streamed(sample, partition=7):
-    """The sample has an x for each lacking key; the result has a ^ for each key in the range."""
+    """In `sample`, x marks a missing key. In the result, ^ marks a key in the streamed range."""
     keys = [key(b"%03d" % number) for number in range(len(sample))]
     rows = [(one, mark == "x") for one, mark in zip(keys, sample, strict=True)]
     start, stop = range_to_stream(partition, reversed(rows)) or (b"\xff\xff\xff", b"")
@@ -22,7 +22,7 @@ def streamed(sample, partition=7):
     ("sample", "wanted"),
     [
         ("xxxxxxxx", "^^^^^^^^"),
-        ("xxx.xxxx", "^^^^^^^^"),  # a client has written one meanwhile
+        ("xxx.xxxx", "^^^^^^^^"),  # a client has written one of the keys since
         (".....xxx", "     ^^^"),  # an interrupted stream
         (".x...xxx", "     ^^^"),
         ("..xxx...", "  ^^^   "),  # a bucket that has more replicas now
@@ -32,15 +32,15 @@ def streamed(sample, partition=7):
     ],
 )
 @pytest.mark.parametrize("partition", [0, 65535])
-def test_the_range_in_which_most_keys_are_lacking_is_streamed(sample, wanted, partition):
+def test_range_with_most_missing_keys_is_streamed(sample, wanted, partition):
     assert streamed(sample, partition) == wanted
 
 
-def test_all_of_a_new_partition_is_streamed_and_not_only_what_the_sample_spans():
+def test_new_partition_is_streamed_in_full():
     assert range_to_stream(7, [(key(b"k"), True)]) == (partition_prefix(7), partition_prefix(8))
 
 
 @given(st.text("x.", max_size=40))
-def test_a_stream_brings_more_lacking_keys_than_others(sample):
+def test_streamed_range_has_more_missing_than_present_keys(sample):
     taken = [mark for mark, it in zip(sample, streamed(sample), strict=True) if it == "^"]
     assert not taken or taken.count("x") > taken.count(".")

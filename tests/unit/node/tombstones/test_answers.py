@@ -1,4 +1,4 @@
-"""The answers of a node to those that collect tombstones."""
+"""A node's replies to tombstone collectors."""
 
 import asyncio
 import itertools
@@ -41,14 +41,14 @@ DIGEST = state_clock_digest(DELETED)
 
 
 async def standing(member: Member, key: bytes, digest: bytes = DIGEST) -> TombstoneState:
-    """How a node stands to a key; values that went in this very second count."""
+    """The state that a node reports for a key. Removals in the current second count as recent."""
     reply = await member.asked(TombstoneCheck([key], [digest], *member.watch.now()))
     assert isinstance(reply, TombstoneStates)
     return TombstoneState(reply.states[0])
 
 
 async def held(member: Member, since_s: float) -> list[int]:
-    """The partitions of which it cannot say that it has held nothing since."""
+    """The partitions in which the node may have held data since `since_s`."""
     question = ReadHeldPartitions(list(range(PARTITIONS)), member.starts, int(since_s * 1000))
     reply = await member.asked(question)
     assert isinstance(reply, HeldPartitions)
@@ -99,14 +99,14 @@ async def test_a_hint_blocks_until_after_its_removal() -> None:
     assert await standing(member, key) is TombstoneState.SETTLED
 
 
-async def test_a_node_that_is_asked_drops_its_detached_writes() -> None:
+async def test_tombstone_check_drops_detached_writes() -> None:
     cluster = Cluster()
     cluster.owner.detached.append(cluster.key)
     await standing(cluster.owner, cluster.key)
     assert cluster.owner.detached == []
 
 
-async def test_invalid_questions_are_refused() -> None:
+async def test_invalid_requests_are_rejected() -> None:
     answers, key = Cluster().owner.answers, key_named(b"k")
     many = [key] * (KEYS_MAX + 1)
     refused: list[Request] = [
@@ -124,7 +124,7 @@ async def test_invalid_questions_are_refused() -> None:
         ask(answers, TombstoneCheck([b"no key"], [b""], 1, 0))
 
 
-async def test_only_the_clock_of_a_value_is_compared_and_it_is_read_once() -> None:
+async def test_check_compares_only_clock_and_reads_value_once() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
     small, large = (
@@ -149,7 +149,7 @@ async def test_only_the_clock_of_a_value_is_compared_and_it_is_read_once() -> No
 
 
 def foreign_key(member: Member) -> bytes:
-    """A key of which a node is no replica."""
+    """A key that the node does not replicate."""
     return next(
         key
         for key in (key_named(b"k%d" % number) for number in itertools.count())
@@ -157,13 +157,13 @@ def foreign_key(member: Member) -> bytes:
     )
 
 
-async def test_a_node_lists_the_partitions_with_copies_held_since() -> None:
+async def test_held_partitions_include_recently_held_copies() -> None:
     cluster = Cluster()
     member = cluster.owner
     key = foreign_key(member)
     partition = member.partition_of(key)
     assert await held(member, cluster.now_s) == []
-    member.objects.merge(key, LIVE, lambda error: None)  # on its way, and durable in time
+    member.objects.merge(key, LIVE, lambda error: None)  # uncommitted, but durable before the reply
     assert partition in await held(member, cluster.now_s)
     await member.forget(key, LIVE)
     assert partition in await held(member, cluster.now_s)
@@ -171,7 +171,7 @@ async def test_a_node_lists_the_partitions_with_copies_held_since() -> None:
     assert await held(member, cluster.now_s) == []
 
 
-async def test_a_node_lists_the_partitions_with_hints_held_since() -> None:
+async def test_held_partitions_include_recently_held_hints() -> None:
     cluster = Cluster()
     member, target = cluster.owner, cluster.primaries[1]
     member.hints.merge(target, cluster.key, LIVE, 1, lambda error: None)
@@ -184,7 +184,7 @@ async def test_a_node_lists_the_partitions_with_hints_held_since() -> None:
     assert await held(member, cluster.now_s) == []
 
 
-async def test_a_node_with_detached_writes_or_a_new_process_lists_all_partitions() -> None:
+async def test_all_partitions_are_reported_after_detached_write_or_restart() -> None:
     cluster = Cluster()
     member = cluster.owner
     member.detached.append(cluster.key)
@@ -196,7 +196,7 @@ async def test_a_node_with_detached_writes_or_a_new_process_lists_all_partitions
     assert await member.asked(question) == HeldPartitions(question.partitions)
 
 
-async def test_the_question_about_partitions_fails_if_the_disk_does() -> None:
+async def test_held_partitions_request_fails_on_disk_error() -> None:
     member = Cluster().owner
     member.engine.fail_next_commit(CommitFault.FLUSH)
     assert isinstance(await member.asked(ReadHeldPartitions([0], 1, 0)), DynamoError)
@@ -213,7 +213,7 @@ async def test_only_tombstones_with_the_given_digest_are_collected() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
     assert await collect(member, [], []) == TombstonesKept([])
-    assert await collect(member, [key], [DIGEST]) == TombstonesKept([])  # nothing is held of it
+    assert await collect(member, [key], [DIGEST]) == TombstonesKept([])  # the key is absent
     await member.store(key, LIVE)
     assert await collect(member, [key], [state_clock_digest(LIVE)]) == TombstonesKept([key])
     assert member.objects.get(key) == LIVE
@@ -224,7 +224,7 @@ async def test_only_tombstones_with_the_given_digest_are_collected() -> None:
     assert member.objects.get(deleted) is None
 
 
-async def test_a_key_that_the_disk_does_not_drop_is_kept() -> None:
+async def test_key_is_kept_if_removal_commit_fails() -> None:
     cluster = Cluster()
     await cluster.delete()
     member = cluster.owner
@@ -233,7 +233,7 @@ async def test_a_key_that_the_disk_does_not_drop_is_kept() -> None:
     assert member.objects.get(cluster.key) == DELETED
 
 
-async def test_a_node_that_is_asked_twice_answers_neither_before_the_disk_has() -> None:
+async def test_concurrent_collect_requests_both_wait_for_commit() -> None:
     cluster = Cluster()
     await cluster.delete()
     member = cluster.owner

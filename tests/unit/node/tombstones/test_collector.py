@@ -1,4 +1,4 @@
-"""Who is asked before a deleted key is collected, and what keeps it from being collected."""
+"""Which nodes are asked before a deleted key is collected, and what blocks its collection."""
 
 from dataclasses import replace
 
@@ -34,7 +34,7 @@ from tests.unit.node.tombstone_cluster import (
 
 
 async def deleted_everywhere() -> Cluster:
-    """A key that all primaries hold as deleted, for long enough."""
+    """A cluster in which all primaries have held a tombstone for the whole grace period."""
     cluster = Cluster()
     await cluster.delete()
     await cluster.settle()
@@ -44,7 +44,7 @@ async def deleted_everywhere() -> Cluster:
 # -- what is collected ---------------------------------------------------------------------------
 
 
-async def test_a_key_that_is_deleted_on_all_primaries_is_collected_by_its_owner_last() -> None:
+async def test_tombstone_is_collected_on_all_primaries_and_owner_last() -> None:
     cluster = await deleted_everywhere()
     assert await cluster.owner.look() == {}
     assert cluster.holders() == []
@@ -53,14 +53,14 @@ async def test_a_key_that_is_deleted_on_all_primaries_is_collected_by_its_owner_
     assert cluster.collects[-1] == cluster.primaries[0]
 
 
-async def test_a_key_is_asked_about_once_at_its_primaries_and_nowhere_else() -> None:
+async def test_key_is_checked_once_and_only_on_its_primaries() -> None:
     cluster = await deleted_everywhere()
     await cluster.owner.look()
     asked = {name: cluster.asked[name, TombstoneCheck] for name in NAMES}
     assert asked == {name: int(name in cluster.primaries) for name in NAMES}
 
 
-async def test_keys_of_many_partitions_share_a_question() -> None:
+async def test_keys_of_many_partitions_are_checked_in_one_request() -> None:
     cluster = Cluster()
     keys = [key_named(b"k%d" % number) for number in range(200)]
     for key in keys:
@@ -73,7 +73,7 @@ async def test_keys_of_many_partitions_share_a_question() -> None:
     assert KEYS_MAX > collected > len(keys) / len(NAMES) / 2
 
 
-async def test_a_recently_deleted_key_waits_and_no_node_is_asked() -> None:
+async def test_recently_deleted_key_waits_without_any_check() -> None:
     cluster = Cluster()
     await cluster.settle()
     await cluster.delete()
@@ -84,7 +84,7 @@ async def test_a_recently_deleted_key_waits_and_no_node_is_asked() -> None:
 
 
 @pytest.mark.parametrize("is_restart", [False, True])
-async def test_a_long_pass_goes_on_with_newer_rounds(monkeypatch, is_restart: bool) -> None:
+async def test_long_scan_switches_to_newer_clock_polls(monkeypatch, is_restart: bool) -> None:
     monkeypatch.setattr(collector, "CHECKED_AT_ONCE", 2)
     monkeypatch.setattr(collector, "KEYS_MAX", 2)
     cluster = Cluster()
@@ -109,7 +109,7 @@ async def test_a_long_pass_goes_on_with_newer_rounds(monkeypatch, is_restart: bo
     assert owner.counters.tombstones_collected == len(keys)
 
 
-async def test_nobody_but_the_owner_collects() -> None:
+async def test_only_partition_owner_collects() -> None:
     cluster = await deleted_everywhere()
     for name in NAMES:
         if name != cluster.primaries[0]:
@@ -130,7 +130,7 @@ async def test_unchecked_tombstones_are_reported_as_such() -> None:
     assert cluster.owner.job.report().oldest_ms == 7
 
 
-async def test_an_entry_whose_key_is_not_deleted_is_removed() -> None:
+async def test_tombstone_entry_of_live_key_is_removed() -> None:
     cluster = await deleted_everywhere()
     storage_key = cluster.owner.disk.scan(Table.TOMBSTONES, b"", None, 1)[0][0]
     entry = cluster.owner.disk.get(Table.TOMBSTONES, storage_key)
@@ -142,15 +142,15 @@ async def test_an_entry_whose_key_is_not_deleted_is_removed() -> None:
     cluster.owner.disk.apply(PutRow(Table.TOMBSTONES, storage_key, entry))
     await cluster.owner.look()
     assert not any(kind is TombstoneCheck for _, kind in cluster.asked)
-    await cluster.owner.store(key_named(b"other"), LIVE)  # behind it on the way to the disk
+    await cluster.owner.store(key_named(b"other"), LIVE)  # committed after the entry's removal
     report = cluster.owner.job.report()
     assert (report.held, report.owned, report.waits) == (0, 0, [])
 
 
-# -- what keeps it -------------------------------------------------------------------------------
+# -- what blocks collection ----------------------------------------------------------------------
 
 
-async def test_a_node_that_cannot_be_reached_blocks_and_no_node_is_asked() -> None:
+async def test_unreachable_node_blocks_collection_without_any_check() -> None:
     cluster = await deleted_everywhere()
     cluster.owner.view.reachable.discard(cluster.others[0])
     await cluster.round()
@@ -160,7 +160,7 @@ async def test_a_node_that_cannot_be_reached_blocks_and_no_node_is_asked() -> No
     assert wait.keys == [KeyName("default", "b", "k")]
 
 
-async def test_a_replica_without_the_tombstone_blocks() -> None:
+async def test_replica_missing_tombstone_blocks_collection() -> None:
     cluster = Cluster()
     second, third = cluster.primaries[1:]
     for name in (cluster.primaries[0], third):
@@ -172,7 +172,7 @@ async def test_a_replica_without_the_tombstone_blocks() -> None:
     assert len(cluster.holders()) == 3
 
 
-async def test_a_replica_that_held_a_value_until_recently_blocks() -> None:
+async def test_recently_removed_value_blocks_collection() -> None:
     cluster = Cluster()
     late = cluster.members[cluster.primaries[1]]
     for name in cluster.primaries:
@@ -186,7 +186,7 @@ async def test_a_replica_that_held_a_value_until_recently_blocks() -> None:
     assert await cluster.owner.look() == {}
 
 
-async def test_a_copy_on_a_node_that_is_no_replica_blocks() -> None:
+async def test_copy_on_non_replica_blocks_collection() -> None:
     cluster = await deleted_everywhere()
     other = cluster.others[0]
     await cluster.members[other].store(cluster.key, LIVE)
@@ -198,7 +198,7 @@ async def test_a_copy_on_a_node_that_is_no_replica_blocks() -> None:
 
 
 @pytest.mark.parametrize("is_primary", [True, False])
-async def test_a_hint_on_any_node_blocks_until_after_its_removal(
+async def test_hint_on_any_node_blocks_collection(
     is_primary: bool,
 ) -> None:
     cluster = await deleted_everywhere()
@@ -230,7 +230,7 @@ async def test_a_process_that_restarted_since_the_last_round_delays_collection()
     assert await cluster.owner.look() == {}
 
 
-async def test_a_change_of_members_since_the_last_round_blocks() -> None:
+async def test_membership_change_since_last_poll_blocks_collection() -> None:
     cluster = await deleted_everywhere()
     cluster.owner.view.publish_member_record(replace(record(NAMES[4]), incarnation=2))
     assert sum((await cluster.owner.look()).values()) == 1
@@ -247,7 +247,7 @@ async def test_a_change_of_members_since_the_last_round_blocks() -> None:
         TombstoneStates([77]),
     ],
 )
-async def test_an_invalid_answer_blocks(answer: Reply) -> None:
+async def test_invalid_reply_blocks_collection(answer: Reply) -> None:
     cluster = await deleted_everywhere()
     other = cluster.primaries[1]
     cluster.before[other, TombstoneCheck, 1] = lambda: answer
@@ -255,7 +255,7 @@ async def test_an_invalid_answer_blocks(answer: Reply) -> None:
     assert len(cluster.holders()) == 3
 
 
-async def test_a_node_that_does_not_tell_its_partitions_is_asked_key_by_key() -> None:
+async def test_node_is_checked_per_key_if_partition_query_fails() -> None:
     cluster = await deleted_everywhere()
     other = cluster.others[0]
     cluster.before[other, ReadHeldPartitions, 1] = lambda: PeerLost("gone")
@@ -263,7 +263,7 @@ async def test_a_node_that_does_not_tell_its_partitions_is_asked_key_by_key() ->
     assert is_blocked_by(other, await cluster.owner.look())
 
 
-async def test_a_primary_that_answers_late_is_asked_again():
+async def test_collect_request_is_retried_after_timeout():
     cluster = await deleted_everywhere()
     second = cluster.primaries[1]
 
@@ -276,7 +276,7 @@ async def test_a_primary_that_answers_late_is_asked_again():
     assert cluster.holders() == []
 
 
-async def test_a_new_value_that_comes_after_the_question_is_kept() -> None:
+async def test_value_written_after_check_is_not_collected() -> None:
     cluster = await deleted_everywhere()
     second = cluster.primaries[1]
     member = cluster.members[second]

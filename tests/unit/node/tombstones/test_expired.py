@@ -1,4 +1,4 @@
-"""Expired keys are collected by the proof for tombstones, and by every primary's own time."""
+"""Expired keys are collected like tombstones, and only once every primary sees them as expired."""
 
 import contextlib
 
@@ -15,7 +15,7 @@ from tests.unit.node.tombstone_cluster import LIVE, A, C, Cluster, key_named
 
 VALUE = encode_value(Value(body=b"v", expires_at_ms=100))
 EXPIRING = encode_siblings(EMPTY.write(A, VALUE, {C: 1}, 0))
-"""Has replaced `LIVE`."""
+"""A state that has superseded `LIVE`."""
 
 
 async def store(cluster, state):
@@ -30,7 +30,7 @@ async def holders_after_a_look(cluster, now_ms, **others_ms):
     return len(cluster.holders())
 
 
-async def test_a_quiet_key_is_collected_as_soon_as_it_has_expired():
+async def test_idle_key_is_collected_as_soon_as_it_expires():
     cluster = Cluster()
     await store(cluster, EXPIRING)
     await cluster.settle()
@@ -39,7 +39,7 @@ async def test_a_quiet_key_is_collected_as_soon_as_it_has_expired():
 
 
 @pytest.mark.parametrize("bug", [None, expiry_bugs.collects_at_once])
-async def test_an_expired_key_waits_for_older_values_that_are_on_their_way(bug):
+async def test_expired_key_waits_for_older_values_in_flight(bug):
     with (bug or contextlib.nullcontext)():
         cluster = Cluster()
         await cluster.settle()
@@ -50,7 +50,7 @@ async def test_an_expired_key_waits_for_older_values_that_are_on_their_way(bug):
 
 
 @pytest.mark.parametrize("bug", [None, expiry_bugs.believes_the_collector])
-async def test_one_primary_whose_time_is_not_up_keeps_all_copies(bug):
+async def test_collection_waits_until_key_has_expired_on_every_primary(bug):
     with (bug or contextlib.nullcontext)():
         cluster = Cluster()
     await store(cluster, EXPIRING)
@@ -59,7 +59,7 @@ async def test_one_primary_whose_time_is_not_up_keeps_all_copies(bug):
     assert holders == (0 if bug else 3)
 
 
-async def test_a_key_is_in_the_list_that_its_state_belongs_in():
+async def test_key_moves_between_tombstone_and_expiry_lists():
     cluster = Cluster()
     owner, state, counts = cluster.owner, EMPTY, []
     deleted, lasting = Value(body=b"", deleted=True), Value(body=b"v")
@@ -70,7 +70,7 @@ async def test_a_key_is_in_the_list_that_its_state_belongs_in():
     assert counts == [(0, 1), (1, 0), (0, 1), (0, 0)]
 
 
-async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
+async def test_collecting_key_does_not_delay_others_in_same_tracker_slot(monkeypatch):
     monkeypatch.setattr(removal_tracker, "SLOTS", 1)
     cluster = Cluster()
     await store(cluster, EXPIRING)
@@ -89,7 +89,7 @@ async def test_a_key_that_is_collected_before_it_is_durable_leaves_no_entry():
     assert (node.objects.get(key), node.expired.tombstone_count) == (None, 0)
 
 
-async def test_the_keys_that_wait_in_a_long_list_are_estimated(monkeypatch):
+async def test_waiting_key_count_is_estimated_for_long_list(monkeypatch):
     monkeypatch.setattr(expired_keys, "COUNTED_ENTRIES", 300)
     cluster, states = Cluster(), [(key_named(b"%d" % n), EXPIRING) for n in range(800)]
     await await_commit(lambda done: cluster.owner.objects.merge_batch(states, done))

@@ -1,4 +1,4 @@
-"""When everything that was begun before a round is finished."""
+"""When a clock poll is settled, so that everything begun before it has finished."""
 
 from dataclasses import replace
 
@@ -47,11 +47,11 @@ async def test_waits_last_longer_if_a_clock_stops() -> None:
     cluster.now_s += slept_s
     for _ in range(5):
         await cluster.round()
-    # Only as far as the clock of the one that slept went on.
+    # It advances only as far as the suspended node's clock did.
     assert settled_s(cluster) == (before_s or 0) + 5 * ROUND_S
 
 
-async def test_a_round_without_all_answers_does_not_count() -> None:
+async def test_poll_does_not_count_if_a_node_is_unreachable() -> None:
     cluster = Cluster()
     await cluster.settle()
     before_s = settled_s(cluster)
@@ -69,7 +69,7 @@ async def test_a_round_without_all_answers_does_not_count() -> None:
 
 
 @pytest.mark.parametrize("answer", [PeerLost("gone"), Done(), TombstoneClock(b"other", 1, 10**9)])
-async def test_an_invalid_answer_blocks_a_round(answer: Reply) -> None:
+async def test_invalid_reply_blocks_poll(answer: Reply) -> None:
     cluster = Cluster()
     other = cluster.others[0]
     cluster.before[other, TombstoneClockPoll, 1] = lambda: answer
@@ -77,7 +77,7 @@ async def test_an_invalid_answer_blocks_a_round(answer: Reply) -> None:
     assert cluster.owner.rounds.obstacle.startswith(other)
 
 
-async def test_a_new_process_restarts_the_waits() -> None:
+async def test_node_restart_resets_waits() -> None:
     cluster = Cluster()
     await cluster.settle()
     cluster.members[cluster.others[0]].start()
@@ -87,7 +87,7 @@ async def test_a_new_process_restarts_the_waits() -> None:
     assert settled_s(cluster) is not None
 
 
-async def test_a_change_of_members_restarts_the_waits_and_joiners_are_asked_too() -> None:
+async def test_membership_change_resets_waits_and_joining_nodes_are_polled() -> None:
     cluster = Cluster()
     await cluster.settle()
     for one in cluster.members.values():
@@ -100,7 +100,7 @@ async def test_a_change_of_members_restarts_the_waits_and_joiners_are_asked_too(
     assert cluster.owner.rounds.obstacle.startswith("n9")
 
 
-async def test_a_removed_node_is_not_asked_once_all_know() -> None:
+async def test_removed_node_is_skipped_once_all_nodes_know_of_removal() -> None:
     cluster = Cluster()
     gone, last = cluster.others
     for name in NAMES:
@@ -114,7 +114,7 @@ async def test_a_removed_node_is_not_asked_once_all_know() -> None:
     assert cluster.asked[gone, TombstoneClockPoll] == 0
 
 
-async def test_a_node_answers_a_round_after_its_pending_writes_are_on_disk() -> None:
+async def test_poll_reply_waits_for_pending_commits() -> None:
     cluster = Cluster()
     member = cluster.owner
     took_s = cluster.now_s

@@ -1,4 +1,4 @@
-"""Records of removed values."""
+"""`RemovalTracker`, which records when values were removed."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def partition_of(key: bytes) -> int:
 
 
 class Clocked(RemovalTracker):
-    """A watch with a clock that the test sets."""
+    """A `RemovalTracker` with a clock that the test sets."""
 
     def __init__(self, process: int = 1) -> None:
         self.now_s = 100.0
@@ -55,7 +55,7 @@ def test_a_partition_is_quiet_if_all_its_keys_are() -> None:
     assert not watch.has_no_removal_since(partition_of(key(1)), before)
 
 
-def test_a_process_has_no_records_of_another() -> None:
+def test_timestamp_from_another_process_is_never_quiet() -> None:
     watch = Clocked(process=2)
     assert not watch.is_quiet(key(1), ProcessTimestamp(1, 50_000))
     assert not watch.has_no_removal_since(0, ProcessTimestamp(1, 50_000))
