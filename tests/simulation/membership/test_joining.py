@@ -328,9 +328,9 @@ def test_node_does_not_serve_until_it_has_all_facts(
 
     in_world(1, WorldOptions(nodes=4), scenario)
     if kind == "a node that was away":
-        said = [record for record in caplog.records if "not serving yet" in record.getMessage()]
-        assert 1 <= len(said) <= 7
-        assert said[0].__dict__["reason"] == "not now"
+        logged = [record for record in caplog.records if "not serving yet" in record.getMessage()]
+        assert 1 <= len(logged) <= 7
+        assert logged[0].__dict__["reason"] == "not now"
 
 
 @pytest.mark.parametrize("seed", range(3))

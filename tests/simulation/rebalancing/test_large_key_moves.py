@@ -29,10 +29,10 @@ def few_members_are_many():
 
 
 def story(nodes):
-    def run(told):
+    def run(steps):
         async def scenario(world):
             await world.start_all()
-            await told(world, *primaries(world.node("n1"), KEY))
+            await steps(world, *primaries(world.node("n1"), KEY))
             assert not await lasting_wrong_chunks(world)
 
         in_world(1, with_slow_heartbeats(WorldOptions(nodes=nodes, partitions=2)), scenario)

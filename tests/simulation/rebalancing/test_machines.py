@@ -144,9 +144,9 @@ def test_gateway_serves_requests_without_storing_data(gateway):
             await put(world, gateway, key, "v", WRITE)
             assert seen_in(await get(world, gateway, key, READ)).values == {"v"}
             assert gateway not in holders(world, key)
-        told = await health(world)
-        assert {one.node for one in told.nodes if one.state == "gateway"} == {gateway}
-        assert "all reads and writes" in told.verdict.next_failure
+        report = await health(world)
+        assert {one.node for one in report.nodes if one.state == "gateway"} == {gateway}
+        assert "all reads and writes" in report.verdict.next_failure
 
         world.crash(gateway)
         world.wipe(gateway)

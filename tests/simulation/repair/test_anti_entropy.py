@@ -123,7 +123,7 @@ async def report(world: World, at: str = "n1", keys_max: int = 100) -> Divergenc
     )
 
 
-async def told_equal(world: World) -> None:
+async def wait_until_reported_equal(world: World) -> None:
     """Wait until a report finds no differences. A node that just returned is silent at first."""
     async with asyncio.timeout(HEALED_S):
         while not (await report(world)).equal:
@@ -259,7 +259,7 @@ def test_buckets_with_non_default_n_val_are_repaired(n: int) -> None:
         await healed(world, others)
         if n > 1:
             await healed(world, names, n)
-            await told_equal(world)
+            await wait_until_reported_equal(world)
 
     in_world(1, FOUR, scenario)
 
@@ -544,7 +544,7 @@ def test_divergence_reports_differing_keys_with_digests_per_node(seed: int) -> N
 def test_divergence_does_not_count_uncommitted_write_on_full_disk() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        await told_equal(world)
+        await wait_until_reported_equal(world)
         world.machines[NodeId("n3")].disk.full = True
         writing = asyncio.ensure_future(put_all(world, keys(1), "x", SOME))
         await until(lambda: world.node("n3").stores.trees.key_count(), within_s=1, every_s=0.001)

@@ -528,9 +528,9 @@ def test_wait_for_hints_returns_once_current_hints_are_delivered() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n3")
-        told = await world.call("n1", lambda node: Api(node).admin.wait_for_hints(1.0))
-        assert told.held == told.waited_for == hints_at(world, "n1") > 0
-        assert told.targets == {"n3": told.held}
+        result = await world.call("n1", lambda node: Api(node).admin.wait_for_hints(1.0))
+        assert result.held == result.waited_for == hints_at(world, "n1") > 0
+        assert result.targets == {"n3": result.held}
         waiting = asyncio.ensure_future(
             world.call("n1", lambda node: Api(node).admin.wait_for_hints(60.0))
         )

@@ -114,13 +114,13 @@ def test_health_report_shows_refill_rate_and_remaining_time():
         await hold(world, world.names, KEYS, LARGE)
         await refill_begun(world)
         await asyncio.sleep(4)
-        vitals, is_said = await report(world)
-        assert is_said
+        vitals, shows_rate = await report(world)
+        assert shows_rate
         assert vitals.refill_bytes_per_s == pytest.approx(RATE, rel=0.3)
         assert vitals.refill_left_s == pytest.approx(await refill_s(world), rel=0.5)
         await asyncio.sleep(5)
-        vitals, is_said = await report(world)
-        assert (vitals.refill_bytes_per_s, vitals.refill_left_s, is_said) == (0, None, False)
+        vitals, shows_rate = await report(world)
+        assert (vitals.refill_bytes_per_s, vitals.refill_left_s, shows_rate) == (0, None, False)
 
     in_world(1, options(refill_bytes_per_s_min=RATE), scenario)
 

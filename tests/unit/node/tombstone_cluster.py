@@ -132,15 +132,15 @@ class Member:
         await await_commit(lambda on_commit: self.objects.merge(key, state, on_commit))
 
     async def forget(self, key: bytes, state: bytes) -> None:
-        told: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         assert self.objects.newest_state(key) == state
         if is_dead(state, 0):
-            assert not self.objects.collect_dead_objects([key], lambda *_: True, told.set_result)
+            assert not self.objects.collect_dead_objects([key], lambda *_: True, result.set_result)
         else:
             assert self.objects.drop_unread_objects(
-                {key: state_digest(key, state)}, told.set_result
+                {key: state_digest(key, state)}, result.set_result
             )
-        assert await told is None
+        assert await result is None
 
     async def keep_hint(self, key: bytes, state: bytes, target: NodeId) -> None:
         await await_commit(lambda on_commit: self.hints.merge(target, key, state, 1, on_commit))
@@ -152,9 +152,9 @@ class Member:
 
     async def asked(self, request: Request) -> Reply:
         """Send a request to this node, and return its reply."""
-        told: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        ask(self.answers, request, told.set_result)
-        return await told
+        result: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        ask(self.answers, request, result.set_result)
+        return await result
 
     def waits(self) -> dict[str, int]:
         """The number of waiting tombstones in this node's report, by reason."""

@@ -46,7 +46,7 @@ def held_by(placement, node):
 def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
     """The members' progress reports. `special` overrides fields by node, or adds non-members."""
     removed = placement.departed_members.union(removed)
-    told = {}
+    progress_by_node = {}
     for node in sorted({*placement.members, *special} - {*silent, *removed}):
         usual = MoveProgress(
             epoch=placement.epoch,
@@ -55,5 +55,5 @@ def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
             held_bytes=held_by(placement, node) * COPY_BYTES,
             room_bytes=10**12,
         )
-        told[node] = replace(usual, **special.get(node, {}))
-    return ClusterMoveProgress(placement, told, removed)
+        progress_by_node[node] = replace(usual, **special.get(node, {}))
+    return ClusterMoveProgress(placement, progress_by_node, removed)

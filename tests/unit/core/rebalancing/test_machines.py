@@ -45,8 +45,8 @@ def machines_of(placement):
 
 def test_member_without_machine_is_encoded_as_in_release_0_1_0():
     members, *_ = msgpack.unpackb(born(3).to_fact().body, strict_map_key=False)
-    told = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
-    assert {len(seat) for _, seat in members} == {len(told["seat"])} == {4}
+    progress = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
+    assert {len(seat) for _, seat in members} == {len(progress["seat"])} == {4}
 
 
 def test_machines_and_gateways_survive_encoding():
@@ -58,8 +58,8 @@ def test_machines_and_gateways_survive_encoding():
 
 
 def test_replicas_are_separated_when_members_report_shared_machine():
-    told = {node: {"seat": SEAT._replace(machine="m")} for node in ("n1", "n2")}
-    after = next_of(surveyed(born(4), **told))
+    progress = {node: {"seat": SEAT._replace(machine="m")} for node in ("n1", "n2")}
+    after = next_of(surveyed(born(4), **progress))
     assert machines_of(after) == {3}
     assert next_of(surveyed(finished(after))) is None
 

@@ -116,10 +116,10 @@ def test_abort_changes_epoch_only_of_started_partitions():
     } == placement.joint_replicas.keys()
 
 
-def with_chunks(placement, sent=(), **said):
+def with_chunks(placement, sent=(), **overrides):
     """All members hold chunks in all partitions."""
     chunks = ChunkProgress(frozenset(range(len(placement.replicas))), frozenset(sent))
-    return {node: {"chunks": chunks, **said} for node in placement.members}
+    return {node: {"chunks": chunks, **overrides} for node in placement.members}
 
 
 def test_a_partition_stays_queued_until_its_new_replicas_have_its_chunks():

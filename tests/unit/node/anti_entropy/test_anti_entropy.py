@@ -155,17 +155,17 @@ class Node:
 
     async def load(self) -> None:
         self.trees.begin_load(range(PARTITIONS))
-        told = Told()
-        self.trees.call_when_durable(told)
-        await told.error()
+        commit = Told()
+        self.trees.call_when_durable(commit)
+        await commit.error()
         for partition in range(PARTITIONS):
             while self.trees.load_page(partition, 1000):
                 pass
 
     async def merge(self, name: bytes, state: bytes) -> None:
-        told = Told()
-        self.objects.merge(name, state, told)
-        assert await told.error() is None
+        commit = Told()
+        self.objects.merge(name, state, commit)
+        assert await commit.error() is None
 
 
 def filled(names: Sequence[bytes]) -> SimulatedDisk:

@@ -63,15 +63,15 @@ class Kept:
 
     async def settled(self) -> None:
         """Wait until all commits are done and the trees are loaded."""
-        told = Told()
-        self.trees.call_when_durable(told)
-        await told.error()
+        commit = Told()
+        self.trees.call_when_durable(commit)
+        await commit.error()
         await until(lambda: not self.trees.unloaded_partitions(), within_s=60)
 
     async def merge(self, name: bytes, incoming: bytes) -> None:
-        told = Told()
-        self.store.merge(name, incoming, told)
-        assert await told.error() is None
+        commit = Told()
+        self.store.merge(name, incoming, commit)
+        assert await commit.error() is None
 
     def row(self, table: Table, name: bytes) -> bytes:
         """The storage key of the object or of the entry of a key."""

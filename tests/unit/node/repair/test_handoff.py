@@ -55,10 +55,10 @@ class Holder:
         )
 
     async def keep(self, target: NodeId, *names: bytes, text: bytes = b"x") -> None:
-        tolds = [Told() for _ in names]
-        for name, told in zip(names, tolds, strict=True):
-            self.store.merge(target, key(name), state(A, text), 1_000, told)
-        assert [await told.error() for told in tolds] == [None] * len(names)
+        commits = [Told() for _ in names]
+        for name, commit in zip(names, commits, strict=True):
+            self.store.merge(target, key(name), state(A, text), 1_000, commit)
+        assert [await commit.error() for commit in commits] == [None] * len(names)
 
     def know(self, *nodes: NodeId, state: MemberState = MemberState.MEMBER) -> None:
         for number, node in enumerate(nodes):
@@ -154,9 +154,9 @@ async def test_hint_changed_during_delivery_is_kept() -> None:
         await holder.keep(N2, b"1")
         start(holder)
         await holder.sent(1)
-        told = Told()
-        holder.store.merge(N2, key(b"1"), state(B, b"y"), 1_000, told)
-        await told.error()
+        commit = Told()
+        holder.store.merge(N2, key(b"1"), state(B, b"y"), 1_000, commit)
+        await commit.error()
         holder.answer_all(Done())
         assert await holder.held() == {N2: 1}
         assert holder.store.counts.delivered == 0

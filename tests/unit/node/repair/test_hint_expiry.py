@@ -111,9 +111,9 @@ class Keeper:
 
     async def keep(self, *names, hint=VALUE):
         for name in names:
-            told = Told()
-            self.store.merge(N2, key(name), hint, self.wall_ms(), told)
-            assert await told.error() is None
+            commit = Told()
+            self.store.merge(N2, key(name), hint, self.wall_ms(), commit)
+            assert await commit.error() is None
 
     async def give(self, node, held=VALUE):
         """Store a state of the key `K` on a replica."""
@@ -242,10 +242,10 @@ async def test_hint_changed_during_expiry_is_kept():
     await keeper.give(N3)
     await keeper.give(N4)
     await keeper.grow_old()
-    told = Told()
-    keeper.when_asked = lambda: keeper.store.merge(N2, K, state(B, b"y"), keeper.wall_ms(), told)
+    commit = Told()
+    keeper.when_asked = lambda: keeper.store.merge(N2, K, state(B, b"y"), keeper.wall_ms(), commit)
     assert await keeper.look() == 1
-    assert await told.error() is None
+    assert await commit.error() is None
     assert texts(keeper.store.get(N2, K)) == [value(b"x"), value(b"y")]
 
 

@@ -88,10 +88,10 @@ async def test_a_hint_blocks_until_after_its_removal() -> None:
     member, key = cluster.owner, cluster.key
     await member.store(key, DELETED)
     cluster.now_s += 1
-    told: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-    member.hints.merge(cluster.others[0], key, LIVE, 1, told.set_result)
+    committed: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+    member.hints.merge(cluster.others[0], key, LIVE, 1, committed.set_result)
     assert await standing(member, key) is TombstoneState.HINT
-    await told
+    await committed
     assert await standing(member, key) is TombstoneState.HINT
     await member.deliver_hint(key, LIVE, cluster.others[0])
     assert await standing(member, key) is TombstoneState.SETTLING
