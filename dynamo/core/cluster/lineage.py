@@ -27,9 +27,9 @@ Detached clones
 ===============
 `dynamo detach` gives a directory a new id, and records the ids of its originals. The node forgets
 the points of all other nodes, so that any set of detached directories is accepted as one cluster.
-It does not communicate with nodes that associate its node id with an original's directory id. It is
-in turn rejected by the originals, and by every node that knows of the originals only through it. It
-also does not join a cluster in which its node id has run on a different copy.
+It does not communicate with nodes that associate its node id with an original's directory id. The
+originals reject the clone too, along with every node that knows of them only through the clone. Nor
+does a clone join a cluster in which its node id has run on a different copy.
 """
 
 from collections.abc import Collection, Mapping

@@ -27,7 +27,7 @@ from dynamo.storage.engine import Engine
 TICK_S: Final = 1.0
 
 PEERS_PER_TICK: Final = 32
-"""The pause between announcements grows by `TICK_S` for every this many peers.
+"""The pause between announcements grows by `TICK_S` per group of this many peers.
 
 This bounds the message rate in a large cluster.
 """

@@ -28,7 +28,7 @@ ROUNDS_MAX: Final = 100
 """How many past polls of all nodes' clocks are kept. They span more than one grace period."""
 
 PEERS_PER_ROUND: Final = 32
-"""The pause between clock polls grows by its base length for every this many peers.
+"""The pause between clock polls grows by its base length per group of this many peers.
 
 This bounds the message rate in a large cluster.
 """
