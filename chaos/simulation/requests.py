@@ -36,6 +36,9 @@ _SHOWN_CHARS_MAX: Final = 28
 _BODY_BYTES_MAX: Final = 16 * 1024
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _REPLICAS: Final = 3
+_WRITE_BY_POST: Final = re.compile(r"(.*/buckets/[^/]+/keys/[^/]+)(/delete)?")
+"""The paths at which POST means PUT or DELETE. The timeline shows those more familiar names."""
+
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
 )
@@ -214,6 +217,8 @@ class _HttpTap(RequestTap):
         if not path.startswith(DATA_PATHS):
             self._waiting.append(None)
             return
+        if method == "POST" and (write := _WRITE_BY_POST.fullmatch(path)):
+            method, path = "DELETE" if write[2] else "PUT", write[1]
         key, name = None, path
         if found := _KEY_PATH.fullmatch(path):
             bucket_type, bucket, last = (unquote_to_bytes(part) for part in found.groups(""))

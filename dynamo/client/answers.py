@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import NoReturn
 
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import (
@@ -38,6 +39,14 @@ from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stan
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 JsonObject = dict[str, Json]
 
+GATEWAY_STATUSES = (502, 504)
+"""Sent only by proxies, when a node fails or does not respond. A write may have been applied."""
+
+_MAY_BE_RESENT = (
+    "The outcome is unknown: the request passed through a proxy that may have sent it twice, and"
+    " the first copy may have succeeded. Check the current state before you retry."
+)
+
 # The body of a 404 for a missing object, or for a missing data type.
 _NOT_FOUND = re.compile(rb'not found|\{.*"error": ?"notfound".*\}')
 _TIMED_OUT = "request timed out"
@@ -62,11 +71,13 @@ class HttpAnswer:
 
     Attributes:
         headers: by name in lower case; repeated headers are joined by `, `.
+        may_be_resent: a proxy may have sent the write twice, so a failure is never definite.
     """
 
     status: int
     headers: Mapping[str, str]
     body: bytes
+    may_be_resent: bool = False
 
 
 def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | RequestError | None:
@@ -74,7 +85,10 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
     if answer.status < 500:
         return None
     text = _body_text(answer)
-    definite = read or answer.headers.get("x-dynamo-definite", "").lower() == "true"
+    is_trusted = answer.status not in GATEWAY_STATUSES and not answer.may_be_resent
+    definite = read or (
+        is_trusted and answer.headers.get("x-dynamo-definite", "").lower() == "true"
+    )
     acks_text = answer.headers.get("x-dynamo-acks", "")
     acks = int(acks_text) if _COUNT.fullmatch(acks_text) else None
     reason, *more = text.split("\n")
@@ -148,7 +162,7 @@ def require_route(answer: HttpAnswer, feature: str) -> HttpAnswer:
     Raises:
         Unsupported: the node sent its 404 page for unknown paths.
     """
-    if _is_unknown_path(answer):
+    if is_unknown_path(answer):
         raise Unsupported(f"{feature} cannot be used", definite=True)
     return answer
 
@@ -179,7 +193,17 @@ def expect_status(answer: HttpAnswer, *statuses: int, read: bool) -> None:
     """
     if answer.status in statuses:
         return
-    if _is_unknown_path(answer):
+    try:
+        _raise_for_status(answer, read=read)
+    except Refused as error:
+        if answer.may_be_resent and not isinstance(error, Denied):
+            error.definite = False
+            error.add_note(_MAY_BE_RESENT)
+        raise
+
+
+def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
+    if is_unknown_path(answer):
         raise Refused(404, "no such bucket type is active, or the endpoint does not know the path")
     if answer.status == 404 and answer.body.startswith(b"Unknown bucket type: "):
         raise Refused(404, f"{_body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
@@ -226,7 +250,8 @@ def _sibling_parts(answer: HttpAnswer) -> Sequence[tuple[Mapping[str, str], byte
     return list(split_parts(answer.body, boundary))
 
 
-def _is_unknown_path(answer: HttpAnswer) -> bool:
+def is_unknown_path(answer: HttpAnswer) -> bool:
+    """Whether the answer is a node's 404 page for a path or a bucket type that it does not know."""
     return answer.status == 404 and answer.headers.get("content-type") == "text/html"
 
 

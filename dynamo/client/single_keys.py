@@ -1,6 +1,11 @@
-"""The requests for one key of a bucket: get, put, delete and touch."""
+"""The requests for one key of a bucket: get, put, delete and touch.
+
+Writes use POST, because proxies may resend a PUT or a DELETE when a node fails (RFC 9110, 9.2.2).
+The second copy could create a sibling, or fail its condition although the first one was applied.
+"""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Generic, Unpack
 
 from dynamo.client.answers import (
@@ -8,6 +13,7 @@ from dynamo.client.answers import (
     did_key_exist,
     expect_status,
     has_reached_primary,
+    is_unknown_path,
     parse_get_result,
     require_route,
 )
@@ -139,8 +145,11 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         """
         full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
-        request = ClientRequest(method="DELETE", path=key_path(full_key), headers=headers)
+        request = ClientRequest(method="POST", path=f"{key_path(full_key)}/delete", headers=headers)
         answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
+        if is_unknown_path(answer):  # the node runs release 0.6 or earlier
+            request = replace(request, method="DELETE", path=key_path(full_key))
+            answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
         if (was_there := did_key_exist(answer)) and not has_reached_primary(answer):
             warn_of_stand_ins(UNDELETED)
         return was_there
@@ -175,7 +184,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
     ) -> HttpAnswer:
         full_key = self._requests.key(key)
         request = ClientRequest(
-            method="PUT",
+            method="POST",
             path=key_path(full_key),
             options=[("returnbody", returns or None)],
             headers={**_ACCEPT, **conditions, **headers_for_put(value, None)},

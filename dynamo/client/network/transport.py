@@ -119,7 +119,7 @@ class Transport:
                 response = await self._open(request, attempt)
                 if attempt.on_headers is not None:
                     attempt.on_headers()
-                return await _read(response, read=request.is_read)
+                return await _read(request, response)
 
     async def _send_routed(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
         answer = await self._send_and_read(request, attempt)
@@ -148,7 +148,7 @@ class Transport:
                 async with asyncio.timeout(attempt.answer_s):
                     response = await self._open(request, attempt)
                     if response.status != 200:
-                        expect_status(await _read(response, read=True), 200, read=True)
+                        expect_status(await _read(request, response), 200, read=True)
                     return response
 
         response = await self._failover.send_with_failover(request, deadline_s, opened)
@@ -254,13 +254,13 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
         raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
 
 
-async def _read(response: aiohttp.ClientResponse, *, read: bool) -> HttpAnswer:
+async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> HttpAnswer:
     """Read the whole answer.
 
     Raises:
         Unavailable, QuorumError, DeadlineExceeded: its status is 500 or more.
     """
-    body = bytearray()
+    body, read = bytearray(), request.is_read
     async with response:
         async for chunk in response.content.iter_any():
             body += chunk
@@ -270,7 +270,14 @@ async def _read(response: aiohttp.ClientResponse, *, read: bool) -> HttpAnswer:
     for name, text in response.headers.items():
         name = name.lower()
         headers[name] = f"{headers[name]}, {text}" if name in headers else text
-    answer = HttpAnswer(status=response.status, headers=headers, body=bytes(body))
+    # Proxies such as nginx resend every method but POST, and replace the node's `Server` header.
+    is_resendable = request.method != "POST" and not request.may_be_repeated
+    answer = HttpAnswer(
+        status=response.status,
+        headers=headers,
+        body=bytes(body),
+        may_be_resent=is_resendable and headers.get("server") != "dynamo",
+    )
     error = error_of_5xx_answer(answer, read=read)
     if error is not None:
         error.receipt = headers.get(RECEIPT, "")

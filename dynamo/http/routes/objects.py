@@ -1,6 +1,7 @@
 """Routes for objects and their preference lists, in three styles of path."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
@@ -210,7 +211,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         tag=OBJECTS,
         body=_VALUE,
     )
-    yield HttpRoute(
+    delete = HttpRoute(
         "DELETE",
         path,
         lambda on: on.objects.delete,
@@ -221,6 +222,15 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         needs=(Permission.DELETE,),
         tag=OBJECTS,
     )
+    yield delete
+    if style != "Old":
+        yield replace(
+            delete,
+            method="POST",
+            path=f"{path}/delete",
+            name=f"delete{style}ObjectByPost",
+            description="Delete an object with POST: as DELETE, but proxies do not resend it.",
+        )
 
 
 def _write_responses(style: str, path: str) -> Answers:

@@ -97,7 +97,8 @@ class LittleStore:
             keys = [path.rpartition("/")[2] for path in self._objects if self.bodies(path)]
             end = '{"keys": []}' if "keys" in request.query else ""
             return web.Response(text=json.dumps({"keys": keys}) + end)
-        held = self._objects.setdefault(request.path, Object())
+        is_delete = request.path.endswith("/delete")
+        held = self._objects.setdefault(request.path.removesuffix("/delete"), Object())
         if request.method == "GET":
             return _shown(held, self._headers)
         is_refused = "If-None-Match" in request.headers and bool(self.bodies(request.path))
@@ -115,9 +116,7 @@ class LittleStore:
             for name, text in request.headers.items()
             if name.lower().startswith(("content-type", "x-riak-meta-"))
         }
-        held.siblings[held.writes] = (
-            None if request.method == "DELETE" else body[: self.kept_bytes_max]
-        )
+        held.siblings[held.writes] = None if is_delete else body[: self.kept_bytes_max]
         self.siblings = max(self.siblings, len(held.siblings))
         if is_refused:
             return web.Response(status=412)

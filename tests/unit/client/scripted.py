@@ -59,7 +59,7 @@ async def node(*script: Answers) -> AsyncIterator[Node]:
 
 
 def says(status: int, body: bytes = b"", **headers: str) -> Answers:
-    lines = {name.replace("_", "-"): text for name, text in headers.items()}
+    lines = {"Server": "dynamo"} | {name.replace("_", "-"): text for name, text in headers.items()}
 
     async def answer(request: web.Request) -> web.StreamResponse:
         return web.Response(status=status, body=body, headers=lines)

@@ -29,7 +29,7 @@ async def test_writes_and_touches_carry_the_expiry():
             assert await bucket.touch("k", ttl_s=60)
             assert not await bucket.touch("k", ttl_s=60)
         sent = [(request.method, request.query.get("ttl_s")) for request in one.requests]
-        assert sent == [("PUT", "60"), ("GET", None), ("PUT", "60"), *[("POST", "60")] * 2]
+        assert sent == [("POST", "60"), ("GET", None), ("POST", "60"), *[("POST", "60")] * 2]
         assert one.requests[0].query["ttl_jitter"] == "0.1"
 
 

@@ -79,7 +79,7 @@ async def test_a_write_carries_its_context_and_all_that_travels_with_the_value()
     async with node(STORED) as one, Client([one.url]) as client:
         await client.bucket("b").put("k", value, context=CONTEXT, w="all", dw=1)
     (request,) = one.requests
-    assert request.method == "PUT"
+    assert request.method == "POST"
     assert one.bodies == [b"\r\n\0\xff"]
     sent = {name: request.headers[name] for name in ("Content-Type", "Content-Encoding")}
     assert sent == {"Content-Type": "text/plain", "Content-Encoding": "x-own"}
@@ -160,7 +160,7 @@ async def test_a_delete_carries_the_context() -> None:
         assert await client.bucket("b").delete("k", context=CONTEXT, pw=2)
         assert not await client.bucket("b").delete("k")
     first, second = one.requests
-    assert (first.method, first.query["pw"]) == ("DELETE", "2")
+    assert (first.method, first.query["pw"]) == ("POST", "2")
     assert first.headers["X-Riak-Vclock"] == "AQI="
     assert "X-Riak-Vclock" not in second.headers
 
@@ -182,7 +182,7 @@ async def test_an_update_carries_the_context_from_the_read_to_the_write() -> Non
         written = await client.bucket("b").update("k", lambda value: value and value.body + b"2")
     assert written == Value(body=b"12", content_type="text/plain")
     put = one.requests[1]
-    assert (put.method, put.headers["X-Riak-Vclock"], one.bodies[1]) == ("PUT", "AQI=", b"12")
+    assert (put.method, put.headers["X-Riak-Vclock"], one.bodies[1]) == ("POST", "AQI=", b"12")
     assert put.headers["Content-Type"] == "text/plain"
 
 

@@ -32,7 +32,7 @@ def conditions_of(request):
 
 def written(asked):
     sent = zip(asked.requests, asked.bodies, strict=True)
-    return [int(body) for request, body in sent if request.method == "PUT"]
+    return [int(body) for request, body in sent if request.method == "POST"]
 
 
 @pytest.mark.parametrize(

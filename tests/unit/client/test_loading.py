@@ -49,7 +49,7 @@ async def test_callers_share_one_load_and_one_write_but_no_object(cold):
     first, second, third = await asyncio.gather(*callers)
     assert first == second == third == [1]
     assert first is not second
-    assert source.calls == [request.method for request in one.requests].count("PUT") == 1
+    assert source.calls == [request.method for request in one.requests].count("POST") == 1
 
 
 async def test_they_share_its_error(cold):

@@ -92,7 +92,7 @@ async def test_a_resolver_in_a_bucket_without_siblings_warns_once(properties):
             with pytest.warns(UserWarning, match="resolver.*allow_mult"):
                 await client.bucket("b", resolve=first).update("k", lambda _: b"1")
             await client.bucket("b", resolve=first).update("k", lambda _: b"2")
-        assert [request.method for request in one.requests] == ["GET", "GET", "PUT", "GET", "PUT"]
+        assert [request.method for request in one.requests] == ["GET", "GET", "POST", "GET", "POST"]
 
 
 async def test_a_write_goes_on_if_the_bucket_cannot_be_checked_and_the_next_checks_again():
@@ -100,7 +100,7 @@ async def test_a_write_goes_on_if_the_bucket_cannot_be_checked_and_the_next_chec
     async with node(*script) as one, Client([one.url]) as client:
         for _ in range(3):
             await client.bucket("b", resolve=first).put("k", b"", context=CONTEXT)
-    assert [request.method for request in one.requests] == ["GET", "PUT", "GET", "PUT", "PUT"]
+    assert [request.method for request in one.requests] == ["GET", "POST", "GET", "POST", "POST"]
 
 
 async def test_the_wrong_kind_of_with_names_the_other_client():

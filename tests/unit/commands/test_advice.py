@@ -15,7 +15,7 @@ async def test_the_command_that_resolves_siblings_can_be_pasted(node):
     async with fake_node() as default:
         done = await running.run(default, "get", "--node", node.url, "--type=t", "--", "b", "-k")
         await running.run(default, *shlex.split(done.stdout.splitlines()[-1])[1:])
-    assert (default.asked, node.asked[-1][:2]) == ([], ("PUT", "/types/t/buckets/b/keys/-k"))
+    assert (default.asked, node.asked[-1][:2]) == ([], ("POST", "/types/t/buckets/b/keys/-k"))
     assert node.headers[-1]["x-riak-vclock"] == CONTEXT
 
 
@@ -45,8 +45,8 @@ async def test_a_command_in_an_error_gets_the_address_if_it_is_for_here(node, ad
     ],
 )
 async def test_a_strict_request_that_is_refused_names_the_primaries(node, line, query):
-    method = line.split()[0].upper()
-    node.says(f"{method} /buckets/b/keys/k", status=503, body=b"R-value unsatisfied: 1/2\n")
+    for request in (VALUE, "POST /buckets/b/keys/k", "POST /buckets/b/keys/k/delete"):
+        node.says(request, status=503, body=b"R-value unsatisfied: 1/2\n")
     assert "unsatisfied" in (await run(line, node.url)).stderr  # also if it cannot be located
     assert "sloppy_quorum" not in node.asked[0][2]
     opinions = {"n1": "up", "n4": "down", "n3": "suspect"}

@@ -103,11 +103,11 @@ async def test_json_shows_siblings_whole(
 
 
 async def test_a_write_carries_its_context_and_type(node: FakeNode) -> None:
-    node.says("PUT /buckets/b/keys/k", status=204)
+    node.says("POST /buckets/b/keys/k", status=204)
     outcome = await put(node.target(), b"red", content_type="text/x", context=CONTEXT, w=2)
     assert outcome is ExitStatus.DONE
     (method, path, query, body) = node.asked[0]
-    assert (method, path, body) == ("PUT", "/buckets/b/keys/k", b"red")
+    assert (method, path, body) == ("POST", "/buckets/b/keys/k", b"red")
     assert {"w=2", "dw=2"} <= set(query.split("&"))
     assert node.headers[0]["x-riak-vclock"] == CONTEXT
     assert node.headers[0]["content-type"] == "text/x"
@@ -126,7 +126,7 @@ async def test_a_delete_says_whether_there_was_something(
 ) -> None:
     assert await delete(node.target(), context=None, r=None, w=None) is ExitStatus.NOT_FOUND
     assert capsys.readouterr().err == "not found\n"
-    node.says("DELETE /buckets/b/keys/k", status=204)
+    node.says("POST /buckets/b/keys/k/delete", status=204)
     assert await delete(node.target(), context=None, r=None, w=None) is ExitStatus.DONE
 
 
@@ -154,7 +154,7 @@ RECEIPT = (
 
 
 async def test_a_receipt_is_printed_replica_by_replica(node: FakeNode, console: Console) -> None:
-    node.says("PUT /buckets/b/keys/k", status=204, headers={"X-Dynamo-Replicas": RECEIPT})
+    node.says("POST /buckets/b/keys/k", status=204, headers={"X-Dynamo-Replicas": RECEIPT})
     await put(node.target(), b"x", content_type="a/b", context=None, w=None, trace=console)
     assert "trace=true" in node.asked[0][2].split("&")
     head, _, *rows = [" ".join(row) for row in printed(console)]
@@ -181,7 +181,7 @@ async def test_a_request_that_fails_prints_its_receipt_first(
 async def test_a_receipt_that_makes_no_sense_is_passed_over(
     node: FakeNode, console: Console
 ) -> None:
-    node.says("DELETE /buckets/b/keys/k", status=204, headers={"X-Dynamo-Replicas": "["})
+    node.says("POST /buckets/b/keys/k/delete", status=204, headers={"X-Dynamo-Replicas": "["})
     outcome = await delete(node.target(), context=None, r=None, w=None, trace=console)
     assert outcome is ExitStatus.DONE
     assert printed(console) == []
@@ -237,7 +237,7 @@ async def test_a_read_that_fails_says_why_and_who_was_not_there(node: FakeNode) 
 
 @pytest.mark.parametrize(("given", "ttl_s"), [("90", 90), ("1.5s", 1.5), ("30m", 1800), ("0", 0)])
 async def test_a_put_and_a_touch_take_a_time_to_live(node, given, ttl_s):
-    for request in ("PUT /buckets/b/keys/k", "POST /buckets/b/keys/k/touch"):
+    for request in ("POST /buckets/b/keys/k", "POST /buckets/b/keys/k/touch"):
         node.says(request, status=204, headers={"X-Dynamo-TTL": "1"})
     assert (await run(node, "put", "b", "k", "v", "--ttl", given)).exit_code == 0
     assert (await run(node, "touch", "b", "k", "--ttl", given)).exit_code == 0
@@ -277,7 +277,8 @@ async def test_the_time_left_is_shown_apart_from_the_value(node, ttl_s, said):
 async def test_a_failed_condition_has_a_status_of_its_own(
     node, words, header, sent, status, exit_code
 ):
-    node.says(f"{words[0].upper()} /buckets/b/keys/k", status=status)
+    for path in ("k", "k/delete"):
+        node.says(f"POST /buckets/b/keys/{path}", status=status)
     result = await run(node, *words)
     assert (result.exit_code, bool(result.stderr)) == (exit_code, status == 412)
     assert node.headers[-1][header] == sent

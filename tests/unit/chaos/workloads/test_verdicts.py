@@ -52,7 +52,7 @@ class Try:
 
     def sizes(self) -> list[int]:
         """Of all values sent, in bytes."""
-        puts = [request for request in self.store.requests if request.method == "PUT"]
+        puts = [request for request in self.store.requests if request.method == "POST"]
         return sorted(int(request.headers["Content-Length"]) for request in puts)
 
     def broken(self, workload: Workload) -> set[str]:
@@ -146,7 +146,7 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
     numbers = itertools.count(1)
 
     async def drops_one_in_50(request: web.Request) -> web.Response | None:
-        is_dropped = request.method == "PUT" and next(numbers) % 50 == 0
+        is_dropped = request.method == "POST" and next(numbers) % 50 == 0
         return web.Response(status=204) if is_dropped else None
 
     trial.store.instead = drops_one_in_50

@@ -675,3 +675,11 @@ async def test_any_request_id_is_logged_and_changes_no_answer(talk, caplog, meth
     assert named.status == plain.status
     logged = [record.request_id for record in caplog.records if record.msg == "request"]
     assert logged == ["?" + "x" * 127]
+
+
+async def test_post_to_the_delete_path_deletes_and_honours_conditions(talk):
+    await talk.put(K, b"v")
+    etag = (await talk.ask("GET", K)).headers["etag"]
+    assert (await talk.ask("POST", f"{K}/delete", {"If-Match": '"other"'}, b"")).status == 412
+    assert (await talk.ask("POST", f"{K}/delete", {"If-Match": etag}, b"")).status == 204
+    assert (await talk.ask("GET", K)).status == 404

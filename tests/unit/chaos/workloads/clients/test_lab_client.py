@@ -202,7 +202,7 @@ async def test_requests_say_what_their_mode_wants(client: LabClient, store: Litt
         {"w": "1", "dw": "1", "sloppy_quorum": "true"},
     ]
     paths = ["/types/siblings/buckets/b/keys/k"] * 4 + ["/types/lww/buckets/b/keys/k"]
-    assert [request.path for request in store.requests] == paths
+    assert [request.path.removesuffix("/delete") for request in store.requests] == paths
 
 
 def says(status: int, body: bytes = b"", **headers: str) -> Answer:

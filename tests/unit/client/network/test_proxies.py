@@ -1,0 +1,63 @@
+"""The client behind a proxy, which may resend requests and report errors of its own."""
+
+import pytest
+
+from dynamo import Client
+from dynamo.client.errors import ConditionFailed, Refused, Unavailable
+from tests.unit.client.scripted import CONTEXT, STORED, node, says
+
+UNKNOWN_PATH = says(404, b"<html>", Content_Type="text/html")
+KEY = "/buckets/b/keys/k"
+
+
+def sent_to(one):
+    return [(request.method, request.path) for request in one.requests]
+
+
+async def test_puts_and_deletes_use_a_method_that_proxies_do_not_resend():
+    async with node(STORED) as one, Client([one.url]) as client:
+        await client.bucket("b").put("k", b"v")
+        await client.bucket("b").put("k", b"v", if_none_match=True)
+        assert await client.bucket("b").delete("k", if_match="a1")
+    assert sent_to(one) == [("POST", KEY), ("POST", KEY), ("POST", f"{KEY}/delete")]
+
+
+async def test_delete_falls_back_with_its_conditions_on_an_earlier_release():
+    async with node(UNKNOWN_PATH, STORED) as one, Client([one.url]) as client:
+        assert await client.bucket("b").delete("k", context=CONTEXT, if_match="a1", pw=2)
+    assert sent_to(one) == [("POST", f"{KEY}/delete"), ("DELETE", KEY)]
+    delete = one.requests[1]
+    assert (delete.headers["If-Match"], delete.headers["X-Riak-Vclock"]) == ('"a1"', "AQI=")
+    assert delete.query.getall("pw") == ["2"]
+
+
+@pytest.mark.parametrize(("status", "kind"), [(412, ConditionFailed), (503, Unavailable)])
+@pytest.mark.parametrize(
+    ("before", "server", "is_definite"),
+    [([], "nginx", True), ([UNKNOWN_PATH], "dynamo", True), ([UNKNOWN_PATH], "nginx", False)],
+    ids=["post", "delete-direct", "delete-proxied"],
+)
+async def test_failed_delete_is_definite_unless_a_proxy_may_have_resent_it(
+    before, server, is_definite, status, kind
+):
+    failure = says(status, Server=server, X_Dynamo_Definite="true")
+    async with node(*before, failure) as one, Client([one.url]) as client:
+        with pytest.raises(kind) as failed:
+            await client.bucket("b").delete("k", if_match="a1")
+    assert failed.value.definite is is_definite
+
+
+async def test_rejected_user_creation_is_not_definite_behind_a_proxy():
+    async with node(says(400, b"exists", Server="nginx")) as one, Client([one.url]) as client:
+        with pytest.raises(Refused) as failed:
+            await client.users.add("ann")
+    assert not failed.value.definite
+
+
+@pytest.mark.parametrize("status", [502, 504])
+async def test_gateway_error_leaves_a_write_unknown_and_is_not_retried(status):
+    failure = says(status, X_Dynamo_Definite="true")
+    async with node(failure) as one, node(failure) as two, Client([one.url, two.url]) as client:
+        with pytest.raises(Unavailable) as failed:
+            await client.bucket("b").put("k", b"v", if_match="a1")
+    assert (failed.value.definite, len(one.requests + two.requests)) == (False, 1)
