@@ -13,7 +13,7 @@ import click
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.bench.report import to_json, to_table
+from dynamo.bench.report import to_json, to_table, to_table_by_second
 from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.credentials import find_credentials
 from dynamo.errors import DynamoError
@@ -167,6 +167,11 @@ def _quorum_options(command: _F) -> _F:
     help="Process ids of the nodes, to measure their CPU time; by default, the nodes are asked.",
 )
 @click.option(
+    "--per-second",
+    is_flag=True,
+    help="Also print the latency percentiles of each second. The JSON result always includes them.",
+)
+@click.option(
     "--json",
     "json_path",
     # `_result_file` refuses a directory itself, so that the exit status is 1.
@@ -194,6 +199,7 @@ def bench(
     preload: bool,
     seed: int,
     pids: tuple[int, ...],
+    per_second: bool,
     json_path: Path | None,
     **quorums: str | None,
 ) -> None:
@@ -239,7 +245,10 @@ def bench(
             raise click.ClickException(str(error)) from error
         if file is not None:
             file.write(to_json(plan, summary) + "\n")
-    plain_console(stderr=json_path == STANDARD_OUTPUT).print(to_table(summary))
+    console = plain_console(stderr=json_path == STANDARD_OUTPUT)
+    if per_second:
+        console.print(to_table_by_second(summary), "")
+    console.print(to_table(summary))
     if not summary.ok:
         raise click.ClickException("no request succeeded")
 

@@ -63,6 +63,17 @@ def to_table(summary: BenchSummary) -> Group:
     return Group(table, *lines)
 
 
+def to_table_by_second(summary: BenchSummary) -> Table:
+    """The request counts and latencies of each second, for reads and writes together."""
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    for title in ("second", "ok", "failed", "p50 ms", "p99 ms", "max ms"):
+        table.add_column(title, justify="right")
+    for one in summary.seconds:
+        times = ("-" if ms is None else f"{ms:.2f}" for ms in (one.p50_ms, one.p99_ms, one.max_ms))
+        table.add_row(str(one.second), f"{one.ok:,}", f"{one.failed:,}", *times)
+    return table
+
+
 def _cells(operation: OperationSummary) -> list[str]:
     cells = [f"{operation.ok:,}", f"{operation.failed:,}", f"{operation.ok_per_s:,.0f}"]
     times = operation.latencies

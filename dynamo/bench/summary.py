@@ -74,11 +74,14 @@ class CpuPerOperation:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnswersInSecond:
-    """The answers that arrived in one second of the measured time."""
+    """The responses that arrived in one second. The latencies are None if none succeeded."""
 
     second: int
     ok: int
     failed: int
+    p50_ms: float | None = None
+    p99_ms: float | None = None
+    max_ms: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,11 +180,13 @@ def _summarize_latencies(counts: Mapping[int, int]) -> BenchLatencies:
 def _counts_by_second(tally: BenchResults, duration_s: float) -> tuple[AnswersInSecond, ...]:
     # The last answers may arrive after the end, and count in the second of their arrival.
     last = max([ceil(duration_s) - 1, *tally.ok_by_second, *tally.failed_by_second])
+    latencies = tally.latencies_by_second.summaries()
     return tuple(
         AnswersInSecond(
             second=second,
             ok=tally.ok_by_second[second],
             failed=tally.failed_by_second[second],
+            **(latencies[second]._asdict() if second in latencies else {}),
         )
         for second in range(last + 1)
     )

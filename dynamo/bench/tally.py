@@ -7,7 +7,8 @@ are appended to arrays and counted in bulk, and percentiles are computed at the 
 from array import array
 from collections import Counter
 from collections.abc import Iterator
-from math import inf
+from math import ceil, inf
+from typing import NamedTuple
 
 from dynamo.bench.plan import RequestKind
 
@@ -40,6 +41,39 @@ class OperationTally:
         return dict(self._counts_by_latency)
 
 
+class SecondLatencies(NamedTuple):
+    """Latency percentiles of the requests that succeeded in one second, in milliseconds."""
+
+    p50_ms: float
+    p99_ms: float
+    max_ms: float
+
+
+class LatenciesBySecond:
+    """Summarizes latencies second by second. It keeps the samples of only the latest second."""
+
+    def __init__(self) -> None:
+        self._summaries: dict[int, SecondLatencies] = {}
+        self._second = 0
+        self._samples_us: list[int] = []
+
+    def record(self, second: int, latency_us: int) -> None:
+        """Add a sample. `second` must never decrease."""
+        if second != self._second:
+            self.summaries()
+            self._second, self._samples_us = second, []
+        self._samples_us.append(latency_us)
+
+    def summaries(self) -> dict[int, SecondLatencies]:
+        """The percentiles of each second that has samples."""
+        if ordered := sorted(self._samples_us):
+            ranks = (ceil(len(ordered) * percent / 100) for percent in (50, 99, 100))
+            self._summaries[self._second] = SecondLatencies(
+                *(ordered[rank - 1] / 1000 for rank in ranks)
+            )
+        return self._summaries
+
+
 class BenchResults:
     """The results of all requests that began at `start_s` or later; earlier ones are warm-up.
 
@@ -48,6 +82,7 @@ class BenchResults:
         ok: number of successes so far, including warm-up.
         ok_by_second: number of successes in each second after the start.
         failed_by_second: number of failures in each second after the start.
+        latencies_by_second: the latencies of the successes in each second after the start.
         dials_failed: number of failed connection attempts, by reason. They are not failed requests,
             because nothing was sent.
     """
@@ -58,6 +93,7 @@ class BenchResults:
         self.ok = 0
         self.ok_by_second: Counter[int] = Counter()
         self.failed_by_second: Counter[int] = Counter()
+        self.latencies_by_second = LatenciesBySecond()
         self.dials_failed: Counter[str] = Counter()
         self._operations = (OperationTally(), OperationTally())
 
@@ -75,8 +111,10 @@ class BenchResults:
         if ok and now_s - began_s > self.deadline_s:
             operation.late += 1
         elif ok:
-            operation.latencies_us.append(int((now_s - began_s) * 1e6))
-            self.ok_by_second[int(now_s - self.start_s)] += 1
+            second, latency_us = int(now_s - self.start_s), int((now_s - began_s) * 1e6)
+            operation.latencies_us.append(latency_us)
+            self.ok_by_second[second] += 1
+            self.latencies_by_second.record(second, latency_us)
         else:
             self.failed_by_second[int(now_s - self.start_s)] += 1
         return ok

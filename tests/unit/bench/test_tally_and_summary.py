@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from rich.console import Console
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.bench.report import to_json, to_table
+from dynamo.bench.report import to_json, to_table, to_table_by_second
 from dynamo.bench.summary import AnswersInSecond, BenchSummary, CpuUse, summarize
 from dynamo.bench.tally import BenchResults
 
@@ -56,11 +56,22 @@ def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
     tally.record_answer(False, 200, 100.0, 100.9)
     tally.record_no_answer(True, "timeout", 100.0, 103.0)
     assert sum_up(tally, duration_s=2.0).seconds == (
-        AnswersInSecond(second=0, ok=1, failed=0),
+        AnswersInSecond(second=0, ok=1, failed=0, p50_ms=900, p99_ms=900, max_ms=900),
         AnswersInSecond(second=1, ok=0, failed=0),
         AnswersInSecond(second=2, ok=0, failed=0),
         AnswersInSecond(second=3, ok=0, failed=1),
     )
+
+
+def test_table_by_second_shows_the_percentiles_of_each_second() -> None:
+    console = Console(width=80, force_terminal=False)
+    with console.capture() as captured:
+        console.print(to_table_by_second(sum_up(some_tally(), duration_s=3.0)))
+    assert [line.split() for line in captured.get().splitlines()[1:]] == [
+        ["0", "100", "0", "50.00", "99.00", "100.00"],
+        ["1", "1", "2", "500.00", "500.00", "500.00"],
+        ["2", "0", "0", "-", "-", "-"],
+    ]
 
 
 def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> None:
@@ -186,7 +197,9 @@ def test_json_holds_the_parameters_and_the_result() -> None:
     assert document["plan"]["quorums"] == [["r", "2"]]
     result = document["result"]
     assert result["operations"]["write"]["statuses"] == {"204": 1, "503": 1}
-    assert result["seconds"][1] == {"second": 1, "ok": 1, "failed": 2}
+    assert result["seconds"][1] == {"second": 1, "ok": 1, "failed": 2} | dict.fromkeys(
+        ("p50_ms", "p99_ms", "max_ms"), 500
+    )
     assert result["cpu"]["unknown"] == "not asked"
 
 
