@@ -101,12 +101,13 @@ class Clients:
         for link in self._nodes:
             link.close()
 
-    def run(self, requests, *, duration_s=inf, rate=None, events=()):
+    def run(self, requests, *, duration_s=inf, rate=None, events=(), on_answer=None):
         """Send requests until they or the time end, and wait for the replies.
 
         Without a `rate`, a request is due whenever a connection is free. With it, requests are due
         at fixed times and their latency counts from then, however late they are sent.
         `events` are pairs of seconds from the start and a function to call then, in order.
+        `on_answer` is called with each answered request, the time it was due, and its latency.
         """
         latencies_s, failures, events = [], [], deque(events)
         requests = iter(requests)
@@ -130,7 +131,7 @@ class Clients:
             # Unlike epoll, select takes timeouts below a millisecond.
             readable, _, _ = select.select(self._busy, (), (), max(0, wake_s - time.monotonic()))
             for link in readable:
-                self._receive(link, latencies_s, failures)
+                self._receive(link, latencies_s, failures, on_answer)
             oldest = next(iter(self._busy), None)
             if oldest and self._busy[oldest].deadline_s < now_s:
                 self._fail(oldest, TimeoutError("no reply"), failures)
@@ -150,12 +151,14 @@ class Clients:
         except OSError as error:
             self._fail(link, error, failures)
 
-    def _receive(self, link, latencies_s, failures):
+    def _receive(self, link, latencies_s, failures, on_answer):
         request, due_s, _, received = self._busy[link]
         try:
             received += receive(link)
             if self._store.is_answered(request, received):
                 latencies_s.append(time.monotonic() - due_s)
+                if on_answer:
+                    on_answer(request, due_s, latencies_s[-1])
                 del self._busy[link]
                 self._idle.append(link)
         except (OSError, Refused) as error:
