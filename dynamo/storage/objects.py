@@ -577,6 +577,9 @@ class ObjectStore(ObjectReader):
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "a follower of a commit raised", "exception": failure}
                 )
+        # The callbacks refer back to this list. As a reference cycle, it would keep their requests
+        # alive until a garbage collection, which would then pause the node to free them all.
+        followers.clear()
 
 
 def _after_all(commits: int, on_done: OnCommit) -> OnCommit:
