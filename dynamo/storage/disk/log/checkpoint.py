@@ -5,8 +5,9 @@ of its own. One transaction for a whole memtable would take 250 MB of memory, as
 disk, and a flush behind which the log would wait. A crash between two transactions does no harm:
 the checkpoint position moves last, so the log is replayed over whatever part LMDB has.
 
-Pauses between the transactions leave disk and interpreter to the log, unless writers are close to
-waiting for the checkpoint.
+Replicas receive the same writes, so they reach their checkpoints together, and a quorum cannot hide
+the delay. A checkpoint therefore pauses for much longer than it works, unless writers are close to
+waiting for it.
 """
 
 import threading
@@ -29,9 +30,12 @@ _DENSE_BYTES_MAX: Final = 2**21
 
 _KEYS_BETWEEN_MAX: Final = 32
 
-_PAUSE_STEPS: Final = 8.0
-_PAUSE_S_MAX: Final = 0.05
+_PAUSE_STEPS: Final = 100.0
+_PAUSE_S_MAX: Final = 0.3
 """A pause lasts `_PAUSE_STEPS` times as long as the transaction before it, up to this limit."""
+
+_IDLE_PAUSE_SHARE: Final = 0.1
+"""Without writes there are no log syncs to delay, and the pauses only need to protect reads."""
 
 _LEAD_MIN: Final = 0.25
 """A checkpoint pauses only while it is ahead of the progress that writers wait for, by this much.
@@ -41,10 +45,15 @@ Both are fractions of the memtable.
 
 
 class Checkpoint:
-    """Writes one memtable in a thread of its own, and then the checkpoint position."""
+    """Writes one memtable in a thread of its own, and then the checkpoint position.
+
+    Attributes:
+        is_log_idle: no writes are arriving, so the pauses can be shorter.
+    """
 
     def __init__(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         """Start the checkpoint's thread. The memtable must not change any more."""
+        self.is_log_idle = False
         self._fraction = 0.0
         self._needed_fraction = -1.0
         self._has_ended = False
@@ -81,6 +90,8 @@ class Checkpoint:
                     began_s = time.monotonic()
                     store.write({table: rows})
                     pause_s = min(_PAUSE_STEPS * (time.monotonic() - began_s), _PAUSE_S_MAX)
+                    if self.is_log_idle:
+                        pause_s *= _IDLE_PAUSE_SHARE
                     keys += len(rows)
                     with self._progress:
                         self._fraction = keys / memtable.keys

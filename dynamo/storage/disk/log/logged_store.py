@@ -125,6 +125,8 @@ class LoggedStore:
                         self._rotate(self._log)
                     elif self.needs_no_idle_checkpoint and self._store.space.has_large_reservation:
                         self._store.space.release()
+                    if self._checkpoint is not None:
+                        self._checkpoint.is_log_idle = True
                     return
             self._close_log(self._log)
         except Exception as error:  # the next commit reports it
@@ -250,6 +252,7 @@ class LoggedStore:
             return True
         if self._checkpoint is None:  # a crash interrupted the checkpoint, so start it again
             self._checkpoint = Checkpoint(self._store, memtables[1], log.position)
+        self._checkpoint.is_log_idle = False
         if not self._checkpoint.wait(fraction):
             return False
         self._checkpoint = None
