@@ -41,6 +41,7 @@ from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.reports.machine import process_metrics
+from dynamo.node.reports.pauses import pause_metrics
 from dynamo.process import limits
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers, signal_when_parent_dies
@@ -277,7 +278,7 @@ async def _serving(
         api = Api(
             node, local_password=_new_local_password(directory.path), certificates=certificates
         )
-        node.statistics.add(process_metrics())
+        node.statistics.add([*process_metrics(), *put_away.enter_context(pause_metrics())])
         if certificates is not None:
             node.statistics.add(certificates.metrics())
             watching = asyncio.create_task(certificates.watch(), name="certificates")
@@ -333,7 +334,7 @@ async def _node(
         queued_bytes_max=settings.node.queued_bytes_max,
     )
     try:
-        return Node(
+        node = Node(
             settings.cluster,
             settings.node,
             engine=engine,
@@ -350,6 +351,8 @@ async def _node(
     except BaseException:
         await engine.close()
         raise
+    node.statistics.add(engine.metrics())
+    return node
 
 
 def _new_local_password(directory: Path) -> str:

@@ -26,6 +26,8 @@ from dynamo.storage.tables import Table
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
 
+SLOW_COMMIT_S = 0.01
+
 _KEY, _VALUE = attrgetter("key"), attrgetter("value")
 
 
@@ -76,11 +78,13 @@ class CommitQueue:
 
     Attributes:
         queued_bytes: the size of all queued commits, including those being flushed.
+        slow_group_count: the number of group commits that took longer than `SLOW_COMMIT_S`.
     """
 
     def __init__(self, bytes_max: int) -> None:
         """Start empty. `bytes_max` limits the size of the queued commits (see `fits_in_queue`)."""
         self.queued_bytes = 0
+        self.slow_group_count = 0
         self._groups = 0
         self._batches = 0
         self._bytes_written = 0
@@ -153,6 +157,7 @@ class CommitQueue:
                 now_s - self._commit_started_at_s,
                 now_s,
             )
+            self.slow_group_count += self._last_commit_duration_s > SLOW_COMMIT_S
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
             if error is None:

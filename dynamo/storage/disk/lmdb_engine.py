@@ -19,9 +19,10 @@ from typing import Final, Literal, TypeVar
 
 import lmdb
 
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.settings.schema import MAP_BYTES_UNLIMITED
-from dynamo.storage.commits import CommitQueue, QueuedCommit
+from dynamo.storage.commits import SLOW_COMMIT_S, CommitQueue, QueuedCommit
 from dynamo.storage.disk.cached_keys import CachedKeys
 from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
@@ -203,6 +204,21 @@ class LmdbEngine:
     @property
     def commit_counts(self) -> CommitCounts:
         return self._queue.counts
+
+    def metrics(self) -> list[Metric]:
+        """The metrics that apply only to a real disk."""
+        return [
+            CounterMetric(
+                "commits_slow",
+                f"group commits that took longer than {SLOW_COMMIT_S * 1000:.0f} ms",
+                lambda: self._queue.slow_group_count,
+            ),
+            CounterMetric(
+                "checkpoint_transactions",
+                "LMDB transactions, which checkpoints use, as do all commits on a nearly full disk",
+                lambda: self._lmdb.transaction_count,
+            ),
+        ]
 
     async def close(self) -> None:
         self._is_closing = True

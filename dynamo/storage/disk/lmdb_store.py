@@ -97,6 +97,7 @@ class LmdbStore:
 
     Attributes:
         position: the stored checkpoint position.
+        transaction_count: the number of write transactions committed since the store was opened.
         space: how large the store is and may become.
         pages: finds and reads the pages that are not in memory.
         is_cold: many pages are not in memory, so each operation first loads all that it needs,
@@ -144,6 +145,7 @@ class LmdbStore:
             opened.callback(os.close, self._file)
             self.pages = PageLoader(self._env, self._file)
             self.is_cold = False
+            self.transaction_count = 0
             self.close = opened.pop_all().close
 
     def get(self, table: Table, key: bytes) -> bytes | None:
@@ -321,6 +323,7 @@ class LmdbStore:
                 raise NoDiskSpace(f"no room on the disk: {error}") from error
             raise
         self.position = position or self.position
+        self.transaction_count += 1
         self.space.measure(used)
 
     def _used_space(self, transaction: lmdb.Transaction) -> UsedSpace:

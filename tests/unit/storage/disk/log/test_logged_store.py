@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import shutil
 import threading
 from contextlib import closing, contextmanager
@@ -10,7 +11,9 @@ from types import SimpleNamespace
 import lmdb
 import pytest
 
+from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import NoDiskSpace, Overloaded, StartupError, StorageError, if_unused
+from dynamo.storage import commits
 from dynamo.storage.disk import lmdb_copy
 from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
@@ -54,6 +57,21 @@ async def write(engine, numbers, size=1):
     for number in numbers:
         put = PutRow(OBJECTS, b"%04d" % number, b"<%d>" % number * size)
         assert await committed(engine, put) is None
+
+
+async def test_metrics_count_checkpoint_transactions_and_slow_commits(store, monkeypatch):
+    engine = LmdbEngine(store, log_limits=RESTLESS)
+    monkeypatch.setattr(commits, "SLOW_COMMIT_S", math.inf)
+    await write(engine, range(5))
+    before = values_by_name(engine.metrics())
+    await write(engine, range(5))
+    assert values_by_name(engine.metrics()) == before
+    monkeypatch.setattr(commits, "SLOW_COMMIT_S", -1)
+    await write(engine, range(40))
+    after = values_by_name(engine.metrics())
+    assert (before["commits_slow_total"], after["commits_slow_total"]) == (0, 40)
+    assert after["checkpoint_transactions_total"] > before["checkpoint_transactions_total"]
+    await engine.close()
 
 
 async def numbers_in(path):
