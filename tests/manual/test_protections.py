@@ -54,7 +54,7 @@ SHOWN_BY = {
 
 def test_each_protection_in_the_manual_has_its_tests():
     page = (TESTS.parent / "docs/operate/security.md").read_text()
-    table = page.partition("| who | cannot | can |")[2].partition("\n\n")[0]
+    table = page.partition("| Actor | Cannot | Can |")[2].partition("\n\n")[0]
     cells = re.findall(r"^\| .*? \| (.*?) \|", table, re.MULTILINE)
     assert {claim for cell in cells for claim in cell.split("; ")} == SHOWN_BY.keys()
     assert all(SHOWN_BY.values())
