@@ -3,7 +3,8 @@
 The cluster guarantees that only one definition of a type ever becomes active. Racing callers can
 invalidate each other's inactive definitions, however, so each one repeats "look, create if missing,
 activate" until the type is active. A caller never replaces a definition that it has seen, which
-ends the race, and it succeeds only after checking the definition that became active.
+ends the race, and it succeeds only after checking the definition that became active. A conflict
+with an inactive definition is retried, because that definition may still lose the race.
 """
 
 import random
@@ -46,7 +47,7 @@ class BucketTypeSetup:
                 if await self._attempt():
                     return
                 raise Refused(404, f"bucket type {self._name!r} is not active on every node yet")
-            except (BucketTypeConflict, Denied, Unreachable, BadAnswer):
+            except (Denied, Unreachable, BadAnswer):
                 raise
             except DynamoError:
                 pause_s = next_backoff_s(pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
@@ -97,14 +98,21 @@ class BucketTypeSetup:
             for name, wanted in requested.items()
             if actual.get(name) != wanted
         }
+        is_active = status.get("active") is True
         if differences:
+            self._is_rejected = is_active
+            remedy = (
+                "change it with update_bucket_type"
+                if is_active
+                else "replace the inactive type with create_bucket_type"
+            )
             shown = "; ".join(
                 f"{name} is {has!r:.80}, not {wanted!r:.80}"
                 for name, (has, wanted) in differences.items()
             )
             raise BucketTypeConflict(
                 f"bucket type {self._name!r} already exists with different properties: {shown}."
-                " Use another name, or change the type with `dynamo bucket-type`",
+                f" Use another name, or {remedy}",
                 differences,
             )
-        return status.get("active") is True
+        return is_active

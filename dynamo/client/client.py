@@ -338,7 +338,8 @@ class Client:
             retry_s: How long to keep retrying if another process interferes or a node is down.
 
         Raises:
-            BucketTypeConflict: The type exists with different properties.
+            BucketTypeConflict: The type exists with different properties. If it is inactive, this
+                is raised only after `retry_s`, since another process may be setting it up.
             Refused: The name or a property is invalid, or a node was still down after `retry_s`.
         """
         _quoted_type(name)
