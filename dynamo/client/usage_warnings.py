@@ -17,6 +17,7 @@ UNREPLACED: Final = "the write is stored, but is concurrent with any older value
 
 _BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")
 _IGNORED_PROPERTY: Final = re.compile(r"ignored-property: (\S*)")
+_IGNORED_TIMEOUT: Final = "ignored-parameter: timeout "
 
 
 class UsageWarning(UserWarning):
@@ -49,10 +50,13 @@ def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
     """Issue each warning in a response's `X-Dynamo-Warning` header.
 
     Unknown properties are left to `warn_of_unknown_properties`, which also works with older nodes
-    and which the caller can disable.
+    and which the caller can disable. A warning about `timeout` is dropped, because the client adds
+    that parameter to every request, and enforces the deadline itself.
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in _BEFORE_WARNING_CODE.split(text):
+            if warning.startswith(_IGNORED_TIMEOUT):
+                continue
             ignored = _IGNORED_PROPERTY.match(warning)
             if not (ignored and unknown_properties([ignored[1]])):
                 warn_at_caller(warning)

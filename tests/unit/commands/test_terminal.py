@@ -81,3 +81,11 @@ def test_text_stays_readable_and_tables_keep_their_own_styles(monkeypatch):
     plain_console().print(table)
     assert b"\x1b[1mname" in screen.getvalue()
     assert b"\x1b]" not in screen.getvalue()
+
+
+async def test_valid_commands_do_not_cause_warnings_from_the_node():
+    async with running() as node, serving(node) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        for words in (("bucket", "update", "b", '{"n_val": 1}'), ("bucket", "show", "b")):
+            output = await asyncio.to_thread(printed, [*words, "--node", url], io.BytesIO)
+            assert output.startswith((b"b updated", b"allow_mult")), output
