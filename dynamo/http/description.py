@@ -23,19 +23,22 @@ from dynamo.http.routes.route import TAGS
 from dynamo.http.routes.table import ROUTES
 
 _ABOUT = """\
-A leaderless key-value store after Amazon's Dynamo, with the HTTP interface of Riak KV.
+A leaderless key-value store based on Amazon's Dynamo. Its HTTP API is compatible with Riak KV, and
+any node can handle any request.
 
-Any node takes any request. `Accept` chooses between forms of an answer, `Accept-Encoding: gzip` is
-honoured, and an unknown query parameter is ignored and named in `X-Dynamo-Warning`.
-Pages of the origins in the setting `http_origins` may use `/buckets`, `/types` and `/riak` (CORS).
-A method that a path does not have is answered
-`405` with `Allow`, a path that does not exist `404`, a method that HTTP does not have `501`.
-Names in paths are bytes: each part is percent-decoded by itself, and `+` is a blank.
-Before its path is looked at, a request may be answered `400`, if it is none; `411`, if it is of
-HTTP/1.0 and its content has no length; `431`, if its head is too large; `503`, if too much is at
-work or held. The connection ends with a `400`, `411` or `431`.
-Where logins are required, `x-permissions` names the grants that an operation needs.
-Answers with values carry `X-Riak-Meta-...` and `X-Riak-Index-...` as they were stored.
+* Each path segment is percent-decoded separately into bytes, and `+` is decoded as a space.
+* `Accept` selects the response format, and `Accept-Encoding: gzip` enables compression.
+* Responses that contain a value include its `X-Riak-Meta-...` and `X-Riak-Index-...` headers.
+* Parameters, headers and properties that have no effect are reported in `X-Dynamo-Warning`. A write
+  with an unsupported precondition is rejected with `400`.
+* If authentication is enabled, an operation requires the grants listed in its `x-permissions`.
+* Web pages from the origins in the `http_origins` setting can use `/buckets`, `/types` and `/riak`
+  (CORS).
+* An unknown path returns `404`. A method that the path does not support returns `405` with an
+  `Allow` header, and an unknown method returns `501`.
+* Any request can fail before it is routed: with `400` if it is malformed, `411` if it is an
+  HTTP/1.0 request with a body of unknown length, `431` if its headers are too large, or `503` if
+  the node is overloaded. The node closes the connection after such a `400`, `411` or `431`.
 """
 
 
@@ -57,11 +60,11 @@ def openapi_document(version: str) -> Json:
         "info": {
             "title": "dynamo",
             "version": version,
-            "summary": "Riak KV's HTTP API, and what is beyond it.",
+            "summary": "A key-value store with a Riak-compatible HTTP API.",
             "description": _ABOUT,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
-        "servers": [{"url": "/", "description": "The node that was asked."}],
+        "servers": [{"url": "/", "description": "The node that served this document."}],
         "tags": [{"name": name, "description": description} for name, description in TAGS.items()],
         "paths": _paths(),
         "security": [{}, {"basic": []}],

@@ -104,6 +104,12 @@ def test_every_reference_leads_somewhere_and_every_component_is_referred_to() ->
     assert {*_references(DOCUMENT), *schemes} == there
 
 
+def test_schemas_avoid_keywords_that_code_generators_reject() -> None:
+    text = json.dumps(DOCUMENT)
+    unsupported = ('"prefixItems"', '"items": false', '"schema": {}', '"const": 0')
+    assert [fragment for fragment in unsupported if fragment in text] == []
+
+
 def test_operations_have_names_of_their_own() -> None:
     names = [operation["operationId"] for _, _, operation in OPERATIONS]
     assert len(set(names)) == len(names)

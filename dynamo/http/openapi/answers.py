@@ -10,19 +10,29 @@ Answers = Mapping[str, Json]
 """OpenAPI responses by HTTP status."""
 
 _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
-    "X-Riak-Vclock": ("The context: send it back with a write that supersedes this.", BASE64),
+    "X-Riak-Vclock": (
+        "The causal context. Include it in a write to replace the values in this response.",
+        BASE64,
+    ),
     "ETag": (
-        "A name for this very version. Compression adds `-gzip`; conditions take both forms.",
+        "Identifies this version. A compressed response adds the suffix `-gzip`."
+        " Conditions accept both forms.",
         {"type": "string", "pattern": '^".*"$'},
     ),
-    "Last-Modified": ("When the newest value was stored.", TEXT),
-    "Link": ("Links of the value, and one up to its bucket.", TEXT),
-    "X-Riak-Deleted": ("There is a tombstone.", {"type": "string", "const": "true"}),
-    "X-Dynamo-TTL": ("Seconds until the value expires, if it does.", {"type": "number"}),
+    "Last-Modified": ("The time at which the newest value was stored.", TEXT),
+    "Link": ("The value's links, and a link to its bucket.", TEXT),
+    "X-Riak-Deleted": ("The value has been deleted.", {"type": "string", "const": "true"}),
+    "X-Dynamo-TTL": (
+        "The number of seconds until the value expires. Omitted if it does not expire.",
+        {"type": "number"},
+    ),
     "X-Dynamo-Expired": ("The value has expired.", {"type": "string", "const": "true"}),
-    "X-Dynamo-Session": ("The token for the session's next request, if this had one.", TEXT),
+    "X-Dynamo-Session": (
+        "The token for the session's next request. Sent only if the request included one.",
+        TEXT,
+    ),
     "X-Dynamo-Replicas": (
-        "What became of the request at each replica, where `trace=true` asks for it.",
+        "The request trace, with each replica's reply. Sent only with `trace=true`.",
         {
             "type": "string",
             "contentMediaType": "application/json",
@@ -30,27 +40,32 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         },
     ),
     "X-Dynamo-Primaries": (
-        "No primary took part, so they may hold values that the request missed. Sent only then.",
+        "Sent only if no primary responded. The primaries may have values that the"
+        " request did not see.",
         {"type": "string", "const": "0"},
     ),
     "X-Dynamo-Warning": (
-        "What had no effect: an unknown parameter, or a context of another key. With any status.",
+        "The parameters, headers or properties that had no effect, separated by"
+        " semicolons. Any response can include this header.",
         TEXT,
     ),
     EPOCH: (
-        "The epoch of the node's placement. Sent, with any status, only if a request for an object"
-        " named an older one.",
+        "The node's placement epoch. Sent with any status if a single-key request"
+        " specified an older epoch.",
         WHOLE,
     ),
-    "Vary": ("Which headers of the request the answer depends on.", TEXT),
-    "Location": ("The path of the object that was made.", {"type": "string", "pattern": "^/"}),
-    "Content-Encoding": ("As it was stored; or `gzip`, where the client takes it.", TEXT),
-    "Content-Range": ("Which part of the body this is.", TEXT),
-    "Accept-Ranges": ("Parts of a body can be asked for.", TEXT),
-    "Retry-After": ("Seconds after which to try again.", WHOLE),
-    "X-Dynamo-Acks": ("Nodes that are known to hold the write.", WHOLE),
+    "Vary": ("The request headers that the response depends on.", TEXT),
+    "Location": ("The path of the new object.", {"type": "string", "pattern": "^/"}),
+    "Content-Encoding": (
+        "The encoding that was stored with the value, or `gzip` if the client accepts it.",
+        TEXT,
+    ),
+    "Content-Range": ("The byte range that the response contains.", TEXT),
+    "Accept-Ranges": ("Indicates that range requests are supported.", TEXT),
+    "Retry-After": ("The number of seconds to wait before retrying.", WHOLE),
+    "X-Dynamo-Acks": ("The number of nodes known to have stored the failed write.", WHOLE),
     "X-Dynamo-Definite": (
-        "Whether the write certainly had no effect.",
+        "Whether the failed write is guaranteed to have had no effect.",
         {"type": "string", "enum": ["true", "false"]},
     ),
 }
@@ -124,77 +139,78 @@ def empty_response(description: str) -> Json:
 
 RESPONSES: Final[Mapping[str, Json]] = {
     "BadRequest": response_object(
-        "Something in the request is wrong; the text says what, a line for each.", TEXT_BODY
+        "The request is invalid. The body describes each problem on a separate line.", TEXT_BODY
     ),
     "BadRead": response_object(
-        "Something in the request is wrong; a text says what, a line for each."
+        "The request is invalid. The body describes each problem on a separate line."
     ),
     "BadDelete": response_object(
-        "Something in the request is wrong; the text says what, a line for each.",
+        "The request is invalid. The body describes each problem on a separate line.",
         {**TEXT_BODY, **PAGE_BODY},
     ),
     "Forbidden": response_object(
-        "The user lacks a grant. Or a page of another site may have made a browser send this"
-        " request: `Sec-Fetch-Site`, `Origin` or `Referer` says so, or `Host` is no name of this"
-        " node.",
+        "The user lacks a required grant. This status is also returned if"
+        " `Sec-Fetch-Site`, `Origin` or `Referer` indicates a cross-site request, or if"
+        " `Host` is not one of this node's names.",
         TEXT_BODY,
     ),
-    "NotLoggedIn": response_object("The user or the password is missing or wrong.", TEXT_BODY),
-    "UriTooLong": response_object("Path and query are too long.", TEXT_BODY),
-    "NeedsTls": response_object("Logins from other machines need HTTPS.", TEXT_BODY),
+    "NotLoggedIn": response_object("The username or password is missing or incorrect.", TEXT_BODY),
+    "UriTooLong": response_object("The path and query string are too long.", TEXT_BODY),
+    "NeedsTls": response_object("Authentication from a remote machine requires HTTPS.", TEXT_BODY),
     "TooManyRequests": response_object(
-        "The user's rate limit is reached, or too many passwords were wrong.",
+        "The user has exceeded their rate limit, or there were too many failed login attempts.",
         TEXT_BODY,
         ("Retry-After",),
     ),
-    "NoPath": response_object("No such bucket type.", PAGE_BODY),
-    "UnknownType": response_object("No such bucket type.", TEXT_BODY),
+    "NoPath": response_object("The bucket type does not exist.", PAGE_BODY),
+    "UnknownType": response_object("The bucket type does not exist.", TEXT_BODY),
     "NotFound": response_object(
-        "No value is there, or no such bucket type; of a deleted key the tombstone is told.",
+        "The key or the bucket type does not exist. For a deleted key, the headers"
+        " describe the tombstone.",
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Riak-Deleted", "X-Dynamo-Expired", "X-Riak-Vclock", PRIMARIES, *OF_OBJECT),
     ),
     "NotAcceptable": response_object(
-        "`Accept` admits none of the formats.", {**TEXT_BODY, **PAGE_BODY}
+        "None of the available formats matches `Accept`.", {**TEXT_BODY, **PAGE_BODY}
     ),
-    "BodyTooSlow": response_object("The body did not arrive in time.", TEXT_BODY),
+    "BodyTooSlow": response_object("The request body did not arrive in time.", TEXT_BODY),
     "LevelTooLow": response_object(
-        "The request needs `dynamo cluster upgrade` first.",
+        "The request requires a higher feature level. Run `dynamo cluster upgrade`.",
         TEXT_BODY,
         ("X-Dynamo-Acks", "X-Dynamo-Definite"),
     ),
     "NotUnmodified": response_object(
-        "The object is not what `X-Riak-If-Not-Modified` says, or the request needs"
-        " `dynamo cluster upgrade` first.",
+        "`X-Riak-If-Not-Modified` does not match the current context, or the request"
+        " requires `dynamo cluster upgrade`.",
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
     "ConditionFailed": response_object(
-        "A condition of the request does not hold, or a write in a consistent bucket has neither"
-        " the current context nor the current ETag.",
+        "A precondition failed, or a write to a consistent bucket specified neither the"
+        " current context nor the current ETag.",
         {**TEXT_BODY, **PAGE_BODY},
         (PRIMARIES, *OF_OBJECT),
     ),
     "TooLarge": response_object(
-        "The body is too large, or the object with its metadata.", TEXT_BODY
+        "The request body, or the object including its metadata, is too large.", TEXT_BODY
     ),
     "NotUnderstood": response_object(
-        "The media type of the body is not valid, or not the one needed.", PAGE_BODY
+        "The request's media type is invalid or not supported.", PAGE_BODY
     ),
     "Unavailable": response_object(
-        "Too few replicas answered, the time ran out, too much is at work, or the node has not"
-        " joined yet.",
+        "Too few replicas responded, the request timed out, or the node is overloaded"
+        " or has not joined the cluster yet.",
         {**TEXT_BODY, **PAGE_BODY},
         ("Retry-After", RECEIPT, EPOCH),
     ),
     "WriteUnavailable": response_object(
-        "Too few replicas hold the write, the time ran out, or too much is at work; the headers"
-        " say how far it came.",
+        "Too few replicas stored the write, the request timed out, or the node is"
+        " overloaded. The headers indicate whether the write may have taken effect.",
         {**TEXT_BODY, **PAGE_BODY},
         ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
     ),
     "OutOfSpace": response_object(
-        "Too few replicas have free space; the text names those that have none.",
+        "Too few replicas have free disk space. The body lists the full ones.",
         TEXT_BODY,
         ("X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
     ),

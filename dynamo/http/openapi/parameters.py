@@ -32,16 +32,24 @@ _TRUE_OR_FALSE: Final[Json] = {"type": "string", "enum": ["true", "false"]}
 _MILLISECONDS: Final[Json] = {"type": "integer", "minimum": 0}
 
 _USES: Final = {
-    "r": "Replicas that must answer a read.",
-    "w": "Replicas that must hold the write.",
-    "dw": "Replicas that must hold the write on disk; every acknowledgement means that here.",
-    "rw": "In place of both `r` and `w`, if neither is given.",
-    "pw": "Primaries that must hold the write; stand-ins do not count.",
-    "pr": "Primaries that must answer a read; stand-ins do not count.",
-    "node_confirms": "Distinct machines that must answer a read or hold a write.",
-    "basic_quorum": "Without `notfound_ok`, give up at a majority of not-founds.",
-    "notfound_ok": "Whether 'I hold nothing' is a good answer.",
-    "asis": "Checked, and without effect.",
+    "r": "The number of replicas that must respond to a read.",
+    "w": "The number of replicas that must store a write.",
+    "dw": (
+        "The number of replicas that must commit a write to disk. The higher of `w` and"
+        " `dw` applies."
+    ),
+    "rw": "Sets both quorums of a delete, unless `r` or `w` is given.",
+    "pw": ("The number of primaries that must store a write. Stand-ins do not count."),
+    "pr": ("The number of primaries that must respond to a read. Stand-ins do not count."),
+    "node_confirms": (
+        "The number of distinct machines that must respond to a read or store a write."
+    ),
+    "basic_quorum": (
+        "With `notfound_ok=false`, whether a read ends once a majority of replicas"
+        " reply 'not found'."
+    ),
+    "notfound_ok": ("Whether a replica's 'not found' reply counts towards the read quorum."),
+    "asis": "Accepted for compatibility with Riak. It has no effect.",
 }
 
 
@@ -64,20 +72,26 @@ def _path_parameter(name: str, description: str, chars_max: int, example: str) -
 
 
 _PATH: Final = (
-    _path_parameter("bucket_type", "A bucket type's name.", BUCKET_TYPE_BYTES_MAX, "default"),
+    _path_parameter("bucket_type", "The name of a bucket type.", BUCKET_TYPE_BYTES_MAX, "default"),
     _path_parameter(
-        "bucket", "A bucket's name; `%2F` is a slash in it.", BUCKET_BYTES_MAX, "carts"
+        "bucket", "The name of a bucket. Encode a slash as `%2F`.", BUCKET_BYTES_MAX, "carts"
     ),
-    _path_parameter("key", "A key; `%2F` is a slash in it.", KEY_BYTES_MAX, "alice"),
+    _path_parameter("key", "The key. Encode a slash as `%2F`.", KEY_BYTES_MAX, "alice"),
     _path_parameter(
-        "field", "An index, ending in `_bin` or `_int`; or `$key`, `$bucket`.", 256, "user_bin"
+        "field",
+        "The name of an index, which ends in `_bin` or `_int`, or the built-in index"
+        " `$key` or `$bucket`.",
+        256,
+        "user_bin",
     ),
-    _path_parameter("term", "The term, or the first of a range.", KEY_BYTES_MAX, "alice"),
-    _path_parameter("last_term", "The last term of a range.", KEY_BYTES_MAX, "bob"),
-    _path_parameter("node", "A node's name.", 64, "n3"),
-    _path_parameter("user", "A user's name.", 64, "shop"),
-    _path_parameter("folder", "A folder of the console.", 64, "app"),
-    _path_parameter("file", "A file in it.", 64, "main.js"),
+    _path_parameter(
+        "term", "The term to match, or the lower bound of a range.", KEY_BYTES_MAX, "alice"
+    ),
+    _path_parameter("last_term", "The upper bound of a range.", KEY_BYTES_MAX, "bob"),
+    _path_parameter("node", "The name of a node.", 64, "n3"),
+    _path_parameter("user", "The username.", 64, "shop"),
+    _path_parameter("folder", "A directory of console files.", 64, "app"),
+    _path_parameter("file", "The name of a file in that directory.", 64, "main.js"),
 )
 
 _QUERY: Final = (
@@ -90,73 +104,98 @@ _QUERY: Final = (
     *(_query_parameter(name, _USES[name], _FLAG) for name in BOOLEAN_PARAMETERS),
     _query_parameter(
         "sync_on_write",
-        "Checked, and without effect: how writes reach the disk is a setting of the node.",
+        "Accepted for compatibility with Riak. It has no effect, because durability is"
+        " a node setting.",
         {"type": "string", "enum": sorted(SYNC_WORDS)},
     ),
     _query_parameter(
         "sloppy_quorum",
-        "Whether stand-ins take the place of primaries that cannot be reached.",
+        "Whether stand-ins (fallback nodes) replace unreachable primaries.",
         _TRUE_OR_FALSE,
     ),
     _query_parameter(
         "trace",
-        "Whether `X-Dynamo-Replicas` tells what became of the request at each replica; it then"
-        " waits for all who were asked.",
+        "Whether to return a request trace in `X-Dynamo-Replicas`. A traced request"
+        " waits for all contacted replicas except stragglers.",
         _TRUE_OR_FALSE,
     ),
     _query_parameter(
         "n_val",
-        "Look at the first so many of the key's replicas only; ignored above the bucket's own.",
+        "Use only the first N replicas of the key. A value above the bucket's `n_val`"
+        " has no effect.",
         WHOLE,
     ),
     _query_parameter(
         "timeout",
-        "Milliseconds for the whole request; a query has 8 minutes at most.",
+        "The timeout for the entire request, in milliseconds. Queries are limited to 8 minutes.",
         _MILLISECONDS,
     ),
-    _query_parameter("returnvalue", "Whether to answer with the counter's value.", _TRUE_OR_FALSE),
+    _query_parameter("returnvalue", "Whether to return the counter's new value.", _TRUE_OR_FALSE),
     _query_parameter(
-        "include_context", "Whether a set or map comes with its context.", _TRUE_OR_FALSE
+        "include_context",
+        "Whether to include the context of a set or map in the response.",
+        _TRUE_OR_FALSE,
     ),
     _query_parameter(
-        "member", "Read only this member of a set, or field of a map; may be repeated.", TEXT
+        "member", "Read only this set member or map field. The parameter can be repeated.", TEXT
     ),
     _query_parameter(
-        "ttl_s", "Seconds until the value expires; 0 for never. Else the bucket's.", TTL_S
+        "ttl_s",
+        "The number of seconds until the value expires, or 0 for no expiry. Defaults to"
+        " the bucket's `ttl_s`.",
+        TTL_S,
     ),
     _query_parameter(
-        "ttl_jitter", "The fraction by which `ttl_s` is drawn shorter or longer.", TTL_JITTER
+        "ttl_jitter",
+        "The maximum fraction by which `ttl_s` is randomly shortened or lengthened.",
+        TTL_JITTER,
     ),
-    _query_parameter("prefix", "List only the keys that begin with this.", TEXT),
-    _query_parameter("max_results", "The size of a page.", {"type": "integer", "minimum": 1}),
-    _query_parameter("continuation", "That of the page before, from any node.", TEXT),
+    _query_parameter("prefix", "List only the keys that start with this prefix.", TEXT),
     _query_parameter(
-        "return_terms", "Whether a range shows each key with its term.", _TRUE_OR_FALSE
+        "max_results", "The maximum number of results per page.", {"type": "integer", "minimum": 1}
     ),
     _query_parameter(
-        "term_regex", "Only text terms in which this expression (RE2) is found.", TEXT
+        "continuation",
+        "The continuation token from the previous page. It is valid on any node.",
+        TEXT,
     ),
-    _query_parameter("pagination_sort", "Checked; results are always in order.", _TRUE_OR_FALSE),
-    _query_parameter("stream", "Whether results are sent as they are found.", _TRUE_OR_FALSE),
-    _query_parameter("vtag", "Show the one sibling with this tag.", TEXT),
     _query_parameter(
-        "returnbody", "Whether to answer with what a read would show.", _TRUE_OR_FALSE
+        "return_terms", "Whether a range query returns each key's term.", _TRUE_OR_FALSE
+    ),
+    _query_parameter(
+        "term_regex",
+        "Return only the text terms that contain a match for this RE2 regular expression.",
+        TEXT,
+    ),
+    _query_parameter(
+        "pagination_sort",
+        "Accepted for compatibility with Riak. Results are always sorted.",
+        _TRUE_OR_FALSE,
+    ),
+    _query_parameter("stream", "Whether to stream results as they are found.", _TRUE_OR_FALSE),
+    _query_parameter("vtag", "Return only the sibling with this tag.", TEXT),
+    _query_parameter(
+        "returnbody", "Whether to return the object as a subsequent read would.", _TRUE_OR_FALSE
     ),
     _query_parameter(
         "keys",
-        "List the keys: whole, or as a run of JSON objects that ends with an empty list.",
+        "Use `true` to return the keys in one JSON object, or `stream` for a sequence"
+        " of objects that ends with an empty list.",
         {"type": "string", "enum": ["true", "stream"]},
     ),
     _query_parameter(
         "buckets",
-        "List the buckets: whole, or as a run of JSON objects that ends with an empty list.",
+        "Use `true` to return the buckets in one JSON object, or `stream` for a"
+        " sequence of objects that ends with an empty list.",
         {"type": "string", "enum": ["true", "stream"]},
     ),
-    _query_parameter("props", "Whether properties go before the keys.", _TRUE_OR_FALSE),
+    _query_parameter(
+        "props", "Whether to include the bucket's properties in the response.", _TRUE_OR_FALSE
+    ),
     _query_parameter("force", "Remove the node even if it is up.", _TRUE_OR_FALSE),
     _query_parameter(
         "timeout_s",
-        "Seconds to wait.",
+        "The maximum number of seconds to wait.",
         {
             "type": "number",
             "minimum": 0,
@@ -166,7 +205,7 @@ _QUERY: Final = (
     ),
     _query_parameter(
         "keys_max",
-        "How many keys that differ are named.",
+        "The maximum number of divergent keys to list.",
         {"type": "integer", "minimum": 0, "maximum": 999_999, "default": DIVERGENT_KEYS_DEFAULT},
     ),
 )
@@ -175,62 +214,88 @@ _TAGS: Final[Json] = {"type": "string", "examples": ["*", '"5a0e2c91d3b7f486"']}
 _DATE: Final[Json] = {"type": "string", "examples": ["Tue, 02 Oct 2007 07:00:00 GMT"]}
 
 _HEADERS: Final = (
-    _header_parameter(VCLOCK, "The context of an earlier answer: what is superseded.", BASE64),
+    _header_parameter(
+        VCLOCK,
+        "The context from an earlier response. The write replaces the values that it covers.",
+        BASE64,
+    ),
     _header_parameter(
         IF_NOT_MODIFIED,
-        "Write only if the object is there and its context is this one. ",
+        "Write only if this is the key's current context.",
         BASE64,
     ),
     _header_parameter(
         EPOCH,
-        "The epoch of the placement that the client knows; anything but a whole number is ignored.",
+        "The placement epoch that the client knows, as a non-negative integer. If it is"
+        " outdated, the response includes the current epoch.",
         {"type": "string", "examples": ["0"]},
     ),
     _header_parameter(
         SESSION,
-        "`new`, or the token of the last answer: a read shows at least what the session has read"
-        " or written. Several tokens are separated by commas.",
+        "The session token from the previous response, or `new` to start a session."
+        " Reads then reflect everything that the session has read or written. Separate"
+        " multiple tokens with commas.",
         {"type": "string", "examples": ["new"]},
     ),
     _header_parameter(
         REQUEST_ID,
-        "The request is logged under this id, here and on the replicas of its key.",
+        "An ID under which this node and the key's replicas log the request.",
         {"type": "string", "examples": ["checkout-4711"]},
     ),
-    _header_parameter("If-None-Match", "Go on only if none of these tags is there.", _TAGS),
-    _header_parameter("If-Match", "Go on only if one of these tags is there.", _TAGS),
-    _header_parameter("If-Modified-Since", "Show only what is newer.", _DATE),
-    _header_parameter("If-Unmodified-Since", "Go on only if nothing newer is there.", _DATE),
+    _header_parameter(
+        "If-None-Match",
+        "Proceed only if the current ETag is not listed. With `*`, proceed only if the"
+        " key does not exist.",
+        _TAGS,
+    ),
+    _header_parameter(
+        "If-Match",
+        "Proceed only if the current ETag is listed. With `*`, proceed only if the key exists.",
+        _TAGS,
+    ),
+    _header_parameter(
+        "If-Modified-Since", "Return the value only if it was modified after this date.", _DATE
+    ),
+    _header_parameter(
+        "If-Unmodified-Since",
+        "Proceed only if the value has not been modified since this date.",
+        _DATE,
+    ),
     _header_parameter(
         "Range",
-        "Show one part of the body; what cannot be shown as one part is shown whole.",
+        "Return a single byte range. If the range cannot be satisfied or has several"
+        " parts, the entire value is returned.",
         {"type": "string", "examples": ["bytes=0-99"]},
     ),
     _header_parameter("If-Range", "Apply `Range` only if the value has this ETag.", TEXT),
-    _header_parameter("Accept-Charset", "Charsets of text that are taken.", TEXT),
+    _header_parameter("Accept-Charset", "The character sets that the client accepts.", TEXT),
     _header_parameter(
         "Link",
-        "Links to other objects, separated by commas; kept, and shown in the style of the path.",
+        "Comma-separated links to other objects. They are stored with the value and"
+        " returned in the URL style of the read.",
         {"type": "string", "examples": ['</buckets/carts/keys/bob>; riaktag="friend"']},
     ),
     _header_parameter(
         "X-Riak-Meta-Note",
-        "Stands for all headers that begin with `X-Riak-Meta-`: kept and shown.",
+        "An example of user metadata. Every header that starts with `X-Riak-Meta-` is"
+        " stored with the value.",
         TEXT,
     ),
     _header_parameter(
         "X-Riak-Index-Name_bin",
-        "Stands for all `X-Riak-Index-..._bin`: terms, separated by comma and blank.",
+        "An example of a text index. Any `X-Riak-Index-..._bin` header lists terms,"
+        " separated by a comma and a space.",
         TEXT,
     ),
     _header_parameter(
         "X-Riak-Index-Year_int",
-        "Stands for all `X-Riak-Index-..._int`: whole numbers, separated by comma and blank.",
+        "An example of an integer index. Any `X-Riak-Index-..._int` header lists"
+        " integers, separated by a comma and a space.",
         {"type": "string", "pattern": r"^[+-]?[0-9]{1,18}(, [+-]?[0-9]{1,18})*$"},
     ),
     _header_parameter(
         "Content-Encoding",
-        "Stored and shown; the store does not decode the body.",
+        "The encoding of the body. It is stored with the value, and the body is not decoded.",
         {"type": "string", "examples": ["gzip"]},
     ),
 )

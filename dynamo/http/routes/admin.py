@@ -24,16 +24,16 @@ from dynamo.http.resources.admin import key_report_handler, report_handler
 from dynamo.http.routes.route import HttpRoute, report_responses
 
 _CLUSTER_REPORTS: Final = {
-    "health": ("Health", "Read the verdict on the cluster, and the state of each node"),
-    "history": ("History", "Read requests and latencies of the last half hour"),
-    "traffic": ("Traffic", "Read the hot keys, and the last slow and failed requests"),
-    "partitions": ("Partitions", "Read the replicas and stand-ins of each partition"),
-    "moves": ("MoveStatus", "Poll how far the current move is"),
-    "comparison": ("Comparison", "Read how many partitions have equal replicas"),
-    "each/stats": ("EachStats", "Read the metrics of all nodes"),
-    "each/gossip": ("EachGossip", "Read what all nodes have heard"),
-    "each/hints": ("EachHints", "Read the hints of all nodes"),
-    "each/tombstones": ("EachTombstones", "Read the deleted keys that all nodes keep"),
+    "health": ("Health", "Get the health status of the cluster and of each node"),
+    "history": ("History", "Get request counts and latencies for the last 30 minutes"),
+    "traffic": ("Traffic", "Get the hot keys and the most recent slow and failed requests"),
+    "partitions": ("Partitions", "Get the replicas and stand-ins of each partition"),
+    "moves": ("MoveStatus", "Poll the progress of the current rebalance"),
+    "comparison": ("Comparison", "Get the number of partitions whose replicas are in sync"),
+    "each/stats": ("EachStats", "Get the metrics of all nodes"),
+    "each/gossip": ("EachGossip", "Get the gossip state of all nodes"),
+    "each/hints": ("EachHints", "Get the hints stored on all nodes"),
+    "each/tombstones": ("EachTombstones", "Get the tombstones stored on all nodes"),
 }
 
 _KEYS: Final = {
@@ -46,9 +46,9 @@ _KEYS: Final = {
 
 _HINTS_WAITED: Final[Answers] = {
     **WHEN_WRITING,
-    "200": json_response("All of them are gone.", "HintsWaited"),
+    "200": json_response("No hints remain.", "HintsWaited"),
     "503": response_object(
-        "Some hints are left, or the node cannot answer now.",
+        "Some hints remain, or the node is unavailable.",
         {**json_content("HintsWaited"), **TEXT_BODY},
         ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", "Vary"),
     ),
@@ -56,7 +56,9 @@ _HINTS_WAITED: Final[Answers] = {
 
 _CLOCKS_RESPONSES: Final[Answers] = {
     **report_responses("KeyClocks"),
-    "200": response_object("What the read saw.", json_content("KeyClocks"), ("Vary", *OF_OBJECT)),
+    "200": response_object(
+        "The versions that the read returned.", json_content("KeyClocks"), ("Vary", *OF_OBJECT)
+    ),
     "400": response_ref("BadRead"),
     "409": response_ref("LevelTooLow"),
 }
@@ -86,17 +88,20 @@ def _report_routes() -> Iterator[HttpRoute]:
             before_join=path != "placement",
         )
 
-    yield own("members", "Members", "Read the members of the cluster.", AdminReports.members)
-    yield own("gossip", "Gossip", "Read what the asked node has heard.", lambda of: of.gossip())
-    yield own("ring", "RingTable", "Read the owner of each partition.", AdminReports.ring)
+    yield own("members", "Members", "List the cluster's members.", AdminReports.members)
+    yield own("gossip", "Gossip", "Get this node's gossip state.", lambda of: of.gossip())
+    yield own("ring", "RingTable", "Get the owner of each partition.", AdminReports.ring)
     yield own(
-        "placement", "Placement", "Read who serves which keys.", AdminReports.client_routing_table
+        "placement",
+        "Placement",
+        "Get the routing table, which maps partitions to nodes.",
+        AdminReports.client_routing_table,
     )
-    yield own("hints", "Hints", "Read the hints of the asked node.", lambda of: of.hints())
+    yield own("hints", "Hints", "Get the hints stored on this node.", lambda of: of.hints())
     yield own(
         "tombstones",
         "Tombstones",
-        "Read which deleted keys are kept, and why.",
+        "Get this node's tombstones and the reasons they are retained.",
         lambda of: of.tombstones(),
     )
     yield HttpRoute(
@@ -125,8 +130,8 @@ def _report_routes() -> Iterator[HttpRoute]:
         "/admin/hidden-writes",
         lambda on: on.admin.hidden_writes,
         "pollHiddenWrites",
-        "Read which buckets without siblings have hidden concurrent writes; callers share an answer"
-        f" for up to {FRESH_S['hidden-writes']:g} s.",
+        "Report concurrent writes that buckets without siblings have hidden. The report"
+        f" is cached for up to {FRESH_S['hidden-writes']:g} s.",
         report_responses("HiddenWrites"),
         needs=(Permission.OBSERVE,),
     )
@@ -142,7 +147,7 @@ def _required_permissions(report: str) -> tuple[Permission, ...]:
 def _cluster_report_route(name: str) -> HttpRoute:
     schema, description = _CLUSTER_REPORTS[name]
     if name in FRESH_S:
-        description += f"; callers share an answer for up to {FRESH_S[name]:g} s"
+        description += f". The report is cached for up to {FRESH_S[name]:g} s"
     return HttpRoute(
         "GET",
         f"/admin/{name}",
@@ -161,7 +166,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
         f"/admin/locate/{key}",
         lambda on: key_report_handler(on.reports.locate_key),
         f"locate{form}",
-        "Read where a key lives: partition, primaries, stand-ins.",
+        "Locate a key's partition, primaries and stand-ins.",
         {**report_responses("Place"), **unknown},
         needs=(Permission.GET_PREFLIST,),
         before_join=True,
@@ -171,7 +176,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
         f"/admin/local/{key}",
         lambda on: key_report_handler(on.reports.local_copy_report),
         f"readLocal{form}",
-        "Read the asked node's own copy of a key, and its hints for it.",
+        "Get this node's copy of a key and any hints for the key.",
         report_responses("Held"),
         needs=(Permission.OBSERVE, Permission.GET),
         before_join=True,
@@ -181,7 +186,8 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
         f"/admin/copies/{key}",
         lambda on: key_report_handler(on.reports.key_copies_report),
         f"readCopies{form}",
-        "Read all copies of a key side by side, and their merge; nothing is repaired.",
+        "Compare all copies of a key. The response includes the merged result. No read"
+        " repair is performed.",
         {**report_responses("KeyCopies"), **unknown},
         needs=(Permission.OBSERVE, Permission.GET),
     )
@@ -190,7 +196,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
         f"/admin/clocks/{key}",
         lambda on: partial(on.objects.run_handler, on.admin.read_key_clocks, takes_ttl=False),
         f"readClocks{form}",
-        "Read a key with its dots and vector clock, by the names of nodes.",
+        "Get a key's dots and vector clock, labelled with node names.",
         {**_CLOCKS_RESPONSES, **unknown},
         (*READING, *ANY_OBJECT),
         needs=(Permission.GET,),
@@ -203,8 +209,8 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/members/{node}",
         lambda on: on.admin.remove_node,
         "removeMember",
-        "Remove a node from the cluster for good; others take over its partitions.",
-        {**WHEN_WRITING, "204": empty_response("It is removed.")},
+        "Permanently remove a node from the cluster. Other nodes take over its partitions.",
+        {**WHEN_WRITING, "204": empty_response("The node was removed.")},
         ("force",),
         needs=(Permission.OPERATE,),
     )
@@ -213,7 +219,7 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/cluster",
         lambda on: on.cluster.status,
         "readCluster",
-        "Read how far the current move is.",
+        "Get the progress of the current rebalance.",
         report_responses("MoveStatus"),
         needs=(Permission.OBSERVE,),
     )
@@ -222,8 +228,8 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/cluster/plans",
         lambda on: on.cluster.plan,
         "planChanges",
-        "Plan changes of the members; nothing happens yet. Refused if they would cost data.",
-        {**WITH_BODY, "200": json_response("What the changes would do.", "Preview")},
+        "Plan membership changes without applying them. A plan that would lose data is rejected.",
+        {**WITH_BODY, "200": json_response("A preview of the changes.", "Preview")},
         needs=(Permission.OPERATE,),
         body=_request_body("Changes"),
     )
@@ -232,8 +238,12 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/cluster/commit",
         lambda on: on.cluster.commit,
         "commitPlan",
-        "Begin a plan; refused if the members have changed since.",
-        {**WITH_BODY, "200": json_response("The plan has begun.", "Preview")},
+        "Commit a plan. The request is rejected if the membership has changed since the"
+        " plan was made.",
+        {
+            **WITH_BODY,
+            "200": json_response("The plan was committed, and rebalancing has started.", "Preview"),
+        },
         needs=(Permission.OPERATE,),
         body=_request_body("Commit"),
     )
@@ -242,8 +252,12 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/cluster/abort",
         lambda on: on.cluster.abort,
         "abortMove",
-        "Give up the current move; partitions that have moved stay where they are.",
-        {**WHEN_WRITING, "200": json_response("The cluster afterwards.", "MoveStatus")},
+        "Abort the current rebalance. Partitions that were already transferred stay on"
+        " their new nodes.",
+        {
+            **WHEN_WRITING,
+            "200": json_response("The rebalance status after the abort.", "MoveStatus"),
+        },
         needs=(Permission.OPERATE,),
     )
     yield HttpRoute(
@@ -251,7 +265,7 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/cluster/upgrade",
         lambda on: on.cluster.check_upgrade,
         "checkUpgrade",
-        "Read the level of the cluster, and which nodes keep it from a higher one.",
+        "Get the cluster's feature level and the nodes that block an upgrade.",
         report_responses("UpgradeStatus"),
         needs=(Permission.OBSERVE,),
     )
@@ -260,12 +274,14 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         "/admin/cluster/upgrade",
         lambda on: on.cluster.upgrade,
         "upgradeCluster",
-        "Raise the level of the cluster; older versions cannot run afterwards.",
+        "Raise the cluster's feature level. Older releases cannot run in the cluster afterwards.",
         {
             **WHEN_WRITING,
-            "200": json_response("The cluster has the highest level.", "UpgradeStatus"),
+            "200": json_response("The cluster is at the highest feature level.", "UpgradeStatus"),
             "409": response_object(
-                "A node is down or too old.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
+                "A node is down or runs an older release.",
+                TEXT_BODY,
+                ("X-Dynamo-Acks", "X-Dynamo-Definite"),
             ),
         },
         needs=(Permission.OPERATE,),

@@ -29,9 +29,13 @@ _SHOWN: Final[Answers] = {
 }
 _CHANGED: Final[Answers] = {
     **WITH_BODY,
-    "204": empty_response("The properties are changed here, and soon on all nodes."),
+    "204": empty_response(
+        "The properties were changed on this node, and will propagate to the others."
+    ),
     "400": response_object(
-        "What is wrong with the properties.", {**TEXT_BODY, **json_content("Reasons")}, ("Vary",)
+        "The request body or one of the properties is invalid.",
+        {**TEXT_BODY, **json_content("Reasons")},
+        ("Vary",),
     ),
     "415": response_ref("NotUnderstood"),
 }
@@ -48,7 +52,7 @@ def routes() -> Iterator[HttpRoute]:
         "/riak/{bucket}",
         lambda on: on.buckets.read_key_list,
         "readOldBucket",
-        "Read the properties of a bucket, and list its keys if that is asked for.",
+        "Get a bucket's properties and optionally list its keys.",
         _list_responses("KeyList"),
         ("keys", "prefix", "props", "sloppy_quorum", "timeout"),
         needs=(Permission.GET_BUCKET,),
@@ -66,7 +70,7 @@ def _list_buckets(style: str, path: str) -> HttpRoute:
         path,
         lambda on: on.buckets.read_bucket_list,
         f"list{style}Buckets",
-        "List the buckets that hold keys; without `buckets` the list is empty.",
+        "List the buckets that contain keys. The result is empty unless `buckets` is set.",
         _list_responses("BucketList"),
         ("buckets", "timeout"),
         needs=(Permission.LIST_BUCKETS,),
@@ -80,7 +84,8 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         f"{bucket}/keys",
         lambda on: on.buckets.read_key_list,
         f"list{style}Keys",
-        "List the keys of a bucket; without `keys` the answer is an empty object.",
+        "List the keys in a bucket. The result is an empty object unless `keys` or"
+        " `prefix` is set.",
         _list_responses("KeyList"),
         ("keys", "prefix", "sloppy_quorum", "timeout"),
         needs=(Permission.LIST_KEYS,),
@@ -91,10 +96,10 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         f"{bucket}/count",
         lambda on: on.buckets.count,
         f"count{style}Keys",
-        "Count the keys of a bucket, which reads all of it.",
+        "Count the keys in a bucket. This scans the entire bucket.",
         {
             **WITH_FORMS,
-            "200": json_response("The number.", "KeyTotal", PRIMARIES),
+            "200": json_response("The number of keys.", "KeyTotal", PRIMARIES),
             "404": response_ref("NoPath"),
         },
         needs=(Permission.LIST_KEYS,),
@@ -105,11 +110,12 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         f"{bucket}/flush",
         lambda on: on.buckets.flush,
         f"flush{style}Bucket",
-        "Remove all keys of a bucket, in all regions that share it. Its properties stay.",
+        "Delete all keys in a bucket. This applies to every region that replicates the"
+        " bucket. The bucket's properties are kept.",
         {
             **WHEN_WRITING,
             "204": empty_response(
-                "No earlier key shows any more. The space is freed in the background."
+                "The keys were deleted. Their disk space is reclaimed in the background."
             ),
             "404": response_ref("NoPath"),
             "409": response_ref("LevelTooLow"),
@@ -118,8 +124,10 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         tag=BUCKETS,
     )
     index = f"{bucket}/index/{{field}}/{{term}}"
-    yield _query_route(index, f"query{style}Term", "Find the keys that have a term in an index.")
-    description = "Find the keys by a range of terms; both ends belong to it."
+    yield _query_route(
+        index, f"query{style}Term", "Find the keys with a given term in a secondary index."
+    )
+    description = "Find the keys with a term in a given range. Both bounds are inclusive."
     yield _query_route(f"{index}/{{last_term}}", f"query{style}Range", description)
     yield _read_route(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
     yield _change_route(f"{bucket}/props", f"change{style}BucketProperties")
@@ -128,10 +136,10 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         f"{bucket}/props",
         lambda on: on.buckets.reset_properties,
         f"reset{style}BucketProperties",
-        "Reset a bucket to the properties of its type.",
+        "Reset a bucket's properties to those of its type.",
         {
             **WHEN_WRITING,
-            "204": empty_response("The bucket is reset."),
+            "204": empty_response("The properties were reset."),
             "404": response_ref("NoPath"),
         },
         needs=(Permission.SET_BUCKET,),
@@ -155,7 +163,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
         one,
         lambda on: on.types.status,
         "readTypeStatus",
-        "Read state and properties of a bucket type.",
+        "Get a bucket type's status and properties.",
         {**report_responses("TypeStatus"), **unknown},
         needs=(Permission.GET_BUCKET_TYPE,),
     )
@@ -164,8 +172,11 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
         one,
         lambda on: on.types.create,
         "createType",
-        "Create a bucket type, or replace one that is not active.",
-        {**WITH_BODY, "204": empty_response("It is created; activate it before use.")},
+        "Create a bucket type. This replaces an inactive type of the same name.",
+        {
+            **WITH_BODY,
+            "204": empty_response("The type was created. It must be activated before use."),
+        },
         needs=(Permission.SET_BUCKET_TYPE,),
         body=_CHANGES,
     )
@@ -174,8 +185,8 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
         f"{one}/activate",
         lambda on: on.types.activate,
         "activateType",
-        "Activate a bucket type; refused until every node knows it.",
-        {**WHEN_WRITING, "200": json_response("It is active.", "TypeActivated"), **unknown},
+        "Activate a bucket type. The request fails until every node has received the type.",
+        {**WHEN_WRITING, "200": json_response("The type is active.", "TypeActivated"), **unknown},
         needs=(Permission.SET_BUCKET_TYPE,),
     )
 
@@ -191,7 +202,9 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
         {
             **WITH_FORMS,
             "200": response_object(
-                "The results; a stream has such an object in each part.", forms, ("Vary",)
+                "The matching keys. In a streamed response, each part contains one such object.",
+                forms,
+                ("Vary",),
             ),
             "404": response_ref("NoPath"),
             "409": response_ref("LevelTooLow"),
@@ -206,7 +219,7 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
 
 
 def _read_route(path: str, name: str, of: str) -> HttpRoute:
-    description = f"Read the properties of {of}."
+    description = f"Get the properties of {of}."
     return HttpRoute(
         "GET",
         path,
@@ -220,12 +233,13 @@ def _read_route(path: str, name: str, of: str) -> HttpRoute:
 
 
 def _change_route(path: str, name: str) -> HttpRoute:
+    owner = "a bucket" if "{bucket}" in path else "a bucket type"
     return HttpRoute(
         "PUT",
         path,
         lambda on: on.buckets.change_properties,
         name,
-        "Change properties: all of those given, or none if one of them is refused.",
+        f"Update the properties of {owner}. If any property is invalid, none is changed.",
         _CHANGED,
         needs=(Permission.SET_BUCKET if "{bucket}" in path else Permission.SET_BUCKET_TYPE,),
         tag=BUCKETS,
@@ -236,6 +250,8 @@ def _change_route(path: str, name: str) -> HttpRoute:
 def _list_responses(schema: str) -> Answers:
     return {
         **WITH_FORMS,
-        "200": json_response("The list; a stream is a run of such objects.", schema, PRIMARIES),
+        "200": json_response(
+            "The listing. A streamed response is a sequence of these objects.", schema, PRIMARIES
+        ),
         "404": response_ref("NoPath"),
     }

@@ -21,7 +21,7 @@ _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
 
 _ANSWERS: Final[Answers] = {
     **WITH_BODY,
-    "200": json_response("A result for each key, also for those that failed.", "BulkResults"),
+    "200": json_response("One result per key, including keys that failed.", "BulkResults"),
     "404": response_ref("UnknownType"),
 }
 
@@ -34,7 +34,7 @@ def routes() -> Iterator[HttpRoute]:
             f"{bucket}/bulk/get",
             lambda on: on.bulk.get,
             f"readObjects{style}",
-            f"Read up to {KEYS_MAX} keys: each has a result of its own.",
+            f"Read up to {KEYS_MAX} keys. Each key has its own result.",
             _ANSWERS,
             (*READING, *_ANY),
             needs=(Permission.GET,),
@@ -46,7 +46,7 @@ def routes() -> Iterator[HttpRoute]:
             f"{bucket}/bulk/put",
             lambda on: on.bulk.put,
             f"storeObjects{style}",
-            f"Store up to {KEYS_MAX} values: each succeeds or fails by itself.",
+            f"Store up to {KEYS_MAX} values. Each write succeeds or fails independently.",
             _ANSWERS,
             (*WRITING, *EXPIRING, *_ANY),
             needs=(Permission.PUT,),
@@ -58,7 +58,7 @@ def routes() -> Iterator[HttpRoute]:
             f"{bucket}/bulk/delete",
             lambda on: on.bulk.delete,
             f"deleteObjects{style}",
-            f"Delete up to {KEYS_MAX} keys: each succeeds or fails by itself.",
+            f"Delete up to {KEYS_MAX} keys. Each delete succeeds or fails independently.",
             _ANSWERS,
             (*READING, *WRITING, "rw", *_ANY),
             needs=(Permission.DELETE,),

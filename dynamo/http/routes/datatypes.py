@@ -30,15 +30,20 @@ _UPDATING: Final = (*WRITING, *READING, *EXPIRING, *ANY_OBJECT)
 
 _VALUE: Final = response_object("The value.", json_content("Datatype"), _HEADERS)
 _NUMBER: Final = response_object("The value.", content_map(text_plain="CounterValue"), _HEADERS)
-_DONE: Final = response_object("It is applied.", None, _HEADERS)
+_DONE: Final = response_object("The update was applied.", None, _HEADERS)
 _NO_KEY: Final = response_object(
-    "The key is missing, deleted or expired; or its bucket type is missing or has no `datatype`.",
+    "The key is missing, deleted or expired, or the bucket type does not exist or"
+    " has no `datatype`.",
     {**json_content("MissingDatatype"), **TEXT_BODY},
     _HEADERS,
 )
 _WHEN_READING: Final[Answers] = {**ALWAYS, "400": response_ref("BadRead")}
 _ANY_DATATYPE: Final[Answers] = {
-    "301": response_object("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
+    "301": response_object(
+        "The default bucket type supports only counters, at the path in `Location`.",
+        TEXT_BODY,
+        ("Location",),
+    ),
     "409": response_ref("LevelTooLow"),
 }
 _UPDATED: Final[Answers] = {
@@ -47,20 +52,22 @@ _UPDATED: Final[Answers] = {
     "403": response_object(
         "The bucket type has no `datatype`, or the request is not allowed.", TEXT_BODY
     ),
-    "404": response_object("No such bucket type.", TEXT_BODY),
+    "404": response_object("The bucket type does not exist.", TEXT_BODY),
     "406": response_object("`Content-Type` is not `application/json`.", TEXT_BODY),
     "412": response_object(
-        "Without a context, something to remove is not present.", TEXT_BODY, (PRIMARIES,)
+        "The request has no context and removes a member or field that does not exist.",
+        TEXT_BODY,
+        (PRIMARIES,),
     ),
 }
 _NO_SIBLINGS: Final = response_object(
-    "The bucket lacks `allow_mult`, or the cluster is at level 1.",
+    "The bucket does not have `allow_mult` enabled, or the cluster is at feature level 1.",
     TEXT_BODY,
     ("X-Dynamo-Acks", "X-Dynamo-Definite"),
 )
 _AMOUNT: Final = {"type": "integer", "format": "int64"}
 _OPERATION: Final = {
-    "description": "What to do; all of it is applied, or nothing.",
+    "description": "The operations, which are applied atomically.",
     "required": True,
     "content": json_content("DatatypeOperation"),
 }
@@ -73,7 +80,8 @@ def routes() -> Iterator[HttpRoute]:
         f"{_TYPED}/{{key}}",
         lambda on: on.datatypes.read,
         "readDatatype",
-        "Read a counter, set, map, gset or hll: the bucket type's `datatype` says which.",
+        "Read a counter, set, map, gset or hll. The bucket type's `datatype` property"
+        " determines the kind of value.",
         {**_WHEN_READING, **_ANY_DATATYPE, "200": _VALUE, "404": _NO_KEY},
         (*_READING, "include_context", "member", "max_results", "continuation"),
         needs=(Permission.GET,),
@@ -84,8 +92,9 @@ def routes() -> Iterator[HttpRoute]:
         f"{_TYPED}/{{key}}",
         lambda on: on.datatypes.update,
         "updateDatatype",
-        "Update a data type; an increment that is sent again counts again. It reads first, without"
-        " `r` or `pr` from no more replicas than it writes to.",
+        "Update a data type. Increments are not idempotent, so a repeated request is"
+        " counted twice. The update reads the key first. Unless `r` or `pr` is set, the"
+        " read quorum is capped at the write quorum.",
         {**_UPDATED, "200": _VALUE, "204": _DONE},
         (*_UPDATING, "returnbody", "include_context"),
         needs=(Permission.PUT,),
@@ -97,11 +106,13 @@ def routes() -> Iterator[HttpRoute]:
         _TYPED,
         lambda on: on.datatypes.update,
         "createDatatypeAnywhere",
-        "Make a data type under a key that the node draws.",
+        "Create a data type under a generated key.",
         {
             **_UPDATED,
             "201": response_object(
-                "It is made.", json_content("Datatype"), ("Location", *_HEADERS)
+                "The data type was created at the path in `Location`.",
+                json_content("Datatype"),
+                ("Location", *_HEADERS),
             ),
         },
         (*_UPDATING, "returnbody", "include_context", "If-None-Match"),  # holds for any new key
@@ -114,7 +125,7 @@ def routes() -> Iterator[HttpRoute]:
         _COUNTER,
         lambda on: on.datatypes.read_counter,
         "readCounter",
-        "Read a counter of Riak 1.4: one in a bucket without a type.",
+        "Read a Riak 1.4 counter. These counters are stored in buckets without a type.",
         {
             **_WHEN_READING,
             "200": _NUMBER,
@@ -130,13 +141,13 @@ def routes() -> Iterator[HttpRoute]:
         _COUNTER,
         lambda on: on.datatypes.increment_counter,
         "incrementCounter",
-        "Add to a counter of Riak 1.4; a request that is sent again counts again.",
+        "Increment a Riak 1.4 counter. A repeated request is counted twice.",
         {**WITH_BODY, "200": _NUMBER, "204": _DONE, "409": _NO_SIBLINGS},
         (*_UPDATING, "returnvalue"),
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body={
-            "description": "The amount.",
+            "description": "The amount to add, which may be negative.",
             "required": True,
             "content": {**content_map(text_plain="CounterValue"), JSON: {"schema": _AMOUNT}},
         },

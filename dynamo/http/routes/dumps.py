@@ -36,8 +36,8 @@ def routes() -> Iterator[HttpRoute]:
         "/admin/dump",
         lambda on: on.dumps.begin,
         "beginDump",
-        "Begin a dump; waits until hints are delivered.",
-        _answers("The header of the dump, and the nodes that are behind."),
+        "Start a dump. The request waits until pending hints have been delivered.",
+        _answers("The dump header, and a list of the nodes that are behind."),
         needs=_DUMPS,
         body=_BODY,
         no_store=True,
@@ -47,8 +47,9 @@ def routes() -> Iterator[HttpRoute]:
         "/admin/dump/pages",
         lambda on: on.dumps.page,
         "readDumpPage",
-        "Read the next page of a dump; refused if it could lack an acknowledged write.",
-        _answers("Keys with their states, and where the next page begins."),
+        "Read the next page of a dump. The request fails if the page could be missing"
+        " an acknowledged write.",
+        _answers("The keys, their stored states, and the position of the next page."),
         needs=_DUMPS,
         body=_BODY,
         no_store=True,
@@ -58,8 +59,13 @@ def routes() -> Iterator[HttpRoute]:
         "/admin/restore",
         lambda on: on.dumps.prepare,
         "prepareRestore",
-        "Make the bucket types and properties of a dump.",
-        {**_answers("What was made, and what differs."), "409": response_ref("LevelTooLow")},
+        "Create the bucket types and properties recorded in a dump.",
+        {
+            **_answers(
+                "The types and properties that were created, and those that differ from the dump."
+            ),
+            "409": response_ref("LevelTooLow"),
+        },
         needs=_RESTORES,
         body=_BODY,
         no_store=True,
@@ -71,7 +77,10 @@ def routes() -> Iterator[HttpRoute]:
         "restorePage",
         "Merge a page of a dump into the cluster.",
         {
-            **_answers("What became of its first keys, usually of all."),
+            **_answers(
+                "The outcome for each processed key. Keys at the end of the page may remain"
+                " unprocessed."
+            ),
             "409": response_ref("LevelTooLow"),
         },
         needs=_RESTORES,

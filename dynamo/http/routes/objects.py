@@ -37,9 +37,9 @@ from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import OBJECTS, HttpRoute, placeholders_in
 from dynamo.http.value_headers import VCLOCK
 
-_ONE: Final = response_object("The one value, with what was stored along with it.", ANY, VERSION)
+_ONE: Final = response_object("The value, with its metadata in the headers.", ANY, VERSION)
 _SEVERAL: Final = response_object(
-    "Concurrent values: write one that supersedes them all, with this answer's context.",
+    "The key has siblings. To resolve them, write a value with the context from this response.",
     content_map(
         text_plain="SiblingTags", multipart_mixed="Siblings", application_json="SiblingValues"
     ),
@@ -50,11 +50,11 @@ _READ: Final[Answers] = {
     "200": _ONE,
     "400": response_ref("BadRead"),  # as in Riak, one of these errors has no content type
     "206": response_object(
-        "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
+        "The requested byte range.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),
     "300": _SEVERAL,
     "304": response_object(
-        "The client has it already.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)
+        "The value has not changed.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)
     ),
     "404": response_ref("NotFound"),
     "409": response_ref("LevelTooLow"),
@@ -63,7 +63,7 @@ _READ: Final[Answers] = {
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
     "204": response_object(
-        "A tombstone is stored, unless a warning says `foreign-context`.",
+        "The object was deleted, unless the response has a `foreign-context` warning.",
         None,
         ("Vary", PRIMARIES, *OF_OBJECT),
     ),
@@ -75,7 +75,7 @@ _DELETED: Final[Answers] = {
 
 _TOUCHED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": response_object("The value has its new expiry.", None, (TTL, PRIMARIES, *OF_OBJECT)),
+    "204": response_object("The expiry was updated.", None, (TTL, PRIMARIES, *OF_OBJECT)),
     "404": response_ref("NotFound"),
     "409": response_ref("LevelTooLow"),
 }
@@ -95,7 +95,10 @@ _STORING: Final = (
     *DESCRIBING,
 )
 _VALUE: Final[Json] = {
-    "description": "The value: any bytes, of the media type that `Content-Type` says.",
+    "description": (
+        "The value. It can contain any bytes and have any media type, which"
+        " `Content-Type` must specify."
+    ),
     "content": {
         "text/plain": {"schema": {"type": "string"}},
         # Not the empty schema, for which code generators emit an invalid type check.
@@ -109,19 +112,19 @@ _WITH_VALUE: Final[Answers] = {
     "406": response_ref("NotAcceptable"),
     "409": response_ref("NotUnmodified"),
     "412": response_ref("ConditionFailed"),
-    "415": response_object("`Content-Type` is no media type.", TEXT_BODY),
+    "415": response_object("`Content-Type` is not a valid media type.", TEXT_BODY),
 }
 _CREATED_RESPONSES: Final[Answers] = {
     **_WITH_VALUE,
     "201": response_object(
-        "It is stored; `Location` says where.",
+        "The object was stored at the path in `Location`.",
         {**ANY, **content_map(text_plain="Text", multipart_mixed="Siblings")},
         ("Location", *VERSION),
     ),
 }
 _PREFLIST_RESPONSES: Final[Answers] = {
     **WITH_FORMS,
-    "200": json_response("The list.", "PreferenceList"),
+    "200": json_response("The preference list.", "PreferenceList"),
     "404": response_ref("UnknownType"),
 }
 
@@ -142,7 +145,7 @@ def routes() -> Iterator[HttpRoute]:
             keys,
             lambda on: on.objects.store,
             f"store{style}ObjectAnywhere",
-            "Store an object under a key that the node draws.",
+            "Store an object under a generated key.",
             _CREATED_RESPONSES,
             _STORING,
             needs=(Permission.PUT,),
@@ -156,7 +159,7 @@ def routes() -> Iterator[HttpRoute]:
                 f"{keys}/{{key}}/touch",
                 lambda on: on.objects.touch,
                 f"touch{style}Object",
-                "Change when an object expires; it undoes no write or delete.",
+                "Change an object's expiry. This never undoes a concurrent write or delete.",
                 _TOUCHED,
                 (*EXPIRING, *READING, *WRITING, *ANY_OBJECT),
                 needs=(Permission.PUT,),
@@ -167,7 +170,8 @@ def routes() -> Iterator[HttpRoute]:
                 f"{keys}/{{key}}/preflist",
                 lambda on: on.admin.preflist,
                 f"read{style}PreferenceList",
-                "Read who is asked for a key now: reachable primaries, and stand-ins for others.",
+                "Get a key's preference list. It contains the reachable primaries, and a"
+                " stand-in for each unreachable one.",
                 _PREFLIST_RESPONSES,
                 needs=(Permission.GET_PREFLIST,),
                 tag=OBJECTS,
@@ -181,7 +185,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         path,
         lambda on: on.objects.read,
         f"read{style}Object",
-        "Read an object: its value, or all siblings.",
+        "Read an object. Returns its value, or all siblings if it has concurrent values.",
         _READ,
         _READING,
         needs=(Permission.GET,),
@@ -192,7 +196,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         path,
         lambda on: on.objects.store,
         f"post{style}Object",
-        "Store an object, as PUT does.",
+        "Store an object with POST. This is equivalent to PUT, but proxies do not retry"
+        " it by default.",
         stored,
         _STORING,
         needs=(Permission.PUT,),
@@ -204,7 +209,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         path,
         lambda on: on.objects.store,
         f"store{style}Object",
-        "Store an object; with a context it supersedes what that covers, and nothing else.",
+        "Store an object. If the request includes a context, the new value replaces"
+        " exactly the values that the context covers.",
         stored,
         _STORING,
         needs=(Permission.PUT,),
@@ -216,7 +222,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         path,
         lambda on: on.objects.delete,
         f"delete{style}Object",
-        "Delete an object; with a context only what that covers.",
+        "Delete an object. If the request includes a context, only the values that the"
+        " context covers are deleted.",
         _DELETED,
         (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS),
         needs=(Permission.DELETE,),
@@ -243,7 +250,10 @@ def _write_responses(style: str, path: str) -> Answers:
         **_WITH_VALUE,
         "200": _ONE,
         "204": response_object(
-            "It is stored; or `returnbody` shows a value without bytes.", None, VERSION, follow
+            "The object was stored. With `returnbody`, this status means that the value is empty.",
+            None,
+            VERSION,
+            follow,
         ),
         "300": _SEVERAL,
     }

@@ -15,12 +15,32 @@ from dynamo.http.openapi.answers import (
 from dynamo.http.routes.route import HttpRoute, report_responses
 
 _POSTS: Final = {
-    "card": ("makeCard", "Naming", "Make the card of this region; the first call names it."),
-    "add": ("addRegion", "Card", "Link with the region of a card; or take its new addresses."),
+    "card": (
+        "makeCard",
+        "Naming",
+        "Create this region's card. The first call also names the region.",
+    ),
+    "add": (
+        "addRegion",
+        "Card",
+        "Link to the region described by a card, or update its addresses.",
+    ),
     "turn": ("turnRegion", "Turn", "Pause, resume or remove another region."),
-    "share": ("shareBucket", "Sharing", "Share a bucket or bucket type; or change or end that."),
-    "channels": ("shareChannels", "ChannelSharing", "Share channels; or change or end that."),
-    "wait": ("waitForRegion", "Awaited", "Wait until a region has all that was acknowledged here."),
+    "share": (
+        "shareBucket",
+        "Sharing",
+        "Start, change or stop replication of a bucket or bucket type.",
+    ),
+    "channels": (
+        "shareChannels",
+        "ChannelSharing",
+        "Start, change or stop replication of pub/sub channels.",
+    ),
+    "wait": (
+        "waitForRegion",
+        "Awaited",
+        "Wait until a region has received all writes acknowledged in this one.",
+    ),
 }
 """The OpenAPI operation id, body schema and description of each POST route.
 
@@ -35,15 +55,15 @@ def routes() -> Iterator[HttpRoute]:
         "/admin/regions",
         lambda on: on.regions.status,
         "readRegions",
-        "Read how far the other regions are behind, and what is shared with them.",
+        "Get the replication lag and the replicated buckets of each region.",
         report_responses("Regions"),
         needs=(Permission.OBSERVE,),
     )
     too_low = response_object(
-        "The level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
+        "The cluster's feature level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
     )
     for end, (name, body, description) in _POSTS.items():
-        done = json_response("It is done.", "Card" if end == "card" else "Regions")
+        done = json_response("The request succeeded.", "Card" if end == "card" else "Regions")
         yield HttpRoute(
             "POST",
             f"/admin/regions/{end}",

@@ -19,11 +19,11 @@ SERVER: Final = "Server"
 ADMIN: Final = "Operators"
 
 TAGS: Final = {
-    OBJECTS: "Values by bucket and key, in three styles of path.",
-    DATATYPES: "Counters, sets and maps, whose concurrent updates the store merges.",
-    BUCKETS: "Properties of buckets and bucket types, lists of keys and buckets.",
-    SERVER: "What a node says of itself.",
-    ADMIN: "What an operator asks about the cluster, and about one key.",
+    OBJECTS: "Read, write and delete values by bucket and key.",
+    DATATYPES: ("Counters, sets and maps, whose concurrent updates are merged automatically."),
+    BUCKETS: "Bucket properties, key and bucket listings, and index queries.",
+    SERVER: "Health checks, metrics and information about a node.",
+    ADMIN: ("Inspect and manage the cluster, bucket types, users, backups and regions."),
 }
 
 _EXTRA_PERMISSIONS: Final = {
@@ -50,7 +50,7 @@ class HttpRoute:
         path: a template (`http/paths.py`); its names are described as parameters.
         handler: selects the route's handler from a node's `ResourceHandlers`.
         name: the OpenAPI operation id.
-        description: for OpenAPI. The text before its first colon or semicolon is the summary.
+        description: for OpenAPI. The first sentence is the summary.
         answers: the OpenAPI responses, by status.
         parameters: names from `openapi/parameters.py`, for the query and the headers that the
             handler uses. Any others produce a warning or an error (`http/ignored_input.py`).
@@ -114,12 +114,12 @@ class HttpRoute:
         """The OpenAPI operation for one of the route's methods."""
         name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
         if method == "HEAD":
-            name, description = f"{name}Head", f"{description} Headers only."
+            name, description = f"{name}Head", f"{description} Returns only the headers."
             answers = {**without_bodies(answers)}
         operation: dict[str, object] = {
             "tags": [self.tag],
             "operationId": name,
-            "summary": description.partition(":")[0].partition(";")[0].rstrip("."),
+            "summary": description.partition(". ")[0].rstrip("."),
             "description": description,
         }
         if parameters := [*dict.fromkeys([*placeholders_in(self.path), *self.parameters])]:
@@ -138,4 +138,7 @@ def placeholders_in(path: str) -> list[str]:
 
 def report_responses(schema: str) -> Answers:
     """The OpenAPI responses of a report under `/admin`."""
-    return {**ALWAYS, "200": json_response("As the asked node knows it.", schema)}
+    return {
+        **ALWAYS,
+        "200": json_response("The report, based on this node's view of the cluster.", schema),
+    }

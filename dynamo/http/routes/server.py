@@ -22,20 +22,20 @@ from dynamo.http.routes.route import SERVER, HttpRoute
 _RESOURCES: Final[Answers] = {
     **WITH_FORMS,
     "200": response_object(
-        "Resource to path.", {**PAGE_BODY, **json_content("Resources")}, ("Link", "Vary")
+        "The path of each resource.", {**PAGE_BODY, **json_content("Resources")}, ("Link", "Vary")
     ),
-    "303": response_object("A browser is led to `/console`.", PAGE_BODY),
+    "303": response_object("Browsers are redirected to `/console`.", PAGE_BODY),
 }
 _METRICS: Final = response_object(
-    "All metrics, in the text format or as OpenMetrics.",
+    "All metrics, in the Prometheus text format or OpenMetrics.",
     {**TEXT_BODY, "application/openmetrics-text": {"schema": schema_ref("Text")}},
     ("Vary",),
 )
 _FILE: Final[Answers] = {
     **ALWAYS,
     "200": response_object("The file.", content_map(text_javascript="Text", text_css="Text")),
-    "304": response_object("The browser has it already."),
-    "404": response_object("No such file.", PAGE_BODY),
+    "304": response_object("The file has not changed."),
+    "404": response_object("The file does not exist.", PAGE_BODY),
 }
 
 
@@ -46,7 +46,7 @@ def routes() -> Iterator[HttpRoute]:
         "/",
         lambda on: on.info.root,
         "listResources",
-        "List the resources that clients of Riak look for.",
+        "List the resources that Riak clients use for discovery.",
         _RESOURCES,
         needs=None,
         tag=SERVER,
@@ -57,8 +57,11 @@ def routes() -> Iterator[HttpRoute]:
         "/ping",
         lambda on: on.info.ping,
         "ping",
-        "Check that the node serves.",
-        {**ALWAYS, "200": response_object("The node serves.", content_map(text_html="Text"))},
+        "Check that the node is serving requests.",
+        {
+            **ALWAYS,
+            "200": response_object("The node is serving requests.", content_map(text_html="Text")),
+        },
         needs=None,
         tag=SERVER,
     )
@@ -67,7 +70,8 @@ def routes() -> Iterator[HttpRoute]:
         "/ready",
         lambda on: on.info.ready,
         "ready",
-        "Check that the node serves and has its data: for load balancers and rolling restarts.",
+        "Check that the node is serving requests and has its data. Use this endpoint"
+        " for load balancers and rolling restarts.",
         {**ALWAYS, "200": response_object("The node is ready.", content_map(text_html="Text"))},
         ("quorum",),
         needs=None,
@@ -79,7 +83,7 @@ def routes() -> Iterator[HttpRoute]:
         "/stats",
         lambda on: on.info.stats,
         "readStats",
-        "Read what the node counts, by Riak's names and its own.",
+        "Get the node's metrics as JSON. The names include those that Riak uses.",
         {
             **WITH_FORMS,
             "200": response_object(
@@ -95,7 +99,7 @@ def routes() -> Iterator[HttpRoute]:
         "/metrics",
         lambda on: on.metrics.scrape,
         "readMetrics",
-        "Read what the node counts, for Prometheus.",
+        "Get the node's metrics for Prometheus.",
         {**ALWAYS, "200": _METRICS},
         needs=(Permission.OBSERVE,),
         tag=SERVER,
@@ -106,7 +110,7 @@ def routes() -> Iterator[HttpRoute]:
         "/openapi.json",
         lambda on: on.info.openapi_document,
         "readDescription",
-        "Read this description.",
+        "Get the OpenAPI document.",
         {**WITH_FORMS, "200": json_response("An OpenAPI 3.1 document.", "Description")},
         needs=None,
         tag=SERVER,
@@ -117,7 +121,7 @@ def routes() -> Iterator[HttpRoute]:
         "/console",
         lambda _: console_page,
         "openConsole",
-        "Open the console.",
+        "Open the web console.",
         {**ALWAYS, "200": response_object("The page.", PAGE_BODY)},
         needs=None,
         no_store=True,
@@ -129,7 +133,7 @@ def routes() -> Iterator[HttpRoute]:
         "/console/{folder}/{file}",
         lambda _: console_file,
         "readConsoleFile",
-        "Read a script or style.",
+        "Get one of the console's scripts or stylesheets.",
         _FILE,
         ("If-None-Match",),
         needs=None,

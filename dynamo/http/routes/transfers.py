@@ -23,29 +23,41 @@ _BUCKET: Final = "/types/{bucket_type}/buckets/{bucket}"
 _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
 
 _LIMITS: Final = object_schema(
-    "The limits.",
+    "The limits that apply to a bucket.",
     {
-        "object_bytes_max": described_schema("The node's setting.", WHOLE),
-        "siblings_max": described_schema("The node's setting.", WHOLE),
-        "siblings_bytes_max": described_schema("The node's setting.", WHOLE),
-        "level": described_schema("The cluster's level.", WHOLE),
+        "object_bytes_max": described_schema(
+            "The value of the node setting with this name.", WHOLE
+        ),
+        "siblings_max": described_schema("The value of the node setting with this name.", WHOLE),
+        "siblings_bytes_max": described_schema(
+            "The value of the node setting with this name.", WHOLE
+        ),
+        "level": described_schema("The cluster's feature level.", WHOLE),
         "is_redis_database": described_schema("Whether Redis clients use the bucket.", FLAG),
-        "members_max": described_schema("Of one hash, set, sorted set, list or map.", WHOLE),
-        "time_ms": described_schema("The cluster's time.", WHOLE),
+        "members_max": described_schema(
+            "The maximum size of a hash, set, sorted set, list or map.", WHOLE
+        ),
+        "time_ms": described_schema(
+            "The cluster's current time, in milliseconds since the Unix epoch.", WHOLE
+        ),
     },
 )
 
 _EDIT: Final = object_schema(
-    "One of these, or `field` with `set`, or `member` with `score`.",
+    "A single change. Specify one property, `field` with `set`, or `member` with `score`.",
     {},
-    set=described_schema("The text of a string that exists, or of `field`.", TEXT),
-    field=described_schema("A field of a hash; without `set` it is removed.", TEXT),
-    add=described_schema("A new member of a set.", TEXT),
+    set=described_schema("The new value of an existing string, or of `field`.", TEXT),
+    field=described_schema("A hash field. It is removed unless `set` is given.", TEXT),
+    add=described_schema("A member to add to a set.", TEXT),
     remove=described_schema("A member to remove.", TEXT),
-    member=described_schema("A member of a sorted set; without `score` it is removed.", TEXT),
+    member=described_schema(
+        "A member of a sorted set. It is removed unless `score` is given.", TEXT
+    ),
     score=described_schema("The score of `member`.", {"type": "number"}),
-    append=described_schema("A new element for the end of a list.", TEXT),
-    element=described_schema("An element of a list; the first equal one is removed.", TEXT),
+    append=described_schema("An element to append to a list.", TEXT),
+    element=described_schema(
+        "An element to remove from a list. Only its first occurrence is removed.", TEXT
+    ),
 )
 
 
@@ -57,11 +69,13 @@ def routes() -> Iterator[HttpRoute]:
             f"{bucket}/limits",
             lambda on: on.transfers.read_bucket_limits,
             f"readLimits{style}",
-            "Read what a bucket takes; an import checks its file by that.",
+            "Get a bucket's limits. `dynamo import` validates its input against them.",
             {
                 **ALWAYS,
                 "200": response_object(
-                    "As the asked node has them.", {JSON: {"schema": _LIMITS}}, ("Vary",)
+                    "The limits, as configured on this node.",
+                    {JSON: {"schema": _LIMITS}},
+                    ("Vary",),
                 ),
                 "404": response_ref("UnknownType"),
             },
@@ -73,14 +87,14 @@ def routes() -> Iterator[HttpRoute]:
         f"{_BUCKET}/redis/{{key}}",
         lambda on: on.transfers.read_redis_key,
         "readRedisKey",
-        "Read a key of Redis clients, for an export.",
+        "Read a Redis key for export.",
         {
             **ALWAYS,
-            "200": response_object("Its value and expiry, in MessagePack.", BINARY_BODY, ("Vary",)),
-            "400": response_ref("BadRead"),
-            "404": response_object(
-                "The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)
+            "200": response_object(
+                "The key's value and expiry, encoded as MessagePack.", BINARY_BODY, ("Vary",)
             ),
+            "400": response_ref("BadRead"),
+            "404": response_object("The key does not contain a Redis value.", TEXT_BODY, ("Vary",)),
         },
         (*READING, *_ANY, "member", "max_results", "continuation"),
         no_store=True,
@@ -92,11 +106,11 @@ def routes() -> Iterator[HttpRoute]:
         f"{_BUCKET}/redis",
         lambda on: on.transfers.store_redis_keys,
         "storeRedisKeys",
-        "Store keys of Redis clients, for an import.",
+        "Import Redis keys.",
         {
             **WITH_BODY,
             "200": json_response(
-                "A result for each key: 204, or 412 if its value stays.", "BulkResults"
+                "One result per key: 204, or 412 if the existing value was kept.", "BulkResults"
             ),
         },
         (*READING, *WRITING, *_ANY),
@@ -109,11 +123,11 @@ def routes() -> Iterator[HttpRoute]:
         f"{_BUCKET}/redis/{{key}}",
         lambda on: on.transfers.edit_redis_key,
         "editRedisKey",
-        "Change a key of Redis clients, for the console; it keeps its expiry.",
+        "Edit a Redis key without changing its expiry. The console uses this endpoint.",
         {
             **WITH_BODY,
-            "204": empty_response("It is changed."),
-            "412": response_object("What was to be replaced or removed is missing.", TEXT_BODY),
+            "204": empty_response("The key was changed."),
+            "412": response_object("The key, field, member or element does not exist.", TEXT_BODY),
         },
         (*READING, *WRITING, *_ANY),
         needs=(Permission.PUT,),

@@ -17,14 +17,16 @@ from dynamo.http.routes.route import HttpRoute, report_responses
 
 _NEEDS: Final = (Permission.ADMIN,)
 _ONE: Final = "/admin/users/{user}"
-_UNKNOWN: Final[Answers] = {"404": response_object("No such user.", TEXT_BODY)}
+_UNKNOWN: Final[Answers] = {"404": response_object("The user does not exist.", TEXT_BODY)}
 _CHANGE: Final[Json] = {"required": True, "content": json_content("UserChange")}
 _CHANGED: Final[Answers] = {
     **WITH_BODY,
     **_UNKNOWN,
-    "200": json_response("It is stored here, and sent to all nodes.", "UserChanged"),
+    "200": json_response(
+        "The change was stored on this node and sent to all other nodes.", "UserChanged"
+    ),
     "409": response_object(
-        "The cluster is at level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
+        "The cluster is at feature level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
     ),
 }
 
@@ -36,7 +38,7 @@ def routes() -> Iterator[HttpRoute]:
         "/admin/me",
         lambda on: on.users.read_caller_rights,
         "readRights",
-        "Read what the caller may do.",
+        "Get the caller's permissions.",
         report_responses("Rights"),
         needs=(),
         no_store=True,
@@ -57,7 +59,7 @@ def routes() -> Iterator[HttpRoute]:
         _ONE,
         lambda on: on.users.read,
         "readUser",
-        "Read the grants of a user.",
+        "Get a user's grants.",
         {**report_responses("UserInfo"), **_UNKNOWN},
         needs=_NEEDS,
         no_store=True,
@@ -67,7 +69,7 @@ def routes() -> Iterator[HttpRoute]:
         _ONE,
         lambda on: on.users.create,
         "createUser",
-        "Create a user; refused if it exists.",
+        "Create a user. The request fails if the user already exists.",
         _CHANGED,
         needs=_NEEDS,
         no_store=True,
@@ -78,7 +80,7 @@ def routes() -> Iterator[HttpRoute]:
         _ONE,
         lambda on: on.users.change,
         "changeUser",
-        "Change the password, the grants or the rate limit of a user.",
+        "Change a user's password, grants or rate limit.",
         _CHANGED,
         needs=_NEEDS,
         no_store=True,
@@ -89,7 +91,7 @@ def routes() -> Iterator[HttpRoute]:
         _ONE,
         lambda on: on.users.remove,
         "removeUser",
-        "Remove a user with its grants.",
+        "Delete a user and their grants.",
         _CHANGED,
         needs=_NEEDS,
         no_store=True,

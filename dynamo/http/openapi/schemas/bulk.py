@@ -16,25 +16,34 @@ from dynamo.http.openapi.parts import (
 from dynamo.http.openapi.schemas.properties import TTL_S
 
 _MEANINGS: Final = {
-    "key_base64": "Instead of `key`, for any bytes.",
-    "value": "The body, if it is UTF-8.",
-    "value_base64": "Instead of `value`, for any bytes.",
-    "content_type": f"By default `{bulk.TEXT_TYPE}`, or `{bulk.BINARY_TYPE}` for base64.",
-    "meta": "As the headers `X-Riak-Meta-...`; names are kept in lower case.",
-    "indexes": "Field and term of each index entry.",
-    "links": "Bucket, key and tag of each link.",
-    "context": "From a read: a write that sends it back replaces what that showed.",
-    "ttl_s": "Seconds until the value expires, if it does.",
-    "modified_at_ms": "When it was written, in Unix time.",
-    "status": "As for a request for this key alone.",
-    "values": "One with status 200, all siblings with 300.",
-    "primaries": "Only stand-ins answered, so a missing object may exist.",
-    "warning": "What had no effect, such as a context of another key.",
-    "error": "Why it failed.",
-    "definite": "Whether it surely had no effect; sent with each error.",
-    "acks": "Nodes that are known to hold a write of unknown outcome.",
-    "retry_after_s": "With status 429, the seconds to wait.",
-    "failed": "How many have an `error`.",
+    "key_base64": "The key in base64. Use it instead of `key` for binary keys.",
+    "value": "The value, if it is valid UTF-8.",
+    "value_base64": "The value in base64. Use it instead of `value` for binary data.",
+    "content_type": (f"Defaults to `{bulk.TEXT_TYPE}`, or to `{bulk.BINARY_TYPE}` for base64."),
+    "meta": (
+        "User metadata, equivalent to the `X-Riak-Meta-...` headers. Names are stored"
+        " in lower case."
+    ),
+    "indexes": "The field and term of each index entry.",
+    "links": "The bucket, key and tag of each link.",
+    "context": (
+        "The causal context. A write that includes it replaces the values that the read returned."
+    ),
+    "ttl_s": ("The number of seconds until the value expires. Omitted if it does not expire."),
+    "modified_at_ms": "When the value was written, in milliseconds since the Unix epoch.",
+    "status": ("The HTTP status that a request for this key alone would have returned."),
+    "values": "The value if the status is 200, or all siblings if it is 300.",
+    "primaries": (
+        "Present if only stand-ins responded, in which case a missing object may still exist."
+    ),
+    "warning": ("Describes input that had no effect, such as a context from a different key."),
+    "error": "The reason for the failure.",
+    "definite": (
+        "Whether the failed operation is guaranteed to have had no effect. Sent with every error."
+    ),
+    "acks": ("The number of nodes known to have stored a write whose outcome is unknown."),
+    "retry_after_s": "With status 429, the number of seconds to wait before retrying.",
+    "failed": "The number of results with an `error`.",
 }
 
 
@@ -60,19 +69,19 @@ def _request_schema(description: str, item: Json) -> Json:
 
 
 _SIBLING: Final = _struct_schema(
-    bulk.BulkSibling, "A value, or a tombstone that is concurrent with one."
+    bulk.BulkSibling, "A value, or a tombstone that is concurrent with a value."
 )
 _RESULT: Final = _struct_schema(
     bulk.BulkResult,
-    "What became of one key.",
+    "The result for one key.",
     "status",
     values=array_schema(_SIBLING),
-    primaries={"const": 0},
+    primaries={"type": "integer", "enum": [0]},
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
     "SiblingValues": object_schema(
-        "All siblings, for a read that accepts none of their other forms.",
+        "All siblings, for a read that accepts only JSON.",
         {
             "values": array_schema(_SIBLING),
             "context": described_schema(_MEANINGS["context"], BASE64),
@@ -82,7 +91,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "Keys to read.", {"anyOf": [TEXT, _struct_schema(bulk.KeyItem, "A key.")]}
     ),
     "BulkPut": _request_schema(
-        "Values to store; those of one key are stored in order.",
+        "The values to store. Writes to the same key are applied in order.",
         _struct_schema(bulk.PutItem, "A key and its value.", ttl_s=TTL_S),
     ),
     "BulkDelete": _request_schema(

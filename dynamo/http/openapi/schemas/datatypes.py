@@ -21,7 +21,8 @@ _INTEGER: Final[Json] = {"type": "integer"}
 _AMOUNT: Final[Json] = {**_INTEGER, "minimum": -NUMBERS[-1], "maximum": NUMBERS[-1]}
 _FIELD: Final[Json] = {"type": "string", "pattern": "^.+_(counter|set|register|flag|map)$"}
 _CONTEXT: Final = described_schema(
-    "From a read: removals spare what that read did not show.", BASE64
+    "The context from a read. Removals do not affect additions that the read did not return.",
+    BASE64,
 )
 
 _ON_SET: Final = {
@@ -46,11 +47,9 @@ def _fields_schema(description: str, **by_kind: Json) -> Json:
 
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "CounterValue": described_schema(
-        "A whole number.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}
-    ),
+    "CounterValue": described_schema("An integer.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}),
     "MapValue": _fields_schema(
-        "The fields of a map; each name ends in the type of its field.",
+        "The fields of a map. Each name ends with the field's type.",
         counter=_INTEGER,
         set=array_schema(TEXT),
         register=TEXT,
@@ -61,44 +60,57 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "The value of a data type.",
         {"type": _KIND},
         value=described_schema(
-            "Is left out only after an update of a key that is too large for an answer.",
+            "The value. It is omitted only after an update, if it is too large for the response.",
             {"anyOf": [_INTEGER, array_schema(TEXT), schema_ref("MapValue")]},
         ),
         count=described_schema(
-            "All members or fields of the key, if `value` may have only some.", _INTEGER
+            "The total number of members or fields, if `value` may be incomplete.", _INTEGER
         ),
-        continuation=described_schema("Asks for the next page; the last has none.", TEXT),
-        context=described_schema("Of a set or map: send it with removals.", BASE64),
+        continuation=described_schema(
+            "The token for the next page. Omitted on the last page.", TEXT
+        ),
+        context=described_schema(
+            "The context of a set or map. Include it in requests that remove members.", BASE64
+        ),
     ),
     "MissingDatatype": object_schema(
-        "The key has no value.", {"type": _KIND, "error": {"const": "notfound"}}
+        "The response for a key that does not exist.",
+        {"type": _KIND, "error": {"const": "notfound"}},
     ),
     "CounterOperation": {
         "description": "An amount to add.",
         "anyOf": [
             _AMOUNT,
             {"enum": ["increment", "decrement"]},
-            object_schema("Adds.", {"increment": _AMOUNT}),
-            object_schema("Subtracts.", {"decrement": _AMOUNT}),
+            object_schema("Increments the counter.", {"increment": _AMOUNT}),
+            object_schema("Decrements the counter.", {"decrement": _AMOUNT}),
         ],
     },
     "FieldOperations": _fields_schema(
-        "An operation for each field, which is made if it is missing.",
+        "An operation for each field. Missing fields are created.",
         counter=schema_ref("CounterOperation"),
-        set=object_schema("On a set.", {}, **_ON_SET),
-        register={"anyOf": [TEXT, object_schema("Assigns.", {"assign": TEXT})]},
+        set=object_schema("An operation on a set.", {}, **_ON_SET),
+        register={
+            "anyOf": [TEXT, object_schema("Assigns a value to the register.", {"assign": TEXT})]
+        },
         flag={"enum": ["enable", "disable"]},
-        map=object_schema("On a map.", {}, **_ON_MAP),
+        map=object_schema("An operation on a map.", {}, **_ON_MAP),
     ),
     "DatatypeOperation": {
         "description": "An operation on the bucket type's `datatype`.",
         "anyOf": [
             schema_ref("CounterOperation"),
             object_schema(
-                "On a set; a gset or hll has no removals.", {}, **_ON_SET, context=_CONTEXT
+                "An operation on a set. A gset or hll does not support removals.",
+                {},
+                **_ON_SET,
+                context=_CONTEXT,
             ),
             object_schema(
-                "On a map; removals come before updates.", {}, **_ON_MAP, context=_CONTEXT
+                "An operation on a map. Removals are applied before updates.",
+                {},
+                **_ON_MAP,
+                context=_CONTEXT,
             ),
         ],
     },

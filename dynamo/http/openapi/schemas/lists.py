@@ -6,12 +6,14 @@ from typing import Final
 from dynamo.http.openapi.parts import TEXT, Json, array_schema, described_schema, schema_ref
 
 _PRIMARIES_FIELD_SCHEMA: Final = described_schema(
-    "Only stand-ins answered for some keys, which may be missing. Sent only then.", {"const": 0}
+    "Present only if no primary responded for some partitions, in which case keys may be missing.",
+    {"type": "integer", "enum": [0]},
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Names": described_schema(
-        "Names as text; bytes that are no UTF-8 are lone surrogates (U+DC80 to U+DCFF).",
+        "A list of names. Bytes that are not valid UTF-8 appear as lone surrogates"
+        " (U+DC80 to U+DCFF).",
         array_schema(TEXT),
     ),
     "KeyTotal": {
@@ -25,7 +27,10 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     },
     "KeyList": {
         "type": "object",
-        "description": "Keys of a bucket, in no order; an error instead if not all could be found.",
+        "description": (
+            "The keys in a bucket, in no particular order, or an error if the listing is"
+            " incomplete."
+        ),
         "properties": {
             "keys": schema_ref("Names"),
             "props": schema_ref("Properties"),
@@ -37,7 +42,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     },
     "BucketList": {
         "type": "object",
-        "description": "Buckets of a type; an error instead if not all could be found.",
+        "description": "The buckets of a type, or an error if the listing is incomplete.",
         "properties": {
             "buckets": schema_ref("Names"),
             "primaries": _PRIMARIES_FIELD_SCHEMA,
@@ -48,7 +53,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     },
     "QueryResults": {
         "type": "object",
-        "description": "Keys in the order of term and key; a full page has a continuation.",
+        "description": (
+            "The matching keys, sorted by term and key. A full page includes a continuation token."
+        ),
         "properties": {
             "keys": schema_ref("Names"),
             "results": array_schema({"type": "object", "additionalProperties": TEXT}),
@@ -57,8 +64,11 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "additionalProperties": False,
     },
     "ListError": described_schema(
-        "Why the list is not complete: `timeout`, `insufficient_vnodes_available`, or a sentence.",
+        "Why the listing is incomplete: `timeout`, `insufficient_vnodes_available`, or"
+        " another message.",
         TEXT,
     ),
-    "ListReason": described_schema("Which nodes could not read their disks, and why.", TEXT),
+    "ListReason": described_schema(
+        "The nodes that could not read their disks, and the reasons.", TEXT
+    ),
 }

@@ -16,62 +16,71 @@ from dynamo.http.openapi.parts import (
     object_schema,
 )
 
-_MS: Final = described_schema("Milliseconds since it began.", NUMBER)
+_MS: Final = described_schema("The elapsed time in milliseconds.", NUMBER)
 
 
 def _asked_nodes_schema(description: str) -> Json:
     """The schema of a receipt's list of the nodes that were asked."""
     of_a_node = object_schema(
-        "One node that was asked.",
+        "A node that was contacted.",
         {
             "node": NODE,
             "answer": described_schema(
-                "What came of it.", {"enum": [outcome.value for outcome in Outcome]}
+                "The outcome on this node.", {"enum": [outcome.value for outcome in Outcome]}
             ),
         },
-        stands_in_for=described_schema("The primary in whose place it was asked.", TEXT),
-        version=described_schema("What it holds: equal tags are equal versions.", TEXT),
-        reason=described_schema("Why it failed.", TEXT),
-        asked_ms=described_schema("When it was asked.", NUMBER),
+        stands_in_for=described_schema("The primary that this node stood in for.", TEXT),
+        version=described_schema(
+            "An identifier of the version on this node. Identical versions have the same"
+            " identifier.",
+            TEXT,
+        ),
+        reason=described_schema("The reason for the failure.", TEXT),
+        asked_ms=described_schema(
+            "When the node was contacted, in milliseconds since the start of the request.", NUMBER
+        ),
         ms=_MS,
     )
     return described_schema(description, array_schema(of_a_node))
 
 
 _ACCOUNT: Final = object_schema(
-    "The course of one read or write.",
-    {"coordinator": NODE, "replicas": _asked_nodes_schema("Who was asked, in that order.")},
-    version=described_schema("What was answered or stored: equal tags are equal versions.", TEXT),
+    "The trace of one read or write.",
+    {"coordinator": NODE, "replicas": _asked_nodes_schema("The contacted nodes, in order.")},
+    version=described_schema("An identifier of the version that was read or stored.", TEXT),
     met_ms=described_schema(
-        "When the quorum was met; without `trace` the answer would have gone out.", NUMBER
+        "The time until the quorum was met, which is when an untraced request would have returned.",
+        NUMBER,
     ),
     took_ms=_MS,
-    repairs=_asked_nodes_schema("Primaries that lacked something, and were sent it."),
-    hints=_asked_nodes_schema("Hints that the coordinator keeps itself."),
+    repairs=_asked_nodes_schema("The stale primaries that received a read repair."),
+    hints=_asked_nodes_schema("The hints that the coordinator stored locally."),
     forwarded_by=described_schema(
-        "The node that had the request, if another coordinated it.", TEXT
+        "The node that received the request, if it was forwarded to the coordinator.", TEXT
     ),
-    hop_ms=described_schema("Milliseconds that forwarding took.", NUMBER),
-    term=described_schema("That of the coordinator of an ordered write.", NUMBER),
+    hop_ms=described_schema("The latency added by forwarding, in milliseconds.", NUMBER),
+    term=described_schema("The coordinator's term, for an ordered write.", NUMBER),
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
     "SiblingTags": described_schema(
-        "The tag of each sibling, for `?vtag=`, one a line after `Siblings:`.",
+        "The line `Siblings:`, followed by one line with the `vtag` of each sibling.",
         {"type": "string", "pattern": "^Siblings:\n([0-9A-Za-z]+\n)*$"},
     ),
-    "Siblings": described_schema("One part for each sibling, with headers of its own.", TEXT),
+    "Siblings": described_schema(
+        "A multipart body with one part per sibling, each with its own headers.", TEXT
+    ),
     "Receipt": object_schema(
-        "What each replica answered; a delete without a context has a read and a write.",
+        "A request trace. A delete without a context includes both a read and a write.",
         {},
         read=_ACCOUNT,
         write=_ACCOUNT,
         stragglers=described_schema(
-            "Nodes that the request stopped waiting for.", array_schema(NODE)
+            "The nodes that the request stopped waiting for.", array_schema(NODE)
         ),
     ),
     "PreferenceList": object_schema(
-        "The nodes that are asked for a key now.",
+        "The nodes that currently serve a key.",
         {
             "preflist": array_schema(
                 object_schema(
@@ -79,7 +88,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
                     {
                         "partition": WHOLE,
                         "node": NODE,
-                        "primary": described_schema("Not a stand-in.", FLAG),
+                        "primary": described_schema(
+                            "Whether the node is a primary rather than a stand-in.", FLAG
+                        ),
                     },
                 )
             )

@@ -76,55 +76,70 @@ _LENIENT_BOOLEAN: Final[Json] = {
 }
 
 _USES: Final = {
-    "active": "Whether the bucket type can be used; types only.",
-    "allow_mult": "Whether concurrent values are kept and shown as siblings.",
-    "backend": "Kept and shown, without effect here.",
-    "basic_quorum": "Whether a read without `notfound_ok` gives up at a majority of not-founds.",
-    "big_vclock": "Kept and shown; contexts are not pruned here.",
-    "chash_keyfun": "Kept and shown; keys are placed by one hash here.",
-    "claimant": "The node through which the bucket type was made; types only.",
-    "compression": "Whether new values are stored compressed where that pays; true unless set.",
-    "consistent": "Whether reads and writes of a key are linearizable; set when the type is made.",
-    "datatype": "Set when the bucket type is created.",
-    "dvv_enabled": "Kept and shown; contexts are dotted version vectors always.",
-    "dw": "Replicas that must hold a write on disk.",
+    "active": "Whether the bucket type can be used. Applies only to types.",
+    "allow_mult": "Whether concurrent values are kept and returned as siblings.",
+    "backend": "Stored for compatibility with Riak. It has no effect.",
+    "basic_quorum": (
+        "With `notfound_ok` disabled, whether a read ends once a majority of replicas"
+        " reply 'not found'."
+    ),
+    "big_vclock": "Stored for compatibility with Riak. Contexts are never pruned.",
+    "chash_keyfun": ("Stored for compatibility with Riak. The hash function cannot be changed."),
+    "claimant": ("The node on which the bucket type was created. Applies only to types."),
+    "compression": ("Whether new values are compressed if that saves space. Enabled by default."),
+    "consistent": (
+        "Whether reads and writes are linearizable. It can be set only when the type is created."
+    ),
+    "datatype": ("The data type of all keys. It can be set only when the type is created."),
+    "dvv_enabled": ("Stored for compatibility with Riak. Dotted version vectors are always used."),
+    "dw": "The number of replicas that must commit a write to disk.",
     "eviction": "Which keys a node deletes when its disk is nearly full.",
-    "hll_precision": "A HyperLogLog takes 2 to this power of bytes; it can only be lowered.",
-    "last_write_wins": "Whether clocks decide between concurrent values, which loses some.",
-    "linearizable_reads": "Whether the reads of Redis clients go through the key's coordinator.",
-    "linkfun": "Kept and shown, without effect here.",
-    "n_val": "Replicas of each key.",
-    "node_confirms": "Distinct machines that must answer a read or hold a write.",
-    "notfound_ok": "Whether 'I hold nothing' is a good answer to a read.",
-    "old_vclock": "Kept and shown; contexts are not pruned here.",
-    "postcommit": "Kept and shown; hooks are not run here.",
-    "pr": "Primaries that must answer a read.",
-    "precommit": "Kept and shown; hooks are not run here.",
-    "pw": "Primaries that must hold a write.",
-    "r": "Replicas that must answer a read.",
-    "rw": "In place of `r` and `w` for a delete that gives neither, once somebody has set it.",
-    "sloppy_quorum": "Whether stand-ins take the place of primaries that cannot be reached.",
-    "small_vclock": "Kept and shown; contexts are not pruned here.",
-    "stat_tracked": "Kept and shown, without effect here.",
-    "sync_on_write": "Kept and shown; how writes reach the disk is a setting of the node.",
-    "ttl_jitter": "The share of `ttl_s` by which each value's time is drawn shorter or longer.",
-    "ttl_s": "How long values live whose write gives no `ttl_s`.",
-    "w": "Replicas that must hold a write.",
-    "write_once": "Acts as `last_write_wins`; set when the bucket type is created.",
-    "young_vclock": "Kept and shown; contexts are not pruned here.",
+    "hll_precision": (
+        "The base-2 logarithm of a HyperLogLog's size in bytes. It can only be lowered."
+    ),
+    "last_write_wins": (
+        "Whether timestamps decide between concurrent values. The other values are lost."
+    ),
+    "linearizable_reads": "Whether Redis reads are routed through the key's coordinator.",
+    "linkfun": "Stored for compatibility with Riak. It has no effect.",
+    "n_val": "The number of replicas of each key.",
+    "node_confirms": (
+        "The number of distinct machines that must respond to a read or store a write."
+    ),
+    "notfound_ok": ("Whether a replica's 'not found' reply counts towards the read quorum."),
+    "old_vclock": "Stored for compatibility with Riak. Contexts are never pruned.",
+    "postcommit": "Stored for compatibility with Riak. Commit hooks are not run.",
+    "pr": ("The number of primaries that must respond to a read. Stand-ins do not count."),
+    "precommit": "Stored for compatibility with Riak. Commit hooks are not run.",
+    "pw": ("The number of primaries that must store a write. Stand-ins do not count."),
+    "r": "The number of replicas that must respond to a read.",
+    "rw": ("If set explicitly, replaces `r` and `w` for deletes that specify neither."),
+    "sloppy_quorum": "Whether stand-ins (fallback nodes) replace unreachable primaries.",
+    "small_vclock": "Stored for compatibility with Riak. Contexts are never pruned.",
+    "stat_tracked": "Stored for compatibility with Riak. It has no effect.",
+    "sync_on_write": "Stored for compatibility with Riak. Durability is a node setting.",
+    "ttl_jitter": (
+        "The maximum fraction by which each value's TTL is randomly shortened or lengthened."
+    ),
+    "ttl_s": "The default TTL in seconds, for writes that do not specify `ttl_s`.",
+    "w": "The number of replicas that must store a write.",
+    "write_once": ("Behaves like `last_write_wins`. It can be set only when the type is created."),
+    "young_vclock": "Stored for compatibility with Riak. Contexts are never pruned.",
 }
 
 
 def _properties_schema() -> Json:
     shown: dict[str, object] = {
-        "name": described_schema("The bucket's name; not among the properties of a type.", TEXT)
+        "name": described_schema("The name of the bucket. Omitted for bucket types.", TEXT)
     }
     for name in sorted(known_property_names()):
         default = {"default": DEFAULTS[name]} if name in DEFAULTS else {}
         shown[name] = {**_SHOWN.get(name, {}), "description": _describe_property(name), **default}
     return {
         "type": "object",
-        "description": "All properties of a bucket or type; names not listed are kept and shown.",
+        "description": (
+            "All properties of a bucket or type. Unknown properties are stored and returned."
+        ),
         "properties": shown,
     }
 
@@ -138,30 +153,30 @@ def _changes_schema() -> Json:
     }
     return {
         "type": "object",
-        "description": "The properties to change; all others stay as they are.",
+        "description": "The properties to change. All others keep their values.",
         "properties": taken,
     }
 
 
 def _describe_property(name: str) -> str:
     checked = name in _SHOWN
-    return f"{_USES[name]} Takes {describe_allowed_values(name)}." if checked else _USES[name]
+    return f"{_USES[name]} Must be {describe_allowed_values(name)}." if checked else _USES[name]
 
 
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Properties": _properties_schema(),
     "ShownProperties": object_schema(
-        "What GET of properties shows.", {"props": schema_ref("Properties")}
+        "The response to a request for properties.", {"props": schema_ref("Properties")}
     ),
     "PropertyChanges": _changes_schema(),
     "ChangedProperties": {
         "type": "object",
-        "description": "What PUT of properties takes.",
+        "description": "A request to change properties.",
         "properties": {"props": schema_ref("PropertyChanges")},
         "required": ["props"],
     },
     "Reasons": described_schema(
-        "Why properties are refused, by name; or one word about the type.",
-        {"anyOf": [map_schema(TEXT, "Property to reason."), TEXT]},
+        "The error for each rejected property, or a single error code for the bucket type.",
+        {"anyOf": [map_schema(TEXT, "The error for each property."), TEXT]},
     ),
 }

@@ -98,7 +98,8 @@ def schemas() -> Mapping[str, Json]:
     reports["TypeStatus"]["properties"]["props"] = schema_ref("Properties")
     each = {
         f"Each{name}": map_schema(
-            nullable_schema(schema_ref(name)), "Node to its answer; null if it gave none."
+            nullable_schema(schema_ref(name)),
+            "The report of each node, or null if the node did not respond.",
         )
         for name in ("Stats", "Hints", "Tombstones", "Gossip")
     }

@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.http.openapi.parts import TEXT, Json, array_schema, described_schema, map_schema
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Resources": map_schema(TEXT, "Resource to path."),
+    "Resources": map_schema(TEXT, "The path of each resource."),
     "Stats": map_schema(
         {
             "anyOf": [
@@ -14,7 +14,8 @@ SCHEMAS: Final[Mapping[str, Json]] = {
                 array_schema({"type": ["string", "object"]}),
             ]
         },
-        "Metric to value: times in microseconds, `_total` since start, others of the last minute.",
+        "The value of each metric. Times are in microseconds. Metrics that end in"
+        " `_total` count since startup, and the others cover the last minute.",
     ),
-    "Description": described_schema("This description.", {"type": "object"}),
+    "Description": described_schema("An OpenAPI document.", {"type": "object"}),
 }
