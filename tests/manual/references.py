@@ -19,6 +19,7 @@ from dynamo.cli import _HELP_SECTIONS, main
 from dynamo.credentials import read_login_file
 from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
+from tests.manual.http_reference import http_reference_page, openapi_file
 from tests.support.processes import free_base_port
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -281,7 +282,12 @@ def metrics_page(scraped):
     )
 
 
-PAGES = {"reference/commands.md": commands_page, "reference/settings.md": settings_page}
+PAGES = {
+    "reference/http-api.md": http_reference_page,
+    "reference/openapi.json": openapi_file,
+    "reference/commands.md": commands_page,
+    "reference/settings.md": settings_page,
+}
 
 if __name__ == "__main__":
     for name, make in PAGES.items():
