@@ -34,7 +34,7 @@ _CHOICES: Final = {
     if isinstance(schema := PARAMETERS[name]["schema"], dict) and "enum" in schema
 }
 _SELECTORS: Final = ("vtag", "member", "prefix")
-"""Query parameters that select a part of the data. A DELETE would remove all of it."""
+"""Query parameters that select a part of the data. A delete would remove all of it."""
 
 _RIAK_ONLY: Final = {"asis": "false", "sync_on_write": "backend"}
 """Parameters that are validated for Riak's clients, with the only value that applies here."""
@@ -64,10 +64,11 @@ class Findings(NamedTuple):
 
 
 class InputChecker:
-    """Checks requests against the method and the declared parameters of a route."""
+    """Checks requests against a route's method and parameters. `deletes` is `HttpRoute.deletes`."""
 
-    def __init__(self, method: str, declared: tuple[str, ...]) -> None:
+    def __init__(self, method: str, declared: tuple[str, ...], *, deletes: bool) -> None:
         self._method = method
+        self._deletes = deletes
         self._parameters = _QUERY_PARAMETERS.intersection(declared)
         self._headers = {_family_of(name.lower()) for name in declared} | {_CLIENT_ID}
         self._unused_varying = tuple(name for name in _VARYING if name not in self._headers)
@@ -81,7 +82,7 @@ class InputChecker:
                 warnings += (_ignored_header(name),)
         if query:
             find = _check_query if len(query) > _CACHED_CHARS_MAX else _check_query_cached
-            found = find(query, self._method, self._parameters)
+            found = find(query, self._deletes, self._parameters)
             warnings, rejection = warnings + found.warnings, rejection or found.rejection
         request.warnings = warnings
         return rejection
@@ -142,12 +143,12 @@ def _header_value_warnings(headers: Headers, used: Headers, *, is_write: bool) -
 # -- query parameters ----------------------------------------------------------------------------
 
 
-def _check_query(query: str, method: str, declared: frozenset[str]) -> Findings:
+def _check_query(query: str, deletes: bool, declared: frozenset[str]) -> Findings:
     given = parse_query(query)
-    if method == "DELETE" and (selectors := [name for name in _SELECTORS if name in given]):
+    if deletes and (selectors := [name for name in _SELECTORS if name in given]):
         return Findings(
             (),
-            f"DELETE does not support {selectors[0]}, because it cannot remove only a part of the"
+            f"a delete does not support {selectors[0]}, because it cannot remove only a part of the"
             " data: write the value that should remain instead",
         )
     unused = [name[:NAME_CHARS_MAX] for name in given if name and name not in declared]

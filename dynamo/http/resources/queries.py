@@ -99,7 +99,8 @@ class QueryHandlers:
         regex = given.get("term_regex")
         pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
         pages = self._api.queries.find_rows(bucket, asked, _timeout_s(given), wanted, pattern)
-        if with_terms and (not target.last or asked.field == KEYS):
+        with_terms = with_terms and asked.field != KEYS  # there, each key is its own term
+        if with_terms and not target.last:
             with_terms = False
             request.warnings += (ignored_parameter("return_terms", "except on a range of terms"),)
         results = _ResultRenderer(asked, wanted, with_terms=with_terms)

@@ -236,7 +236,10 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
             method="POST",
             path=f"{path}/delete",
             name=f"delete{style}ObjectByPost",
-            description="Delete an object with POST: as DELETE, but proxies do not resend it.",
+            description=(
+                "Delete an object with POST. This is equivalent to DELETE, but proxies do not"
+                " retry it by default."
+            ),
         )
 
 

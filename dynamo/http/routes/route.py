@@ -81,6 +81,11 @@ class HttpRoute:
     no_store: bool = False
 
     @property
+    def deletes(self) -> bool:
+        """Whether the route is a DELETE, or a POST that stands for one."""
+        return self.method == "DELETE" or self.path.endswith("/delete")
+
+    @property
     def cache_line(self) -> str:
         """The `Cache-Control` header line of the route's responses.
 

@@ -93,6 +93,12 @@ async def test_if_match_accepts_an_unquoted_etag(talk):
     assert [(await talk.put(K, If_Match=tag)).status for _ in range(2)] == [204, 412]
 
 
+async def test_return_terms_gets_a_warning_only_if_terms_are_missing(talk):
+    for path, warns in (("$key/a/b", False), ("f_bin/a/a", False), ("f_bin/a", True)):
+        response = await talk.get(f"/buckets/b/index/{path}?return_terms=true")
+        assert ("x-dynamo-warning" in response.headers) == warns, path
+
+
 async def test_prefix_lists_keys_without_the_keys_parameter(talk):
     for key in ("ab", "cd"):
         await talk.put(f"/buckets/b/keys/{key}")

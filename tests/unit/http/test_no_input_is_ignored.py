@@ -94,7 +94,7 @@ async def test_undeclared_input_is_named_in_an_error_or_a_warning(admin_client):
         path = route.path.replace("{", "").replace("}", "")
         names = [name for name in UNDECLARED if name not in route.parameters]
         restricting = [*PRECONDITIONS] if route.method in WRITING else []
-        if route.method == "DELETE":
+        if route.name.startswith(("delete", "remove", "reset")):
             restricting += ["vtag", "member", "prefix"]
         for name in set(restricting).intersection(names):
             response = await send(admin_client, route.method, path, {name: PROBES[name]}, ADMIN)
