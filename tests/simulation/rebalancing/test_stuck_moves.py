@@ -13,6 +13,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
+from dynamo.node.streaming.partition_copier import PartitionCopier
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
@@ -203,11 +204,16 @@ def test_refill_restores_all_keys_if_n_val_is_lowered_meanwhile():
 
 
 @pytest.mark.slow
-def test_majority_writes_survive_two_node_losses_while_n_val_rises():
+def test_majority_writes_survive_two_node_losses_while_n_val_rises(monkeypatch):
+    copy = PartitionCopier.copy
+
+    async def copy_slowly(*args, **kwargs):  # as with a large data set
+        await asyncio.sleep(5)
+        return await copy(*args, **kwargs)
+
     async def scenario(world):
         await world.start_all()
-        for node in world.running_nodes():  # slow down copying, as with a large data set
-            node.maintenance.puller.pause = lambda *_: asyncio.sleep(5)
+        monkeypatch.setattr(PartitionCopier, "copy", copy_slowly)
         await set_n_val(world, 5)
         await until(
             lambda: all(n.ring.placement.resizing for n in world.running_nodes()), within_s=10
@@ -218,8 +224,8 @@ def test_majority_writes_survive_two_node_losses_while_n_val_rises():
         world.retire("n1")
         world.retire("n2")
         world.network.heal_all()
-        for node in world.running_nodes():
-            del node.maintenance.puller.pause
+        assert world.node("n4").ring.placement.resizing
+        monkeypatch.setattr(PartitionCopier, "copy", copy)
         await asyncio.sleep(2)
         await changed(world, MembershipChanges(dead=["n1", "n2"]), at="n4")
         await world.wait_until_healthy(within_s=60)
