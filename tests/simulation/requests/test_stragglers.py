@@ -8,8 +8,9 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import DeadlineExceeded
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.values import Value
+from dynamo.errors import DeadlineExceeded, StaleEpoch
 from dynamo.node.requests.tracing import Trace
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.copies import primaries
@@ -67,6 +68,35 @@ def test_write_that_needs_primaries_is_relayed_around_slow_links(quorum):
         state = await get(world, other, KEY, replace(READ, sloppy=False))
         assert world.loop.time() < began_s + 1.2
         assert (len(state), seen_in(state).values) == (2, {"old", "new"})
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_traced_write_counts_each_relayed_replica_once_after_a_placement_change(monkeypatch):
+    async def traced_write(node):
+        trace = Trace(node.stopwatch_s, node.stragglers)
+        quorum, value = replace(WRITE, sloppy=False), Value(body=b"new")
+        await node.coordinator.put(
+            KEY, value, None, quorum, Conflicts.SIBLINGS, timeout_s=5, trace=trace
+        )
+
+    async def scenario(world):
+        (first, second, third), _ = await start(world)
+        requests, answers = [], []
+        monkeypatch.setattr(Trace, "record_request", lambda *args: requests.append(args[1]))
+        monkeypatch.setattr(Trace, "record_answer", lambda *args: answers.append(args[1]))
+        # The second primary rejects the write after the relays to the third have been sent.
+        world.network.link(first, second).base_s = world.network.link(first, third).base_s = 0.4
+        world.machines[third].stall_s = lambda: 0.6
+        monkeypatch.setattr(world.node(second).replica, "put", reject_as_stale)
+        writing = asyncio.create_task(world.call(first, traced_write))
+        await asyncio.sleep(0.85)
+        writing.cancel()
+        await asyncio.sleep(2)
+        assert answers.count(third) == requests.count(third) > 0
+
+    def reject_as_stale(*_):
+        raise StaleEpoch("the placement has changed")
 
     in_world(1, OPTIONS, scenario)
 

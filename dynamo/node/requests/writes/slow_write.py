@@ -23,6 +23,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Set
 from copy import copy
 from functools import partial
+from itertools import chain
 from typing import Protocol
 
 from dynamo.core.cluster.ring import Route
@@ -155,6 +156,7 @@ class SlowPathWrite:
         self.began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
+        self._replied: set[NodeId] = set()
         self._trace_recorder = trace_recorder
         self._state = self._condition = b""
         # Whether the write is certainly stored nowhere: every failure so far was definite, and no
@@ -274,8 +276,8 @@ class SlowPathWrite:
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle a node's acknowledgement or error."""
-        if node in self._relays and node not in self._tally.awaited:
-            return  # it has already replied by another path
+        if node in self._replied:  # a relayed write can be answered by several paths
+            return
         if isinstance(reply, DynamoError):
             self._on_failure(node, reply)
         elif self._record_reply(node, reply):
@@ -284,6 +286,7 @@ class SlowPathWrite:
 
     def _record_reply(self, node: NodeId, reply: Done | DynamoError) -> bool:
         """Record a node's final reply. Returns False if this write has been restarted."""
+        self._replied.add(node)
         if self._trace_recorder is not None:
             self._trace_recorder.record_write_answer(node, reply)
         if not self._has_placement_changed:
@@ -363,11 +366,11 @@ class SlowPathWrite:
         if self._has_time:
             self._ask(node, self._waiting[node] or NodeId(""))
         else:
-            self._on_failure(node, error)
+            self.on_reply(node, error)
 
     def _resend_if_caught_up(self, node: NodeId, error: DynamoError) -> None:
         if self.done.done() or self._hooks.is_catching_up(node, self._key, error):
-            self._on_failure(node, error)
+            self.on_reply(node, error)
         else:
             self._resend(node, error)
 
@@ -470,7 +473,9 @@ class SlowPathWrite:
         if primary == ctx.me:
             return False
         used = self._relays.setdefault(primary, [])
-        relays = sorted(responsive - {ctx.me, *used})[: _RELAYS_MAX - len(used)]
+        candidates = responsive - {ctx.me, *used}
+        nodes = chain(self._preference.primaries, self._preference.stand_ins)
+        relays = [node for node in nodes if node in candidates][: _RELAYS_MAX - len(used)]
         request = RelayPut(self._key, self._state, primary, self.route.epoch)
         for relay in relays:
             used.append(relay)
