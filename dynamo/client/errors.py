@@ -23,7 +23,8 @@
             `-- NoAnswer      the endpoint did not answer at all
 
 `definite` means that the request had no effect and never will have. A failed read is always
-definite. A failed write is definite only if this is certain.
+definite. A failed write is definite only if this is certain. Even `Refused` is not definite if a
+proxy may have sent the request twice (docs/design/client.md).
 
 If several endpoints failed, the most informative error is raised, and the others are its notes
 (`__notes__`).

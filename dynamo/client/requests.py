@@ -55,7 +55,7 @@ class ClientRequest:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class EndpointAttempt:
     """One attempt to send a request to an endpoint.
 
@@ -63,12 +63,20 @@ class EndpointAttempt:
         dial_s: time limit for connecting.
         answer_s: time limit for the whole attempt.
         on_headers: called when the response headers arrive.
+        needs_new_connection: whether to bypass the pool, whose connections may be dead.
+        is_unsent: set by the transport until it obtains a connection for the attempt.
     """
 
     url: str
     dial_s: float
     answer_s: float
     on_headers: Callable[[], None] | None = None
+    needs_new_connection: bool = False
+    is_unsent: bool = False
+
+    def mark_sent(self) -> None:
+        """Record that the request is about to be written to a connection."""
+        self.is_unsent = False
 
 
 def checked_timeout_s(timeout_s: float, name: str = "timeout_s") -> float:

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 from dynamo.client.answers import HttpAnswer, expect_status
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.network.connections import Connections
+from dynamo.client.network.endpoint_log import describe_failure, log
 from dynamo.client.requests import checked_timeout_s
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError
@@ -67,6 +68,7 @@ class UpdateRetries:
                     " nothing. Try again, or give a larger retry_s."
                 )
                 raise result
+            log.debug("update lost to a concurrent write; reading the key again")
         return result
 
     async def write_at_most_once(
@@ -87,8 +89,11 @@ class UpdateRetries:
         except DynamoError as error:
             if error.definite:
                 raise
-            if may_resend and await may_resend() and (stored := await self._resend(send)):
-                return stored
+            if may_resend and await may_resend():
+                reason = describe_failure(error)
+                log.info("outcome of an update is unknown (%s); resending the same write", reason)
+                if stored := await self._resend(send):
+                    return stored
             error.add_note(_OUTCOME_UNKNOWN)
             raise
         return answer

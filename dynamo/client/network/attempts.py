@@ -1,13 +1,15 @@
 """The attempts of one request: which endpoints remain, and what each outcome says about them."""
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from dynamo.client.answers import HttpAnswer, has_reached_primary, was_carried_out
-from dynamo.client.errors import Lost, NoAnswer, Unreachable
+from dynamo.client.answers import GATEWAY_STATUSES, HttpAnswer, has_reached_primary, was_carried_out
+from dynamo.client.errors import Lost, NoAnswer, Unavailable, Unreachable
+from dynamo.client.network.endpoint_log import describe_failure
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import EndpointHealth
 from dynamo.client.network.latencies import Flight
@@ -27,7 +29,9 @@ class RequestAttempts(Generic[_T]):
         untried: the remaining endpoints, in order of preference.
         is_timed: whether response times are recorded.
         flights: the timed attempts in flight by endpoint, oldest first.
+        failures: the endpoint and the error of each failed attempt, oldest first.
         has_response: whether any node has responded, even with an error.
+        redialled: the endpoint that gets a second attempt, on a new connection.
     """
 
     request: ClientRequest
@@ -39,13 +43,14 @@ class RequestAttempts(Generic[_T]):
     health: EndpointHealth
     pinger: Pinger
     flights: dict[str, Flight] = field(default_factory=dict)
-    failures: dict[str, DynamoError] = field(default_factory=dict)
+    failures: list[tuple[str, DynamoError]] = field(default_factory=list)
     has_response: bool = False
+    redialled: str | None = None
 
     @property
     def may_continue(self) -> bool:
         """Whether another endpoint remains, and sending the request there is safe and useful."""
-        for error in self.failures.values():
+        for _, error in self.failures:
             is_safe = error.definite or self.request.may_be_repeated
             if not is_safe or isinstance(error, OutOfSpace) or _now_s() >= self.deadline_s:
                 return False
@@ -55,6 +60,10 @@ class RequestAttempts(Generic[_T]):
         """Remove the best endpoint from `untried`, and return it."""
         url = self.health.best_of(self.untried)
         self.untried.remove(url)
+        if self.failures:
+            failed, error = self.failures[-1]
+            message, reason = "request to %s failed (%s); retrying at %s", describe_failure(error)
+            self.endpoints.log.record(logging.INFO, _now_s(), message, failed, reason, url)
         return url
 
     async def prefer_responsive_endpoints(self) -> None:
@@ -72,22 +81,43 @@ class RequestAttempts(Generic[_T]):
             return error
         except DynamoError as error:
             has_failed = isinstance(error, Unreachable | Lost | DeadlineExceeded)
-            self.endpoints.record_outcome(url, _now_s(), answered=not has_failed)
+            self.endpoints.record_outcome(
+                url, _now_s(), answered=not has_failed, reason=describe_failure(error)
+            )
             self.has_response |= _is_from_node(error)
-            self.failures[url] = error
+            self.failures.append((url, error))
+            self._plan_redial()
             if not error.definite:
                 self._demote(url)
             return error
         self.endpoints.record_outcome(url, _now_s(), answered=True)
         self.has_response = True
         # A definite error counts against an endpoint only now that another one has done better.
-        for failed in self.failures:
-            self._demote(failed)
+        for failed, _ in self.failures:
+            if failed != url:
+                self._demote(failed)
         return response
 
     def most_informative_failure(self) -> DynamoError:
         """The error to raise, with the other failures as its notes."""
-        return _most_informative(list(self.failures.values()))
+        return _most_informative([error for _, error in self.failures])
+
+    def _plan_redial(self) -> None:
+        """If all endpoints have failed to respond, retry one of them, once.
+
+        Choose one that has recovered, or else one whose connection broke. That may be a load
+        balancer, which routes a new connection to another node.
+        """
+        if self.untried or self.redialled or self.has_response or not self.request.may_be_repeated:
+            return
+        broken = [url for url, e in self.failures if isinstance(e, Lost) or _is_gateway_error(e)]
+        if candidates := self._recovered_endpoints() or broken:
+            self.redialled = candidates[0]
+            self.untried.append(self.redialled)
+
+    def _recovered_endpoints(self) -> list[str]:
+        """The endpoints that failed for this request, but have responded since."""
+        return [url for url, _ in self.failures if not self.endpoints.has_failed(url)]
 
     def _demote(self, url: str) -> None:
         if self.request.encoded_key is not None:
@@ -99,11 +129,9 @@ class RequestAttempts(Generic[_T]):
         patience_s = patience_within(left_s)
         is_last_hope = not self.untried and not self.has_response
         if is_last_hope and not self.flights:
-            return await self._send(url, left_s, left_s)
+            return await self._send_to_last(self._new_attempt(url, left_s, left_s), patience_s)
         if not self.request.may_be_repeated:
-            if not await self.pinger.is_alive(urls, patience_s):
-                raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
-            return await self._send(url, patience_s, self.deadline_s - _now_s())
+            return await self._send_at_most_once(urls, patience_s)
         # Leave half of the time for other endpoints, since this one may respond to pings but hang
         # on requests.
         limit_s = left_s if is_last_hope else left_s / 2
@@ -112,18 +140,51 @@ class RequestAttempts(Generic[_T]):
                 async with self.pinger.while_alive(
                     urls, patience_s, lambda: self.has_response or not is_last_hope
                 ):
-                    return await self._send(url, limit_s, limit_s)
+                    return await self._send(self._new_attempt(url, limit_s, limit_s))
         raise NoAnswer(f"no answer from {url}", definite=self.request.is_read)
 
-    async def _send(self, url: str, dial_s: float, answer_s: float) -> _T:
+    async def _send_to_last(self, attempt: EndpointAttempt, patience_s: float) -> _T:
+        """Wait for the last endpoint, unless it fails a ping and an earlier one has recovered.
+
+        Healthy endpoints can miss a ping under load, which must not tie a read to a frozen node.
+        """
+        if not self.failures or self.redialled or not self.request.may_be_repeated:
+            return await self._send(attempt)
+
+        def has_alternative() -> bool:
+            self.pinger.ping_failed_endpoints()
+            return bool(self._recovered_endpoints())
+
+        with suppress(TimeoutError):
+            async with self.pinger.while_alive([attempt.url], patience_s, has_alternative):
+                return await self._send(attempt)
+        raise NoAnswer(f"no answer from {attempt.url}", definite=self.request.is_read)
+
+    async def _send_at_most_once(self, urls: Sequence[str], patience_s: float) -> _T:
+        """Send a write to `urls[0]`, unless it fails a ping before a connection is available."""
+        url = urls[0]
+        if await self.pinger.is_alive(urls, patience_s):
+            attempt = self._new_attempt(url, patience_s, self.deadline_s - _now_s())
+            with suppress(TimeoutError):
+                async with self.pinger.while_alive(urls, patience_s, lambda: attempt.is_unsent):
+                    return await self._send(attempt)
+            if not attempt.is_unsent:  # it got a connection just as it was being cancelled
+                raise NoAnswer(f"no answer from {url}", definite=False)
+        raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
+
+    def _new_attempt(self, url: str, dial_s: float, answer_s: float) -> EndpointAttempt:
+        return EndpointAttempt(
+            url=url, dial_s=dial_s, answer_s=answer_s, needs_new_connection=url == self.redialled
+        )
+
+    async def _send(self, attempt: EndpointAttempt) -> _T:
         if not self.is_timed:
-            return await self.ask(EndpointAttempt(url=url, dial_s=dial_s, answer_s=answer_s))
+            return await self.ask(attempt)
+        url = attempt.url
         tracker = self.health.reads if self.request.is_read else self.health.writes
         is_probe = self.health.demotions.is_demoted(url)
         flight = self.flights[url] = tracker.begin(url, is_suspect=not self.request.is_read)
-        attempt = EndpointAttempt(
-            url=url, dial_s=dial_s, answer_s=answer_s, on_headers=flight.mark_responding
-        )
+        attempt.on_headers = flight.mark_responding
         try:
             response = await self.ask(attempt)
         finally:
@@ -152,8 +213,12 @@ def _now_s() -> float:
 
 
 def _is_from_node(error: DynamoError) -> bool:
-    """Whether a node sent this error, as opposed to a network failure or timeout."""
-    return not isinstance(error, Unreachable | Lost | NoAnswer)
+    """Whether a node sent this error, as opposed to a proxy, a network failure or a timeout."""
+    return not isinstance(error, Unreachable | Lost | NoAnswer) and not _is_gateway_error(error)
+
+
+def _is_gateway_error(error: DynamoError) -> bool:
+    return isinstance(error, Unavailable) and error.status in GATEWAY_STATUSES
 
 
 def _most_informative(failures: Sequence[DynamoError]) -> DynamoError:

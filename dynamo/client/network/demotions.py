@@ -1,12 +1,15 @@
-"""Tracks the endpoints that respond to pings but serve requests slowly or not at all. No I/O.
+"""Tracks the endpoints that respond to pings but serve requests slowly or not at all.
 
 A demoted endpoint is tried after the others. Every `rest_s` it is probed with a duplicate of a
 read, and a prompt response restores it. A demotion that no probe confirms expires, so a client that
 only writes also returns to the endpoint.
 """
 
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+
+from dynamo.client.network.endpoint_log import EndpointLog
 
 _EXPIRY_RESTS = 2.5
 _RELAPSE_RESTS = 5
@@ -25,7 +28,8 @@ class _Demotion:
 class Demotions:
     """The current or most recent demotion of each endpoint."""
 
-    def __init__(self, rest_s: float, now_s: Callable[[], float]) -> None:
+    def __init__(self, rest_s: float, now_s: Callable[[], float], log: EndpointLog) -> None:
+        self._log = log
         self._rest_s = rest_s
         self._now_s = now_s
         self._by_url: dict[str, _Demotion] = {}
@@ -37,6 +41,8 @@ class Demotions:
     def demote(self, url: str) -> None:
         """Demote an endpoint, or extend its demotion."""
         now_s, rest_s = self._now_s(), self._rest_s
+        if not self.is_demoted(url):
+            self._log.record(logging.INFO, now_s, "%s is slow or failing, and is tried last", url)
         if last := self._by_url.get(url):
             if now_s < last.ends_at_s:
                 rest_s = last.rest_s
@@ -48,6 +54,7 @@ class Demotions:
         """End the endpoint's demotion, if it has one."""
         if self.is_demoted(url):
             self._by_url[url].ends_at_s = self._now_s()
+            self._log.record(logging.INFO, self._now_s(), "%s responds promptly again", url)
 
     def take_due_probes(self) -> list[str]:
         """Return the endpoints to probe now, and schedule their next probes."""

@@ -1,9 +1,11 @@
-"""Decides which endpoint to try next: round-robin, but those that failed come last. Pure."""
+"""Decides which endpoint to try next: round-robin, but those that failed come last."""
 
+import logging
 from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from dynamo.client.network.endpoint_log import EndpointLog
 from dynamo.errors import ConfigError
 
 SEEN_S = 0.4
@@ -31,6 +33,7 @@ class EndpointSelector:
     Attributes:
         urls: the endpoints, normalized.
         rest_s: the pause before an endpoint that failed is checked again.
+        log: records events at these endpoints.
     """
 
     def __init__(self, urls: Sequence[str], *, rest_s: float) -> None:
@@ -40,6 +43,7 @@ class EndpointSelector:
             raise ConfigError("no endpoint given")
         self.urls = tuple(normalize_origin(url) for url in urls)
         self.rest_s = rest_s
+        self.log = EndpointLog()
         self._observations: dict[str, _Observation] = {}
         self._rotation = 0
 
@@ -78,8 +82,15 @@ class EndpointSelector:
         seen = self._observations.get(url)
         return seen.answered if seen is not None and now_s - seen.at_s < SEEN_S else None
 
-    def record_outcome(self, url: str, now_s: float, *, answered: bool) -> None:
-        """Record whether an endpoint has answered."""
+    def record_outcome(
+        self, url: str, now_s: float, *, answered: bool, reason: str = "ping failed"
+    ) -> None:
+        """Record whether an endpoint has answered. `reason` describes a failure for the log."""
+        had_failed = self.has_failed(url)
+        if answered and had_failed:
+            self.log.record(logging.INFO, now_s, "%s is reachable again", url)
+        elif not answered and not had_failed:
+            self.log.record(logging.WARNING, now_s, "%s is unreachable: %s", url, reason)
         self._observations[url] = _Observation(answered, now_s)
 
     def _failed_at_s(self) -> dict[str, float]:

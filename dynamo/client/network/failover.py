@@ -2,7 +2,8 @@
 
 After a failure, a request goes to the next endpoint only if it may be repeated, like a read, or if
 it certainly had no effect. A write of unknown outcome may have been applied, and sending it again
-would create a concurrent write.
+would create a concurrent write. If no node responds, a repeatable request whose connection broke
+is sent once more, on a new connection.
 
 A single-key read does not wait for a failure. Once it is late, it is also sent to the next
 endpoint, and the first conclusive response wins. All other requests are in flight at no more than
@@ -165,7 +166,7 @@ class Failover:
                 self._watch_probe(url, running.pop(url))
         for url in self.health.demotions.take_due_probes():
             if url not in self._probes and not self._endpoints.has_failed(url):
-                duplicate = replace(attempts, untried=[], flights={}, failures={})
+                duplicate = replace(attempts, untried=[], flights={}, failures=[])
                 self._watch_probe(url, asyncio.create_task(duplicate.send_to(url)))
 
     def _watch_probe(self, url: str, probe: asyncio.Task[object]) -> None:

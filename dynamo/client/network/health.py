@@ -34,7 +34,7 @@ class EndpointHealth:
         self._hedge_budget = _HEDGE_BURST
         self.reads = LatencyTracker(self.hedge_s, self._clock.now_s)
         self.writes = LatencyTracker(self.hedge_s, self._clock.now_s)
-        self.demotions = Demotions(endpoints.rest_s, asyncio.get_running_loop().time)
+        self.demotions = Demotions(endpoints.rest_s, asyncio.get_running_loop().time, endpoints.log)
 
     def close(self) -> None:
         """Stop the clock."""

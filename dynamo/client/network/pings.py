@@ -51,7 +51,8 @@ class Pinger:
 
         async def watch() -> None:
             while True:
-                if may_give_up() and not await self.is_alive(urls, patience_s):
+                # Check twice, because the answer can change during the ping.
+                if may_give_up() and not await self.is_alive(urls, patience_s) and may_give_up():
                     limit.reschedule(self._now_s())
                     return
                 await asyncio.sleep(patience_s)

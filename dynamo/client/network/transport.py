@@ -17,6 +17,7 @@ from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
+from dynamo.client.network.pool import ReportingConnector, report_connection
 from dynamo.client.network.routing import ClientRouter
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeout_s
@@ -25,7 +26,8 @@ from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
 
 _ENDPOINT_CONNECTIONS_MAX = 100
-_CONNECTIONS_MAX = 2 * _ENDPOINT_CONNECTIONS_MAX  # a stalled endpoint cannot exhaust the pool
+"""The size of each endpoint's pool. There is no shared limit, which stalled nodes could exhaust."""
+
 _HEADER_BYTES_MAX = 2**20
 """The longest header line accepted.
 
@@ -65,9 +67,9 @@ class Transport:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
         tls = credentials.tls or True
-        connector = partial(aiohttp.TCPConnector, ssl=tls, resolver=ThreadedDnsResolver())
-        self._session = aiohttp.ClientSession(
-            connector=connector(limit=_CONNECTIONS_MAX, limit_per_host=_ENDPOINT_CONNECTIONS_MAX),
+        connector = partial(ReportingConnector, ssl=tls, resolver=ThreadedDnsResolver(), limit=0)
+        session = partial(
+            aiohttp.ClientSession,
             headers=credentials.headers,
             cookie_jar=aiohttp.DummyCookieJar(),
             # The application handles Content-Encoding: values are returned exactly as stored.
@@ -78,8 +80,11 @@ class Transport:
             max_headers=_HEADERS_MAX,
             middlewares=(_send_once,),
         )
+        pool = partial(connector, limit_per_host=_ENDPOINT_CONNECTIONS_MAX)
+        self._session = session(connector=pool())
+        self._retries = session(connector=pool(force_close=True))
         # Pings have their own unlimited pool, so that they never queue behind stalled requests.
-        self._pings = aiohttp.ClientSession(connector=connector(limit=0))
+        self._pings = aiohttp.ClientSession(connector=connector())
         self._failover = Failover(endpoints, self._answers_ping, hedge_s)
         may_use = credentials.is_safe_to_send_to if all_members else None
         self._router = ClientRouter(
@@ -92,7 +97,7 @@ class Transport:
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:  # closes all, also if the task is cancelled meanwhile
-            for part in (self._session, self._pings, self._failover, self._router):
+            for part in (self._session, self._retries, self._pings, self._failover, self._router):
                 stack.push_async_callback(part.close)
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
@@ -114,7 +119,7 @@ class Transport:
         return await self._failover.send_with_failover(request, deadline_s, ask, primaries)
 
     async def _send_and_read(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
-        with _translate_errors(request, attempt.url):
+        with _translate_errors(request, attempt):
             async with asyncio.timeout(attempt.answer_s):
                 response = await self._open(request, attempt)
                 if attempt.on_headers is not None:
@@ -143,18 +148,20 @@ class Transport:
         """
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
 
-        async def opened(attempt: EndpointAttempt) -> aiohttp.ClientResponse:
-            with _translate_errors(request, attempt.url):
+        async def opened(
+            attempt: EndpointAttempt,
+        ) -> tuple[aiohttp.ClientResponse, EndpointAttempt]:
+            with _translate_errors(request, attempt):
                 async with asyncio.timeout(attempt.answer_s):
                     response = await self._open(request, attempt)
                     if response.status != 200:
                         expect_status(await _read(request, response), 200, read=True)
-                    return response
+                    return response, attempt
 
-        response = await self._failover.send_with_failover(request, deadline_s, opened)
+        response, attempt = await self._failover.send_with_failover(request, deadline_s, opened)
         try:
             while True:
-                with _translate_errors(request, str(response.url.origin())):
+                with _translate_errors(request, attempt):
                     async with asyncio.timeout(deadline_s - self._now_s()):
                         chunk = await response.content.readany()
                 if not chunk:
@@ -175,21 +182,24 @@ class Transport:
         self, request: ClientRequest, attempt: EndpointAttempt
     ) -> aiohttp.ClientResponse:
         """Send the request and wait for the headers of the answer."""
-        if self._session.closed:
+        session = self._retries if attempt.needs_new_connection else self._session
+        if session.closed:
             raise Unreachable("the client was closed before the request was sent")
         server_ms = max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))
         query = query_text([*request.options, *_time_left(request), ("timeout", server_ms)])
         body: bytes | io.BytesIO | None = request.body
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:
             body = io.BytesIO(body)
-        return await self._session.request(
-            request.method,
-            URL(f"{attempt.url}{request.path}?{query}", encoded=True),
-            headers=request.headers,
-            data=body,
-            allow_redirects=False,
-            timeout=aiohttp.ClientTimeout(total=None, sock_connect=attempt.dial_s),
-        )
+        attempt.is_unsent = True
+        with report_connection(attempt.mark_sent):
+            return await session.request(
+                request.method,
+                URL(f"{attempt.url}{request.path}?{query}", encoded=True),
+                headers=request.headers,
+                data=body,
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=attempt.dial_s),
+            )
 
 
 def _time_left(request: ClientRequest) -> list[Option]:
@@ -223,9 +233,9 @@ async def _send_once(
 
 
 @contextmanager
-def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
+def _translate_errors(request: ClientRequest, attempt: EndpointAttempt) -> Iterator[None]:
     """Translate aiohttp's errors to those of this client."""
-    read = request.is_read
+    url, read = attempt.url, request.is_read
     try:
         yield
     except aiohttp.ClientConnectorCertificateError as error:
@@ -243,7 +253,8 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
     except aiohttp.ConnectionTimeoutError as error:
         raise Unreachable(f"cannot connect to {url} in time") from error
     except TimeoutError as error:
-        raise NoAnswer(f"no answer from {url} in time", definite=read) from error
+        definite = read or attempt.is_unsent
+        raise NoAnswer(f"no answer from {url} in time", definite=definite) from error
     except aiohttp.ClientResponseError as error:
         # Raise `from None`: aiohttp's error has the request headers in its repr, with the password.
         message = (
@@ -251,7 +262,8 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
         )
         raise BadAnswer(f"{message} ({error.message})", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:
-        raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
+        definite = read or attempt.is_unsent
+        raise Lost(f"the connection to {url} ended: {error}", definite=definite) from error
 
 
 async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> HttpAnswer:

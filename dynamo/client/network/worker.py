@@ -33,6 +33,9 @@ def new_fork_safe_loop() -> asyncio.AbstractEventLoop:
     """An event loop that a fork does not disturb."""
     # Uses poll, not epoll: a forked child shares the epoll instance with its parent, and would
     # unregister the parent's sockets when it frees its own copies.
+    # Windows has neither poll nor fork. Its default loop is not limited to select's 512 sockets.
+    if not hasattr(selectors, "PollSelector"):
+        return asyncio.new_event_loop()
     return asyncio.SelectorEventLoop(selectors.PollSelector())
 
 

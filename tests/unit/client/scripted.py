@@ -24,7 +24,7 @@ class Node:
     """
 
     def __init__(self, script: Sequence[Answers]) -> None:
-        self._is_deaf = script[0] is is_silent
+        self.is_deaf = script[0] is is_silent
         self.requests: list[web.Request] = []
         self.bodies: list[bytes] = []
         self._script = list(script)
@@ -41,7 +41,7 @@ class Node:
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
         if request.path == "/ping" and "timeout" not in request.query:
-            return await is_silent(request) if self._is_deaf else web.Response()
+            return await is_silent(request) if self.is_deaf else web.Response()
         self.requests.append(request)
         self.bodies.append(await request.read())
         answer = self._script.pop(0) if len(self._script) > 1 else self._script[0]

@@ -287,7 +287,7 @@ async def test_a_failed_condition_has_a_status_of_its_own(
 @pytest.mark.parametrize("action", ["ignore", "error"])
 async def test_warning_header_is_printed_regardless_of_python_warning_filters(node, action):
     warnings.simplefilter(action, UserWarning)
-    node.says("PUT /buckets/b/keys/k", status=204, headers={"X-Dynamo-Warning": "ignored: x"})
+    node.says("POST /buckets/b/keys/k", status=204, headers={"X-Dynamo-Warning": "ignored: x"})
     result = await run(node, "put", "b", "k", "v")
     assert (result.exit_code, result.stdout, result.stderr) == (0, "", "Warning: ignored: x\n")
 

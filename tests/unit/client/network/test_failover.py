@@ -89,6 +89,17 @@ def test_silent_endpoints_cost_a_request_less_than_a_second(
     simulate(main)
 
 
+def test_read_at_a_frozen_last_endpoint_returns_to_one_that_has_recovered() -> None:
+    async def main(loop: VirtualLoop) -> None:
+        overloaded = Node(silent=True)
+        loop.call_later(1.5, setattr, overloaded, "silent", False)
+        url, took_s = await cluster(overloaded, Node(silent=True)).ask(READ)
+        assert url == "http://n1:1"
+        assert took_s < 5
+
+    simulate(main)
+
+
 def test_a_silent_endpoint_is_looked_at_in_the_background() -> None:
     async def main(loop: VirtualLoop) -> None:
         deaf = Node(silent=True)

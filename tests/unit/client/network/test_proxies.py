@@ -1,10 +1,12 @@
 """The client behind a proxy, which may resend requests and report errors of its own."""
 
+import asyncio
+
 import pytest
 
-from dynamo import Client
+from dynamo import Client, DynamoError
 from dynamo.client.errors import ConditionFailed, Refused, Unavailable
-from tests.unit.client.scripted import CONTEXT, STORED, node, says
+from tests.unit.client.scripted import CONTEXT, STORED, hangs_up, node, says, shows
 
 UNKNOWN_PATH = says(404, b"<html>", Content_Type="text/html")
 KEY = "/buckets/b/keys/k"
@@ -61,3 +63,21 @@ async def test_gateway_error_leaves_a_write_unknown_and_is_not_retried(status):
         with pytest.raises(Unavailable) as failed:
             await client.bucket("b").put("k", b"v", if_match="a1")
     assert (failed.value.definite, len(one.requests + two.requests)) == (False, 1)
+
+
+@pytest.mark.parametrize("failure", [hangs_up, says(502)], ids=["dropped", "502"])
+async def test_read_at_a_single_endpoint_is_retried_once_on_a_new_connection(failure):
+    async with node(shows(), failure, shows(), failure) as one, Client([one.url]) as client:
+        await asyncio.gather(client.bucket("b").get("k"), client.bucket("b").get("k"))
+        assert one.requests[2].headers["Connection"] == "close"
+        with pytest.raises(DynamoError):
+            await client.bucket("b").get("k")
+    assert len(one.requests) == 5
+
+
+async def test_retry_of_an_idempotent_write_does_not_hide_its_unknown_outcome():
+    refusal = says(503, X_Dynamo_Definite="true")
+    async with node(hangs_up, refusal) as one, Client([one.url]) as client:
+        with pytest.raises(DynamoError) as failed:
+            await client.bucket("b").touch("k", ttl_s=1)
+    assert (failed.value.definite, len(one.requests)) == (False, 2)

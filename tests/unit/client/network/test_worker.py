@@ -143,3 +143,14 @@ async def test_under_gevent_greenlets_wait_together_see_no_loop_and_leak_no_desc
     three_wait = asyncio.Event()
     async with node(once_three_wait) as one:
         assert await output_of(GEVENT, one) == (0, "")
+
+
+async def test_client_works_without_poll_as_on_windows(monkeypatch):
+    def put(url):
+        with SyncClient([url]) as client:
+            client.bucket("b").put("k", b"v")
+
+    monkeypatch.setattr(worker, "selectors", object())
+    async with node(STORED) as one:
+        await asyncio.to_thread(put, one.url)
+    assert one.bodies == [b"v"]
