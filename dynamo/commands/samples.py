@@ -48,10 +48,10 @@ def config(name: str) -> None:
     `cluster` is a settings file for `dynamo up`. `three-nodes/n1` to `three-nodes/n3` configure a
     three-node cluster.
 
-    The deployment files are `dynamo.service` (systemd), `haproxy.cfg`, `prometheus.yml`,
-    `alerts.yml`, `dashboard.json` (Grafana), `dump.sh` (cron), `kubernetes.yaml`, `Containerfile`
-    and its `constraints.txt`, and `compose/compose.yaml`. To generate files that contain the
-    addresses of your machines, use `dynamo prepare`.
+    The deployment files are `dynamo.service` (systemd), `haproxy.cfg`, `nginx.conf`,
+    `prometheus.yml`, `alerts.yml`, `dashboard.json` (Grafana), `dump.sh` (cron), `kubernetes.yaml`,
+    `Containerfile` and its `constraints.txt`, and `compose/compose.yaml`. To generate files that
+    contain the addresses of your machines, use `dynamo prepare`.
     """
     file = f"{name}.toml" if name in NAMES else _SHORT.get(name, name)
     click.echo(read_sample(file).encode(), nl=False)

@@ -1,0 +1,90 @@
+"""Runs nginx and HAProxy with the shipped configuration files, in front of local ports."""
+
+import asyncio
+import os
+import re
+import shutil
+import subprocess
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+from dynamo import Client, DynamoError
+from dynamo.commands.samples import read_sample
+from tests.support.processes import START_S_MAX, eventually, free_base_port
+
+MANUAL = Path(__file__).parents[2] / "docs/operate/deployment.md"
+
+_NGINX_DEFAULTS = """
+upstream dynamo {
+    server 10.0.0.1:8098 fail_timeout=1s;
+    server 10.0.0.2:8098 fail_timeout=1s;
+    server 10.0.0.3:8098 fail_timeout=1s;
+}
+server {
+    listen 8080;
+    location / { proxy_pass http://dynamo; proxy_set_header Host $http_host; }
+}
+"""
+
+
+def _nginx(text, home, port):
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    paths = "".join(f"{kind}_temp_path temp;" for kind in kinds)
+    text = text.replace("listen 8080", f"listen 127.0.0.1:{port}")
+    main = "daemon off; master_process off; pid pid; events {}"
+    text = f"{main} http {{ access_log off; {paths}\n{text} }}"
+    return text, ("nginx", "-p", home, "-e", "stderr", "-c")
+
+
+def _haproxy(_home, port, *, is_http):
+    text = re.sub(r"    (user|group) haproxy\n| port 8098", "", read_sample("haproxy.cfg"))
+    text = re.sub(r"listen redis\n.*?\n\n", "", text, flags=re.DOTALL)
+    text = text.replace("bind :8098", f"bind 127.0.0.1:{port}")
+    text = text.replace("global\n", "global\n    maxconn 200\n    nbthread 1\n")
+    # A busy machine must not fail the health checks.
+    text = text.replace("defaults\n", "defaults\n    timeout check 30s\n")
+    if is_http:
+        tuning = "\n    ".join(re.findall(r"`(tune\.\S+ \d+)`", MANUAL.read_text()))
+        text = text.replace("global\n", f"global\n    {tuning}\n")
+        text = text.replace("listen http\n", "listen http\n    mode http\n")
+    return text, ("haproxy", "-db", "-f")
+
+
+PROXIES = {
+    "nginx": partial(_nginx, read_sample("nginx.conf")),
+    "haproxy-tcp": partial(_haproxy, is_http=False),
+    "haproxy-http": partial(_haproxy, is_http=True),
+    "nginx-defaults": partial(_nginx, _NGINX_DEFAULTS),
+}
+"""The last one is not recommended by the manual: it resends PUT and DELETE, and drops headers."""
+
+
+async def _responds(url):
+    try:
+        async with Client([url]) as client:
+            await client.stats()
+    except DynamoError:
+        return False
+    return True
+
+
+@asynccontextmanager
+async def running_proxy(name, home, node_urls):
+    """Run one of `PROXIES` in front of three nodes, and yield its URL."""
+    port = free_base_port(1)
+    text, (program, *options) = PROXIES[name](home, port)
+    for number, url in enumerate(node_urls, start=1):
+        text = text.replace(f"10.0.0.{number}:8098", url.removeprefix("http://"))
+    (config := home / f"{name}.conf").write_text(text)
+    path = shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin")
+    assert path, f"{program} is not installed: apt-get install {program}"
+    process = await asyncio.create_subprocess_exec(path, *options, config, stdin=subprocess.DEVNULL)
+    try:
+        url = f"http://127.0.0.1:{port}"
+        await eventually(partial(_responds, url), within_s=START_S_MAX, what=f"{name} responds")
+        yield url
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.wait()
