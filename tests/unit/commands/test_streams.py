@@ -63,7 +63,7 @@ async def test_text_is_escaped_if_the_output_encoding_cannot_represent_it(node):
 
 
 async def test_put_reads_non_blocking_input_to_its_end(node):
-    node.says("PUT /buckets/b/keys/k", status=204)
+    node.says("POST /buckets/b/keys/k", status=204)
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     with os.fdopen(reading, "rb") as source, os.fdopen(writing, "wb", buffering=0) as sink:
