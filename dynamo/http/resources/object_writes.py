@@ -57,6 +57,10 @@ from dynamo.http.warning_texts import ignored_parameter
 
 _ABSENT = ResourceState(exists=False, tag="", modified_at_ms=0)
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
+_DELETE_WITH_BODY = (
+    "a POST to /delete deletes the key, and must not have a body: to store a value under a key that"
+    " contains a slash, encode the slash as %2F\n"
+)
 _TOUCH_WITH_CONTEXT = (
     "in a consistent bucket a context is a condition, and a touch takes none:"
     " leave it out, or PUT the value with the context and a ttl_s\n"
@@ -202,7 +206,10 @@ class ObjectWriteHandlers:
     async def delete(
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
-        """DELETE of an object."""
+        """DELETE of an object, or POST to its path `delete`."""
+        has_body = request.content_length or "Transfer-Encoding" in request.headers
+        if has_body and request.method == "POST":
+            return text_reply(400, _DELETE_WITH_BODY)
         context = _context_for(request, target)
         api = self._api
         properties = api.buckets.properties(target.bucket_type, target.bucket)

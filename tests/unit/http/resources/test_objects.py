@@ -683,3 +683,9 @@ async def test_post_to_the_delete_path_deletes_and_honours_conditions(talk):
     assert (await talk.ask("POST", f"{K}/delete", {"If-Match": '"other"'}, b"")).status == 412
     assert (await talk.ask("POST", f"{K}/delete", {"If-Match": etag}, b"")).status == 204
     assert (await talk.ask("GET", K)).status == 404
+
+
+async def test_value_posted_to_the_delete_path_is_rejected(talk):
+    await talk.put(K, b"v")
+    assert (await talk.ask("POST", f"{K}/delete", PLAIN, b"meant for another key")).status == 400
+    assert (await talk.ask("GET", K)).status == 200
