@@ -14,6 +14,9 @@ from dynamo.errors import BadRequest
 
 _Entries = tuple[tuple[str, str], ...]
 
+_GZIP_NAMES = ("gzip", "x-gzip")
+_GZIP_MAGIC = b"\x1f\x8b"
+
 
 class Inheritance(Generic[T]):
     """What an updated value inherits from the siblings that it replaces.
@@ -76,6 +79,8 @@ class Inheritance(Generic[T]):
         if self._codec is not NO_CODEC and (not self._is_custom or "utf-8" in value.content_type):
             content_type = _as_utf8(content_type)
         encoding = value.content_encoding or stored.content_encoding
+        if encoding.lower() in _GZIP_NAMES and not value.body.startswith(_GZIP_MAGIC):
+            encoding = value.content_encoding  # the application has decompressed the body
         return replace(value, content_type=content_type, content_encoding=encoding)
 
 

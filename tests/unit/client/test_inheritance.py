@@ -1,5 +1,6 @@
 """`update` preserves whatever its function did not change."""
 
+import gzip
 import json
 from dataclasses import replace
 
@@ -47,6 +48,13 @@ def test_charset_describes_the_new_body():
     stored = Value(body=b"\xe9", content_type="text/html; charset=latin-1")
     assert updated(TEXT, "é", stored).content_type == "text/html; charset=utf-8"
     assert updated(NO_CODEC, b"\xe8", stored).content_type == stored.content_type
+
+
+@pytest.mark.parametrize("encoding", ["gzip", "X-GZIP"])
+def test_gzip_encoding_is_kept_only_for_a_compressed_body(encoding):
+    stored = Value(body=gzip.compress(b"a"), content_encoding=encoding)
+    assert updated(NO_CODEC, gzip.compress(b"ab"), stored).content_encoding == encoding
+    assert updated(NO_CODEC, b"ab", stored).content_encoding == ""
 
 
 def test_newest_sibling_wins_only_where_siblings_differ():
