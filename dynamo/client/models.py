@@ -3,6 +3,7 @@
 pydantic is imported only for a class that was defined with it, so it is not a dependency.
 """
 
+import json
 import re
 from dataclasses import dataclass, is_dataclass
 from functools import lru_cache
@@ -52,6 +53,8 @@ class ModelFormat:
             raise TypeError(f"expected {self.model.__name__}, got {type(instance).__name__}")
         if not _uses_pydantic(self.model):
             value = Value(body=msgspec.json.encode(instance), content_type="application/json")
+            if b"null" in value.body:
+                _require_finite_numbers(instance)
             self.decode(value)
             return value
         # Use the instance's own class, because pydantic would omit the fields of a subclass.
@@ -94,10 +97,27 @@ class ModelFormat:
                     )
 
 
+def json_with_computed_fields(instance: object) -> bytes:
+    """Serialize a pydantic instance with its computed fields. Other instances give `{}`."""
+    own_class: type = type(instance)
+    if not _uses_pydantic(own_class):
+        return b"{}"
+    return bytes(_validator(own_class).dump_json(instance, by_alias=True))
+
+
 def field_path(steps: tuple[str | int, ...]) -> str:
     """Format the location of a nested field, such as `lines[0].price`."""
     parts = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps)
     return "".join(parts).removeprefix(".")
+
+
+def _require_finite_numbers(instance: object) -> None:
+    """Raise `ValueError` for NaN and infinity, which msgspec would silently write as null."""
+    document = msgspec.to_builtins(instance, str_keys=True, enc_hook=lambda _raw: None)
+    try:
+        json.dumps(document, allow_nan=False)
+    except ValueError as error:
+        raise ValueError("JSON cannot represent NaN or infinity; use None instead") from error
 
 
 def _uses_pydantic(model: type) -> bool:

@@ -9,15 +9,18 @@ If it is unclear where an unknown field belongs in the updated document, the upd
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
+from functools import reduce
+from operator import getitem
 from typing import Any
 
 import msgspec
 
 from dynamo.client.codecs import Codec, T, decode_with, encode_with
 from dynamo.client.errors import Undecodable
-from dynamo.client.models import field_path
+from dynamo.client.models import field_path, json_with_computed_fields
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -49,11 +52,11 @@ def with_unknown_fields(updated: Value, siblings: Sequence[Value], codec: Codec[
                 raise _cannot_preserve(path, "it differs between siblings")
     if not unknown:
         return updated
-    for (*parents, name), content in unknown.items():
-        parent = document
-        for step in parents:
-            parent = parent[step]
-        parent[name] = content
+    computed = _parse(json_with_computed_fields(decode_with(updated, codec)))
+    for path in unknown:
+        with suppress(LookupError, TypeError):  # the stored copy of a computed field is outdated
+            unknown[path] = reduce(getitem, path, computed)
+        reduce(getitem, path[:-1], document)[path[-1]] = unknown[path]
     merged = replace(updated, body=_serialize(document))
     try:
         is_harmless = _normalized(merged, codec) == _normalized(updated, codec)

@@ -173,3 +173,28 @@ def test_update_fails_if_the_class_reorders_items_with_undeclared_fields():
 
     with pytest.raises(BadRequest, match="reorders"):
         updated(Sorted, id, {"lines": [{"price": 2, "tax": 5}, {"price": 1}]})
+
+
+@pytest.mark.parametrize("number", [float("inf"), float("nan")])
+def test_non_finite_float_is_not_stored_as_null(number):
+    @dataclass
+    class Reading:
+        limit: float | None
+
+    codec = codec_for(Reading)
+    assert encode_with(Reading(None), codec).body == b'{"limit":null}'
+    with pytest.raises(BadRequest, match="NaN"):
+        encode_with(Reading(number), codec)
+
+
+def test_stored_computed_field_is_recomputed():
+    class Basket(pydantic.BaseModel):
+        count: int
+
+        @pydantic.computed_field
+        def total(self) -> int:
+            return self.count * 10
+
+    stored = {"count": 1, "total": 10, "note": "gift"}
+    written = updated(Basket, lambda basket: setattr(basket, "count", 2), stored)
+    assert written == {"count": 2, "total": 20, "note": "gift"}
