@@ -22,10 +22,10 @@ def unwrap_properties(given: Mapping[str, Json]) -> JsonObject:
             if len(properties) > 1:
                 raise ValueError('put every property inside "props", or omit "props"')
             properties = dict(wrapped)
-        json.dumps(properties)
+        as_stored: JsonObject = json.loads(json.dumps(properties))  # a tuple becomes a list
     except (TypeError, ValueError, RecursionError) as error:
         raise BadRequest(f'properties must be a dict such as {{"n_val": 3}}: {error}') from error
-    return properties
+    return as_stored
 
 
 async def put_properties(

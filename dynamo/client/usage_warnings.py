@@ -17,7 +17,7 @@ UNREPLACED: Final = "the write is stored, but is concurrent with any older value
 
 _BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")
 _IGNORED_PROPERTY: Final = re.compile(r"ignored-property: (\S*)")
-_IGNORED_TIMEOUT: Final = "ignored-parameter: timeout "
+_IGNORED_TIMEOUT: Final = ("ignored-parameter: timeout ", "unknown-parameter: timeout ")
 
 
 class UsageWarning(UserWarning):

@@ -131,3 +131,11 @@ def test_conditional_writes_warn_only_if_the_cluster_cannot_serialize_them(level
 
     texts = run(program, level=level)
     assert ["dynamo cluster upgrade" in text for text in texts] == [True] * expected
+
+
+def test_properties_are_compared_as_json():
+    async def program(world):
+        await ensure("n1", {"owners": ("ann", "bob"), "limits": {1: 2}}, allow_unknown=True)
+        assert n_vals(world) == {3}
+
+    run(program)

@@ -109,3 +109,10 @@ async def test_the_wrong_kind_of_with_names_the_other_client():
     with pytest.raises(TypeError, match="use Client"):
         async with SyncClient([refusing_url()]):
             pass
+
+
+@pytest.mark.filterwarnings("error")
+async def test_old_node_causes_no_warning_about_the_timeout_that_the_client_adds():
+    warning = "unknown-parameter: timeout has no effect (did you mean timeout_s?)"
+    async with node(says(200, b"{}", X_Dynamo_Warning=warning)) as one, Client(one.url) as client:
+        assert await client.wait_for_hints(1)
