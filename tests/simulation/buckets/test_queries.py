@@ -152,6 +152,26 @@ def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_ag
     in_world(1, replace(UNREPAIRED, commit_s=(0.2, 0.2)), scenario)
 
 
+def test_index_build_finishes_soon_after_the_last_damaged_record_is_repaired():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 2
+        await world.start_all()
+        for name in world.names:
+            await install(world, name, LEVEL_MAX)
+        await store(world, "k", "ann", w=3)
+        stores = world.node("n1").stores
+        storage_key = stores.objects.storage_key(encode_key(key_of("k")))
+        world.corrupt("n1", Table.OBJECTS, storage_key, world.rng("rot"))
+        await upgrade(world)
+        await asyncio.sleep(10)
+        assert not stores.terms.is_complete
+        await store(world, "k", "ann", at="n2", w=3)
+        await until(lambda: stores.terms.is_complete, within_s=2)
+
+    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
+
+
 def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_short():
     async def slowly(it):
         await asyncio.sleep(5)

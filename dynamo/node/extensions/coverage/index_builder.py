@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import count
 from typing import Final
 
 from dynamo.core.encoding.codec import index_entries
@@ -32,6 +33,7 @@ PAGES_PER_S_MIN: Final = 50.0
 """The minimum rate of building the index, even on a busy node: queries fail until it is built."""
 
 RETRY_S: Final = 5.0
+_WARNING_INTERVAL_S: Final = 60
 
 
 class IndexBuilder(Part):
@@ -80,9 +82,7 @@ class IndexBuilder(Part):
             # An empty commit, to wait until all earlier changes are on disk.
             await await_commit(partial(self._terms.repair, ()))
             await self._index_all()
-            while self._objects.has_lost_records:  # the index terms of damaged records are unknown
-                log.warning("the index waits for damaged records to be replaced")
-                await asyncio.sleep(12 * RETRY_S)
+            await self._wait_for_repairs()
             await await_commit(self._terms.mark_complete)
         except DynamoError as error:
             log.warning("the index is not complete yet", extra={"reason": str(error)})
@@ -90,6 +90,15 @@ class IndexBuilder(Part):
         else:
             self._terms.is_complete = True
             self._due.clear()
+
+    async def _wait_for_repairs(self) -> None:
+        """Wait until no record is damaged, since the index terms of such a record are unknown."""
+        for waited_s in count():
+            if not self._objects.has_lost_records:
+                return
+            if waited_s % _WARNING_INTERVAL_S == 0:
+                log.warning("the index waits for damaged records to be replaced")
+            await asyncio.sleep(1)
 
     async def _index_all(self) -> None:
         start = b""
