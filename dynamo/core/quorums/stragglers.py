@@ -49,7 +49,7 @@ class Overdue:
     def for_request(self, asked_s: float) -> "Overdue":
         """The same evidence, for a request that the node has not answered since `asked_s`."""
         since_s = min(self.since_s, max(asked_s, self.excused_s))
-        return Overdue(since_s, self.probed_s, self.excused_s)
+        return Overdue(since_s, self.probed_s, self.excused_s, is_confirmed=self.is_confirmed)
 
     def excuse_until(self, until_s: float) -> None:
         """Disregard the time before `until_s`, in which no reply could have been received."""
@@ -110,11 +110,20 @@ class ProbeLog:
         self.overdue = {node: one for node, one in self.overdue.items() if one.failed_s >= before_s}
 
     def witnesses_against(self, overdue: Overdue, now_s: float, delay_s: float) -> set[NodeId]:
-        """The nodes whose recent replies show that `overdue` is not a cluster-wide delay."""
+        """The nodes whose recent replies show that `overdue` is not a cluster-wide delay.
+
+        Against a confirmed straggler, older replies count too, until their nodes become overdue.
+        Otherwise each step of a request could wait one more round trip for new witnesses.
+        """
         from_s, witnesses = overdue.comparable_from_s(delay_s), set()
         for node, replies in self._replies.items():
             sent_s, received_s = replies[-1]
-            if sent_s >= from_s and received_s > now_s - delay_s:
+            is_recent = received_s > now_s - delay_s
+            if overdue.is_confirmed and not is_recent:
+                own = self.overdue.get(node)
+                is_late = own is not None and own.probed_s <= now_s - delay_s
+                is_recent = not is_late and received_s > now_s - _ROUND_TRIP_AGE_S_MAX
+            if sent_s >= from_s and is_recent:
                 round_trip_s = max(one.received_s - one.sent_s for one in replies)
                 if sent_s - overdue.since_s >= WITNESS_ROUND_TRIPS * round_trip_s:
                     witnesses.add(node)

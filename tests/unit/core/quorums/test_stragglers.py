@@ -32,6 +32,17 @@ def test_witness_needs_a_recent_reply_to_a_much_later_probe(times_s, now_s, witn
     assert log.witnesses_against(log.overdue["slow"].for_request(0.0), now_s, DELAY_S) == witnesses
 
 
+def test_older_witness_counts_against_a_confirmed_straggler_until_it_is_overdue_itself():
+    log = log_with()
+    log.overdue["slow"].is_confirmed = True
+    overdue = log.overdue["slow"].for_request(0.0)
+    assert log.witnesses_against(overdue, 0.5, DELAY_S) == {"fast"}
+    assert not log.witnesses_against(overdue, 1.2, DELAY_S)
+    log.record_probe("fast", 0.5)
+    assert log.witnesses_against(overdue, 0.55, DELAY_S) == {"fast"}
+    assert not log.witnesses_against(overdue, 0.61, DELAY_S)
+
+
 def test_excused_time_is_not_held_against_a_node():
     log = log_with()
     log.overdue["slow"].excuse_until(0.03)
