@@ -1,1 +1,1 @@
-"""The path of a message between the parts of a node and its connections."""
+"""The layers that a message passes through between a node's parts and its connections."""

@@ -1,7 +1,8 @@
-"""Holds a request back until what it reads is fetched from the disk, or space is freed for it.
+"""Defers a request until its data has been fetched from disk, or disk space has been freed.
 
-The usual checks run after the wait, and the request is refused if its time is up. So the wait looks
-like a network delay, which moves and tombstone collection already tolerate.
+The usual checks run after the wait, and the request is rejected if its deadline has passed. The
+wait is therefore indistinguishable from a network delay, which partition transfers and tombstone
+collection already tolerate.
 """
 
 import asyncio
@@ -43,10 +44,10 @@ def handle_when_fetched(
     *,
     is_own: bool = False,
 ) -> None:
-    """Call `handle` once the data that it reads is cached, perhaps at once, or reply with an error.
+    """Call `handle` once its data is cached, which may be immediately, or reply with an error.
 
     If the request's type has `is_step`, the handler is restarted after each cache miss, until it
-    has committed or answered (`storage/steps.py`).
+    has committed or replied (`storage/steps.py`).
     """
     steps = fetcher.steps
     if not request.is_step and request.awaits not in _AWAITS_OBJECTS:

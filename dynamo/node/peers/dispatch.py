@@ -1,11 +1,12 @@
-"""Sends the requests of this node, to peers and to itself. `inbound.py` receives those of peers.
+"""Sends this node's requests to peers and to itself. `inbound.py` handles incoming requests.
 
-A request to a peer passes these layers; each passes on what it does not handle:
+A request to a peer passes through these layers, each of which passes on whatever it does not
+handle:
 
     put_batches.py      batches the small writes and hints of one event loop iteration
     chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
-    dispatch.py         answers here if this node is the receiver
-    large_states.py     cuts a large state into parts
+    dispatch.py         handles the request locally if this node is the receiver
+    large_states.py     splits a large state into parts
     epochs.py           sends the current placement to an outdated peer, and retries
     rpc/peers.py        finds the connection
     rpc/caller.py       frames the request, and turns what comes back into its reply or an error
@@ -29,7 +30,7 @@ from dynamo.storage.objects import ObjectStore
 
 
 class RequestDispatcher:
-    """Sends a request to a peer, or hands it to the part of this node that answers it."""
+    """Sends a request to a peer, or dispatches it to the local handler."""
 
     def __init__(
         self,
@@ -52,7 +53,7 @@ class RequestDispatcher:
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
-        """Send a request to a node. This node itself may answer reads before this returns."""
+        """Send a request to a node. For a local read, `on_reply` may run before this returns."""
         witnesses, is_mine = self._witnesses, node == self._view.me
         if not witnesses.are_enough and witnesses.must_refuse_until_confirmed(
             request, is_taken=is_mine

@@ -1,16 +1,17 @@
 """Makes replicas and coordinators use the same version (*epoch*) of the placement.
 
-Every request whose answer counts towards a quorum names the epoch of its sender's placement.
-The asked node compares it with its own:
+Every request whose reply counts towards a quorum carries the epoch of its sender's placement. The
+receiver compares that epoch with its own:
 
-    the same, or the partition has not changed since    it answers
-    the sender is behind                                it refuses; the sender reads the newer
-                                                        placement and retries the request
-    the asked node is behind                            it refuses; the sender tells it the
-                                                        placement and sends the same again
+    same epoch, or partition unchanged since     the receiver serves the request
+    the sender is behind                         the receiver rejects it; the sender fetches the
+                                                 newer placement and retries
+    the receiver is behind                       the receiver rejects it; the sender sends its
+                                                 placement and repeats the request
 
-A placement is used only when it is on disk, so that a restart forgets no refusal. In both cases the
-sender transfers the placement on its own connection, because the other direction may be cut.
+A node uses a placement only once it is on disk, so that after a restart the node still rejects what
+it rejected before. Whichever node is behind, the placement is transferred on the sender's
+connection, because the link in the other direction may be cut.
 """
 
 import asyncio
@@ -47,34 +48,37 @@ log = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
 LEARN_S_MAX = 2.0
-"""Time limit for telling or reading a placement, which includes a commit."""
+"""Timeout for sending or fetching a placement, including its commit."""
 
 PLACEMENT_SENDS_MAX = 3
-"""The most times that a peer with an outdated placement is sent the new one, for one request.
+"""How many times one request may trigger sending the placement to an outdated peer.
 
 Once is too few, because the request may first wait for the transfer of an older placement.
 """
 
 BEHIND_REQUESTS_MAX = 8192
-"""The most requests that may wait for one peer to learn the placement.
+"""The maximum number of requests that may wait for one peer to learn the placement.
 
-Further ones fail at once.
+Further requests fail immediately.
 """
 
 READINGS_MAX = 3
-"""The most peers asked for a newer placement at once. Several, so a silent one causes no delay."""
+"""How many peers may be asked for a newer placement concurrently.
+
+Asking several means that an unresponsive peer causes no delay.
+"""
 
 
 def _resolve_future(future: asyncio.Future[_T], result: _T) -> None:
-    if not future.done():  # otherwise nobody waits any more
+    if not future.done():  # otherwise the waiter is gone
         future.set_result(result)
 
 
 CATCH_UP_S = 0.5
-"""How long a request that was refused for its outdated epoch waits for the newer placement.
+"""How long a request that was rejected for its outdated epoch waits for the newer placement.
 
-It is then retried with the old placement. Either it is refused again, which starts another fetch of
-the placement, or the node that refused it is gone.
+The request is then retried with the old placement. Either it is rejected again, which starts
+another fetch of the placement, or the node that rejected it is gone.
 """
 
 
@@ -88,7 +92,7 @@ class EpochSynchroniser(Part):
         self._clock_s = asyncio.get_running_loop().time
         self._reading_from: set[NodeId] = set()
         self._peers_behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
-        # Who waits for a placement to reach the disk: peers that sent it, and local requests.
+        # Waiting for a placement to become durable: the peers that sent it, and local requests.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
         self._epoch_waiters: dict[asyncio.Future[None], int] = {}
         fact_store.on_stored.append(self.on_fact_stored)
@@ -97,10 +101,10 @@ class EpochSynchroniser(Part):
     def handlers(self) -> Handlers:
         return {LearnPlacement: self._learn_placement, ReadPlacement: immediate_handler(self._read)}
 
-    # -- requests of others ----------------------------------------------------------------------
+    # -- incoming requests -----------------------------------------------------------------------
 
     def check_request_epoch(self, request: Request[Any]) -> None:
-        """Check that a request's placement epoch allows this node to answer it.
+        """Check that a request's placement epoch allows this node to serve it.
 
         Raises:
             UnknownEpoch: this node must learn a newer placement first.
@@ -148,10 +152,10 @@ class EpochSynchroniser(Part):
         placement = self._view.ring.placement
         return PlacementReply(b"" if placement is None else encode_fact(placement.to_fact()))
 
-    # -- what is on disk -------------------------------------------------------------------------
+    # -- stored placements -----------------------------------------------------------------------
 
     def on_fact_stored(self, fact: Fact) -> None:
-        """Called when a gossiped fact is on disk. If it is a placement, begin to use it."""
+        """Handle a gossiped record that is now on disk. If it is a placement, start using it."""
         if fact.name[:1] == PLACEMENT:
             self._view.adopt_stored_placement(decode_placement(fact))
 
@@ -168,7 +172,7 @@ class EpochSynchroniser(Part):
     async def wait_for_later_epoch(self, epoch: int, until_s: float) -> bool:
         """Wait until this node uses a placement after `epoch`. Returns False if `until_s` passes.
 
-        This only waits. The placement is fetched once each time a peer refuses a request as
+        This only waits. The placement is fetched once each time a peer rejects a request as
         outdated, so repeat the request to fetch it again.
         """
         if self._view.ring.epoch <= epoch:
@@ -183,7 +187,7 @@ class EpochSynchroniser(Part):
         return self._view.ring.epoch > epoch
 
     async def wait_for_newer_placement(self, refused: Route, until_s: float) -> None:
-        """Wait until a request that was refused because of its epoch can be retried.
+        """Wait until a request that was rejected because of its epoch can be retried.
 
         Raises:
             DeadlineExceeded: `until_s` came first. The request had no effect (`definite`).
@@ -194,12 +198,12 @@ class EpochSynchroniser(Part):
         if clock_s() >= until_s or (again_s >= until_s and not has_changed):
             raise DeadlineExceeded(definite=True)
 
-    # -- requests to others ----------------------------------------------------------------------
+    # -- outgoing requests -----------------------------------------------------------------------
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
-        """Send a request. If the peer's placement is outdated, send it ours and ask again.
+        """Send a request. If the peer's placement is outdated, send it ours and retry.
 
         If the peer does not adopt the placement in time, `on_reply` gets `UnknownEpoch`.
         """
@@ -223,7 +227,7 @@ class EpochSynchroniser(Part):
 
             def told(error: DynamoError | None) -> None:
                 timer.cancel()
-                if waiting:  # runs once: on the answer or the timer, whichever is first
+                if waiting:  # runs once: on the reply or the timer, whichever is first
                     waiting.pop()(error)
 
             late = UnknownEpoch(f"{node} did not learn the placement in time")
@@ -253,7 +257,7 @@ class EpochSynchroniser(Part):
 
         Raises:
             UnknownEpoch: the node did not learn the placement in time.
-            DynamoError: there was no answer, or it was an error.
+            DynamoError: there was no reply, or the reply was an error.
         """
         until_s = self._clock_s() + timeout_s
         for _ in range(PLACEMENT_SENDS_MAX + 1):
@@ -292,7 +296,7 @@ class EpochSynchroniser(Part):
         self._peers.send(node, request, LEARN_S_MAX, learnt)
 
     def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
-        """Fetch the newer placement from a node that refused a request, unless it has arrived."""
+        """Fetch the newer placement from a node that rejected a request, unless it has arrived."""
         refused_epoch = getattr(refused, "epoch", ANY_EPOCH)
         self._note_peer_epoch(refused_epoch + 1)
         if self._view.known_epoch > refused_epoch:

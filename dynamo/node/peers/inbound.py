@@ -1,4 +1,4 @@
-"""Checks each request of a peer, and hands it to the part that answers it."""
+"""Checks each request from a peer, and dispatches it to its handler."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -19,13 +19,13 @@ from dynamo.storage.objects import ObjectStore
 _ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
 """The messages still accepted from a removed node.
 
-A removed node that runs release 0.1.0 is not refused in the handshake, and learns of its removal
+A removed node that runs release 0.1.0 is not rejected in the handshake, and learns of its removal
 only by gossip.
 """
 
 
 class InboundRequestGate:
-    """The checks that every request of a peer passes."""
+    """The checks that every request from a peer must pass."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class InboundRequestGate:
         self._guard_reply = guard_reply
 
     def handle(self, request: Request[Any], asked: IncomingCall) -> None:
-        """Answer a peer. If this raises an error, it becomes the answer."""
+        """Handle a peer's request. An error raised here is sent as the reply."""
         if not (
             self._space.is_near and defer_if_space_short(self._space, request, asked, self._fetch)
         ):

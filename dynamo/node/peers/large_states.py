@@ -1,14 +1,16 @@
-"""Sends large states between nodes, with more time than small ones, and in parts if necessary.
+"""Sends large states between nodes, with a longer timeout and, if necessary, in parts.
 
-A write is refused if the siblings of its key would not fit into a message. But several simultaneous
-writes, each small enough, can exceed the limit together, and acknowledged writes must be sendable.
+A write is rejected if the siblings of its key would not fit into a message. But several
+simultaneous writes, each small enough, can exceed the limit together, and acknowledged writes must
+be sendable.
 
     put    the parts are sent in `ReplicaPutPart`; the receiver stores the state when it is complete
-    get    the answer has the size of the state, and `ReplicaGetPart` fetches it, part by part
+    get    the reply gives the size of the state, and `ReplicaGetPart` fetches it, part by part
 
-The parts are cut from the encoded state and mean nothing alone. Splitting it into smaller valid
-states would be wrong: one could mark an old value as replaced, while the new value is in another.
-A replica that has only the first would show neither value.
+The parts are byte ranges of the encoded state, and are meaningless on their own. Splitting the
+state into smaller valid states would be incorrect: one of them could mark an old value as replaced
+while another carried the new value. A replica that received only the first would return neither
+value.
 
 Even the largest state is sent within the time limit for messages, `timeout_s_max`
 (`tombstones/collector.py` relies on this).
@@ -50,7 +52,9 @@ STATE_BYTES_MAX = 2**30
 """The largest state that is received in parts."""
 
 READS_MAX = 4
-"""The most attempts to read a large state in parts. Each change of the state restarts the read."""
+"""The maximum attempts to read a large state in parts. Each change of the state restarts the
+read.
+"""
 
 _VERSION_BYTES = 8
 
@@ -89,7 +93,7 @@ class LargeStateTransfer:
         return len(state) <= self._part_bytes_max
 
     def _timeout_s(self, timeout_s: float, size_bytes: int) -> float:
-        """The time limit for a state of this size, if a small one has `timeout_s`."""
+        """Scale `timeout_s`, the timeout for a small state, to a state of this size."""
         return max(timeout_s, min(timeout_s + size_bytes / BYTES_PER_S_MIN, self._timeout_s_max))
 
     def _send_until(
@@ -136,7 +140,7 @@ class LargeStateTransfer:
     def _fetch_parts_if_large(
         self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any]
     ) -> OnReply[Any]:
-        """Wrap a read's `on_reply`, so that all parts of a large state are fetched before it."""
+        """Wrap a read's `on_reply` so that it runs only after a large state is fully fetched."""
 
         def received(node: NodeId, reply: Reply | DynamoError) -> None:
             if type(reply) is not LargeCopyReply:
@@ -150,7 +154,7 @@ class LargeStateTransfer:
     def _fetch(
         self, node: NodeId, request: ReplicaGet, until_s: float, reads: int, on_reply: OnReply[Any]
     ) -> None:
-        """Fetch all parts of a state. If it changes meanwhile, begin again, up to `reads` times."""
+        """Fetch all parts of a state, restarting if it changes. Makes at most `reads` attempts."""
         state = bytearray()
         version = b""
 
@@ -218,7 +222,7 @@ class LargeStateRequestHandler(Part):
         return LargeCopyReply(len(held.data))
 
     def answer_part_request(self, request: ReplicaGetPart) -> CopyPartReply:
-        """The answer to a peer that requests a part of a state."""
+        """Return the part of a state that a peer has requested."""
         held = self._read_state(
             ReplicaGet(request.key, request.stands_in_for, False, ballot=request.ballot)
         )
@@ -229,7 +233,7 @@ class LargeStateRequestHandler(Part):
 
 
 class _IncomingState:
-    """A state of which some parts have arrived."""
+    """A partially received state."""
 
     def __init__(self, size_bytes: int, timer: asyncio.TimerHandle) -> None:
         self.size_bytes = size_bytes
@@ -238,7 +242,7 @@ class _IncomingState:
 
 
 class _PartialStates:
-    """States that arrive in parts. What is not complete in time is dropped."""
+    """Reassembles states from their parts. A state that misses its deadline is dropped."""
 
     def __init__(self) -> None:
         self._states: dict[tuple[NodeId, int], _IncomingState] = {}
@@ -248,7 +252,7 @@ class _PartialStates:
 
         Raises:
             BadRequest: the state is too large, or earlier parts are missing.
-            Overloaded: there is no memory for a further state.
+            Overloaded: there is not enough memory for another state.
         """
         name = (asked.node, part.transfer)
         if part.offset == 0:

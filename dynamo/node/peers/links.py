@@ -1,8 +1,8 @@
-"""The connections of one node to the others.
+"""A node's connections to its peers.
 
-heartbeats, gossip            messages without a request of a client
+heartbeats, gossip            background messages, independent of client requests
     |
-peers -- network -- server    requests to others, on own connections; requests of others, on theirs
+peers -- network -- server    each node sends its requests on connections that it dialled
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
-"""How long a peer may stay silent without suspicion, as a busy machine or interpreter can pause."""
+"""How long a peer may be silent before it is suspected: a busy machine or interpreter can pause."""
 
 TLS_S_MAX = 3.0
 """The extra time that a dial with TLS may take."""
@@ -42,17 +42,17 @@ HEARTBEATS_MISSED_MAX = 4
 
 
 class PeerLinks(Part):
-    """The connections of one node to the others.
+    """A node's connections to its peers.
 
     Attributes:
         seeds: the seeds in the settings, with their addresses.
-        instances: the processes that use the names of the other nodes.
+        instances: tracks which process is using each peer's node id.
         peers: sends requests to other nodes.
-        server: receives requests of other nodes.
-        served: the handlers to which the server passes them.
-        detector: estimates how likely each node is down.
-        heartbeats: keeps track of the nodes that can be reached.
-        gossip: exchanges facts.
+        server: receives requests from other nodes.
+        served: the handlers for those requests.
+        detector: estimates how likely it is that each node is down.
+        heartbeats: tracks which nodes are reachable.
+        gossip: exchanges gossiped records.
     """
 
     def __init__(
@@ -177,7 +177,7 @@ class PeerLinks(Part):
         ]
 
     async def listen(self) -> None:
-        """Accept connections of other nodes.
+        """Start accepting connections from other nodes.
 
         Raises:
             OSError: the address cannot be used.
@@ -193,7 +193,8 @@ class PeerLinks(Part):
         self.peers.keep_connected_to(self._wanted_peers())
         turn_intervals = self.heartbeats.intervals_per_rotation
         self.instances.silence_s = self._silence_s(turn_intervals)
-        # Dials thin out as heartbeats do, or those of a large cluster would keep a busy node busy.
+        # Redial less often as heartbeats become less frequent. Otherwise redials from a large
+        # cluster would keep an overloaded node overloaded.
         skipped_s = (turn_intervals - 1) * self._config.heartbeat_interval_s
         self.peers.silent_redial_s_max = max(REDIAL_S_MAX, skipped_s)
 
@@ -202,7 +203,7 @@ class PeerLinks(Part):
         return PAUSE_S + intervals * self._config.heartbeat_interval_s
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         await self.server.drain()
         await self.peers.close()
         await self.server.close()
@@ -216,8 +217,8 @@ class PeerLinks(Part):
     def _resolve(self, node: NodeId) -> Address | None:
         """The address to dial: the one in the settings, or else the last known one.
 
-        A seed is tried alternately at its last known address and at its seed address. So a cluster
-        whose nodes all moved while they were down finds itself again.
+        For a seed, dials alternate between its last known address and its seed address. This lets a
+        cluster re-form even if every node changed its address while it was down.
         """
         overridden = self._config.peer_addresses.get(node)
         if overridden is not None:
@@ -237,7 +238,7 @@ class PeerLinks(Part):
 
     def _on_connected(self, node: NodeId) -> None:
         self.heartbeats.on_connected(node)
-        # Send a heartbeat at once: a starting peer waits for a first request from this node.
+        # Send a heartbeat immediately: a starting peer waits for a first request from this node.
         self.peers.send(node, Heartbeat(), HANDSHAKE_S_MAX, lambda _node, _reply: None)
 
     def _on_outcome(self, node: NodeId, ok: bool) -> None:

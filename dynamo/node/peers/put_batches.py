@@ -1,7 +1,7 @@
 """Sends the small writes to one primary from one event loop iteration as a single message.
 
 They would share a TCP segment and a commit anyway, so none waits longer. Batching saves framing,
-checking, timing and answering each write separately.
+checking, timing and acknowledging each write separately.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ BATCH_BYTES_MAX = 256 * 2**10
 
 
 class _PutBatch:
-    """Writes of one epoch to one node."""
+    """Writes to one node that share a placement epoch."""
 
     __slots__ = ("callbacks", "epoch", "puts", "size_bytes", "until_s")
 
@@ -65,7 +65,7 @@ class ReplicaPutBatcher:
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
-        """Send a request. A batch has the time limit of its first write."""
+        """Send a request. A batch uses the timeout of its first write."""
         if type(request) is not ReplicaPut or request.stands_in_for or node == self._me:
             self._send(node, request, timeout_s, on_reply)
             return
@@ -108,7 +108,7 @@ class ReplicaPutBatcher:
 
 
 def split_batch_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:
-    """The reply to each write of a batch."""
+    """Split the reply to a batch into one reply per write."""
     if not isinstance(reply, PutsFailed):
         return [reply if isinstance(reply, DynamoError) else DONE] * count
     columns: tuple[Sized, ...] = astuple(reply)

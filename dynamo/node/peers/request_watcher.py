@@ -17,7 +17,7 @@ _RUNS_PER_INTERVAL_MAX = 5
 
 
 class RequestWatcher:
-    """Runs each check from its due time on, at intervals. Times are on the stopwatch.
+    """Runs each check periodically, starting at its due time. Times are stopwatch readings.
 
     Nearly all requests end before their first check, and cost only a dictionary entry.
     """

@@ -12,9 +12,9 @@ class Senders:
     """The functions that send a request to any node, including this node.
 
     Attributes:
-        send: sends a request at once.
+        send: sends a request immediately.
         send_batched: combines the small writes of one event loop iteration into one message.
-        epochs: fetches the newer placement from a node that has refused a request as outdated.
+        epochs: fetches the newer placement from a node that has rejected a request as outdated.
         stragglers: finds the nodes that a request should stop waiting for.
     """
 

@@ -30,13 +30,13 @@ from dynamo.rpc.messages.replicas import Probe
 from dynamo.rpc.peers import Peers
 
 LAST_PRIMARY_SILENCE: Final = 1.8
-"""The hedge delays of complete silence after which a key is read without any of its primaries."""
+"""How many hedge delays of complete silence pass before a key is read without any primary."""
 
 SPARE_WITNESSES: Final = 8
-"""How many more nodes than its quorum needs a request probes for comparison."""
+"""How many nodes a request probes for comparison, in addition to the number in its quorum."""
 
 WITNESS_PROBES_MAX: Final = 24
-"""The most comparison probes per check interval, whatever the load and the cluster's size."""
+"""The maximum comparison probes per check interval, regardless of load and cluster size."""
 
 _CHECKS_PER_DELAY: Final = 4
 _BUSY_ROUND_TRIPS: Final = 4
@@ -51,7 +51,7 @@ class StragglerVerdict(NamedTuple):
 
 
 class StragglerDetector:
-    """Probes nodes on behalf of waiting requests. Times are on the stopwatch.
+    """Probes nodes on behalf of waiting requests. Times are stopwatch readings.
 
     Attributes:
         unwatch: stops a check that was passed to `watch`.
@@ -114,7 +114,7 @@ class StragglerDetector:
             awaited: the nodes that have not replied, with the times at which they were asked.
             needed: the request's quorum.
             preference: the key's preference list, whose first nodes are probed for comparison.
-            is_write: a node is only responsive if its disk is.
+            is_write: if true, a node counts as responsive only if its disk is responsive too.
         """
         now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
         probes = self._writes if is_write else self._reads
@@ -190,7 +190,7 @@ class StragglerDetector:
             probes.forget_failures(now_s - delay_s)
 
     def _overdue(self, probes: ProbeLog, node: NodeId, now_s: float) -> Overdue | None:
-        """The node's oldest relevant probe. One that cannot answer reads cannot store writes."""
+        """The node's oldest relevant probe. A node that cannot serve reads cannot store writes."""
         found = filter(None, (probes.overdue.get(node), self._reads.overdue.get(node)))
         if overdue := min(found, default=None):
             receiving_s = now_s - self._peers.activity_of(node).since_bulk_received_s

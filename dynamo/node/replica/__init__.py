@@ -1,1 +1,1 @@
-"""Answers requests for this node's own copies and hints."""
+"""Handles requests for this node's own copies and hints."""

@@ -1,4 +1,4 @@
-"""Answers batches of reads and writes. What fails for one key does not affect the others."""
+"""Handles batched reads and writes. A failure on one key does not affect the others."""
 
 from collections.abc import Callable, Sized
 from contextlib import suppress
@@ -24,7 +24,7 @@ Such a batch is recognised by having no placement epoch.
 
 
 class BatchRequestHandler(Part):
-    """Answers batched reads and writes of this node's copies."""
+    """Handles batched reads and writes of this node's copies."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class BatchRequestHandler(Part):
         }
 
     def get(self, request: ReplicaGets) -> CopiesReply:
-        """The states or clocks of the keys.
+        """Return the states or clocks of the requested keys.
 
         Raises:
             BadRequest: the batch is malformed.
@@ -79,7 +79,7 @@ class BatchRequestHandler(Part):
         return CopiesReply(found, skipped)
 
     def put(self, request: ReplicaPuts, respond: Respond) -> None:
-        """Merge the states into the copies, and answer when each is on disk or has failed.
+        """Merge the states into the local copies, and reply once each is durable or has failed.
 
         Raises:
             BadRequest: the batch is malformed.

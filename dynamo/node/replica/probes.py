@@ -1,4 +1,4 @@
-"""Answers the probes with which coordinators look for stragglers."""
+"""Handles the probes that coordinators send to detect stragglers."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ _NOTICEABLE_READ_DELAY_S: Final = 0.02
 
 
 class ProbeHandler(Part):
-    """Takes about as long to answer a probe as a small read or write would take."""
+    """Replies to a probe after about as long as a small read or write would take."""
 
     def __init__(self, ctx: NodeContext, engine: Engine) -> None:
         self._loop = ctx.loop

@@ -1,7 +1,7 @@
-"""Answers requests about the copies and hints that this node holds.
+"""Handles requests for the copies and hints that this node holds.
 
-The requests come from peers and from this node's own coordinator. Each is answered immediately or
-by the callback of a commit, without tasks, which keeps a replica cheap.
+The requests come from peers and from this node's own coordinator. Each reply is sent either
+immediately or from a commit callback. No tasks are created, which keeps replica requests cheap.
 """
 
 import logging
@@ -51,14 +51,14 @@ class BallotChecker(Protocol):
     """
 
     def admits_read(self, key: bytes, condition: bytes, /) -> bool:
-        """Whether a read with the Paxos ballot `condition` may be answered now."""
+        """Whether a read with the Paxos ballot `condition` may be served now."""
 
     def check_write(self, key: bytes, condition: bytes, /) -> None:
         """Raise unless this replica may acknowledge a write with the Paxos stamp `condition`."""
 
 
 class Replica(Part):
-    """The copies of this node, and the hints that it keeps for others."""
+    """This node's copies, and the hints that it holds for other nodes."""
 
     def __init__(
         self, ctx: NodeContext, time: ClusterTime, stores: Stores, conditions: BallotChecker
@@ -100,25 +100,25 @@ class Replica(Part):
         """Check that this node accepts replica writes.
 
         Raises:
-            NotReady: it is leaving.
+            NotReady: this node is leaving.
         """
         if not self._takes_writes:
             raise NotReady("this node is leaving the cluster")
 
     def put(self, request: ReplicaPut, respond: Respond) -> None:
-        """Merge a state into the copy or the hint, and answer when it is on disk.
+        """Merge a state into the local copy or a hint, and acknowledge it once it is durable.
 
-        A hint that would exceed the limits for siblings is answered with `BadRequest`. Nothing is
+        A hint that would exceed the limits for siblings is rejected with `BadRequest`. Nothing is
         stored in that case, or if this method raises.
 
         Raises:
             BadRequest: the hint is for an invalid node id.
-            CodecError: the state does not decode.
+            CodecError: the state cannot be decoded.
             HintsFull: there is no free space for the hint.
             NoDiskSpace: there is no free space for the copy.
             NotReady: this node is leaving.
             BallotTooLow: the write's Paxos stamp is below what this replica has promised.
-            Overloaded: too many writes wait for the disk.
+            Overloaded: too many writes are waiting for the disk.
             StorageError: the disk cannot be read.
         """
 
@@ -140,18 +140,18 @@ class Replica(Part):
             raise
 
     def check_ballot(self, key: bytes, condition: bytes) -> None:
-        """Raise if this replica must refuse a write with the Paxos stamp `condition`, if any."""
+        """Raise if this replica must reject a write with the Paxos stamp `condition`, if any."""
         if condition:
             self._conditions.check_write(key, condition)
 
     def admits_read(self, key: bytes, condition: bytes) -> bool:
-        """Whether a read with this Paxos ballot may be answered; True if it has none."""
+        """Whether a read with this Paxos ballot may be served; True if it has none."""
         return not condition or self._conditions.admits_read(key, condition)
 
     def check_space_for_hint(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.
 
-        If the check would wait for the disk, it is skipped, and `put` refuses the hint later.
+        If the check would wait for the disk, it is skipped, and `put` rejects the hint later.
 
         Raises:
             HintsFull: there is no space.
@@ -163,7 +163,7 @@ class Replica(Part):
             hints.require_room_for_merge(stands_in_for, key, state)
 
     def record_commit_and_get_reply(self, error: DynamoError | None) -> Done | DynamoError:
-        """The answer to a write, after its commit. Failed commits are counted and logged."""
+        """Return the reply to a write after its commit. Failed commits are counted and logged."""
         if error is None:
             return DONE
         if not isinstance(error, StorageError):
@@ -186,7 +186,7 @@ class Replica(Part):
             log.error("the disk cannot be read", extra={"reason": str(error), "before": failed})
 
     def get(self, request: ReplicaGet) -> CopyReply:
-        """The state of a key, or its clock.
+        """Return a key's state, or only its clock.
 
         Raises:
             BadRequest: the request is for hints of an invalid node id.
@@ -212,7 +212,7 @@ class Replica(Part):
         return None if is_large else state
 
     def skip_stalled(self, keys: Sequence[bytes], copies: list[bytes | None]) -> None:
-        """Replace the copies that lack a stalled write by None, as in `own_copy`."""
+        """Set a copy to None if it lacks a stalled write. None means the same as in `own_copy`."""
         if stalled := self._objects.keys_with_stalled_writes(keys, self._stalled_s):
             for at, key in enumerate(keys):
                 if key in stalled:
@@ -234,7 +234,7 @@ class Replica(Part):
             return None
 
     def newest_copy(self, key: bytes) -> bytes:
-        """The state that the next write of a key builds on, also if it is not durable yet.
+        """The state that the next write of a key builds on, even if it is not durable yet.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -270,20 +270,20 @@ class Replica(Part):
         if data is not None:
             return data
         if self._objects.is_lost(key):
-            # MISSING would count as an answer to a read, but this replica may have had a value.
+            # MISSING would count as a valid read reply, but this replica may have had a value.
             raise Corrupted("the record of the key is damaged")
         return MISSING
 
     def list_keys(self, request: ListKeys) -> KeysPage:
-        """A page of the live and the deleted keys of a bucket in one partition.
+        """Return a page of a bucket's live and deleted keys in one partition.
 
-        A key is listed as both if this node cannot decide: its record is damaged, or the answer
+        A key is listed as both if this node cannot decide: its record is damaged, or the result
         depends on what other replicas hold.
 
         Raises:
             BadRequest: the page size, partition, policy or node id is not valid.
-            CodecError: the key after which the page begins does not decode.
-            Corrupted: a damaged record hides which key it had, or keys may have been lost with the
+            CodecError: the pagination cursor cannot be decoded.
+            Corrupted: the key of a damaged record is unknown, or keys may have been lost with the
                 disk.
             StorageError: the disk cannot be read.
         """
@@ -338,7 +338,7 @@ class Replica(Part):
 
 
 def _check_has_no_chunks(state: bytes) -> None:
-    """Refuse to be a stand-in for a large collection, since this node lacks its older chunks."""
+    """Reject a hint for a large collection, because a stand-in lacks its older chunks."""
     if root_chunk_ids_in_encoded(state):
         refusal = StorageError("only its primaries can store a large collection")
         refusal.definite = True

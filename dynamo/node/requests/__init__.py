@@ -1,1 +1,1 @@
-"""Coordinates the reads and writes of clients."""
+"""Coordinates client reads and writes."""

@@ -1,4 +1,4 @@
-"""Retries a request if its bucket was flushed meanwhile (`core/objects/generations.py`).
+"""Retries a request whose bucket was flushed while it ran (`core/objects/generations.py`).
 
 The flush has removed what the first attempt wrote, so no write applies twice. The second attempt is
 a new `KeyRequest`, because late replies to the first attempt still use the old request's key and

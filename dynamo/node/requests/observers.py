@@ -20,7 +20,7 @@ SLOW_S = 0.05
 NOTABLE_PER_S_MAX = 20
 """How many slow requests, and how many failed ones, are reported per second.
 
-Under overload all requests are slow, and making their receipts adds to the load.
+Under overload all requests are slow, and building their traces adds to the load.
 """
 
 SAMPLE_EVERY = 16
@@ -41,8 +41,8 @@ class SlowOrFailedRequest(NamedTuple):
 
     Attributes:
         kind: get, put or delete. The read before a delete or a conditional write is a separate get.
-        receipt: as far as it was known when the client was answered. A forwarded write is reported
-            by both nodes, and only its coordinator knows the replicas.
+        receipt: the request trace at the time of the response. A forwarded write is reported by
+            both nodes, and only its coordinator knows the replicas.
         owner: the task that awaits it, if any.
     """
 
@@ -119,7 +119,7 @@ class RequestObservers:
                 continue
             if isinstance(request, WriteRequest):
                 stats.puts_at_work -= 1
-                # Leave out traced writes: their time includes waiting for all replicas' answers.
+                # Exclude traced writes: their latency includes waiting for every replica to reply.
                 if request.is_timed and request.trace is None:
                     puts_s.append(took_s)
                 continue

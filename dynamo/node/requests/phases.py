@@ -5,13 +5,13 @@
     read-modify-write      QUEUED -> ROUTED -> HAS_READ -> SENT -> ENDED
 
 These are the steps of a batch, which keeps the replies itself. When a key request falls back, the
-slow path continues from its phase. If messages are in flight or answered, the phase carries them:
-`ForwardedPhase` follows QUEUED, `ReadingPhase` follows ROUTED, and `WritingPhase` takes the place
-of SENT.
+slow path continues from its phase. If messages are in flight or replies have arrived, the phase
+carries them: `ForwardedPhase` follows QUEUED, `ReadingPhase` follows ROUTED, and `WritingPhase`
+takes the place of SENT.
 
-Example: a batch has sent a put, and a replica refuses it. The batch gives the replies so far to a
-`SlowPathWrite`, and sets the phase `WritingPhase`. So the slow path only waits for the quorum, and
-does not make a second version.
+Example: a batch has sent a put, and a replica rejects it. The batch hands the replies received so
+far to a `SlowPathWrite`, and sets the phase to `WritingPhase`. The slow path then only waits for
+the quorum, and does not create a second version.
 """
 
 import enum
@@ -75,9 +75,9 @@ class WriteAttempt(Struct, eq=False):
         route: the replicas that were chosen.
         sends_until_s: loop time after which the new state must not be sent, because the key may
             have been deleted and its tombstone collected since.
-        read_condition: the Paxos ballot sent with the read, which replicas may refuse. Empty for a
+        read_condition: the Paxos ballot sent with the read, which replicas may reject. Empty for a
             put.
-        write_condition: the ordering stamp sent with the new state, which replicas may refuse.
+        write_condition: the ordering stamp sent with the new state, which replicas may reject.
         written: the encoded state with its dot; empty if the key did not exist and was not created.
         is_forgotten: this node keeps no copy of `written`, so no later write can resend it.
         has_bypassed_primary: its preferred coordinator was skipped as unresponsive.

@@ -1,9 +1,9 @@
-"""Records what happens to a request, for its receipt.
+"""Records what happens to a request, to build its request trace (`Receipt`).
 
-Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
-answer is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
-includes all but stragglers. Other requests keep only their replies, from which `trace_of_replies`
-makes a less detailed receipt.
+Only requests that ask for a receipt are traced, and a traced read queries all replicas. Once the
+result is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
+includes every replica except stragglers. Other requests keep only their replies, from which
+`trace_of_replies` builds a less detailed receipt.
 """
 
 import asyncio
@@ -45,16 +45,16 @@ class Trace:
         self._write: TraceRecorder | None = None
         self._forwarded_write: QuorumTrace | None = None
         self._forwarded_read: QuorumTrace | None = None
-        self._asked_s: dict[NodeId, list[float]] = {}  # unanswered requests only
+        self._asked_s: dict[NodeId, list[float]] = {}  # outstanding requests only
         self._changed = asyncio.Event()
 
     def begin_read(self, me: NodeId) -> "TraceRecorder":
-        """Start the record of a read that this node coordinates."""
+        """Start recording a read that this node coordinates."""
         self._read = TraceRecorder(self, me, self._clock_s)
         return self._read
 
     def begin_write(self, me: NodeId) -> "TraceRecorder":
-        """Start the record of a write that this node coordinates."""
+        """Start recording a write that this node coordinates."""
         self._forwarded_write = None
         self._write = TraceRecorder(self, me, self._clock_s)
         return self._write
@@ -79,7 +79,7 @@ class Trace:
             node: the coordinator.
             me: the node that forwarded the write.
             receipt: encoded; "" if the coordinator sent none.
-            took_s: time from sending the write to its answer.
+            took_s: the time between forwarding the write and receiving the reply.
         """
         if not receipt:
             return
@@ -116,7 +116,7 @@ class Trace:
         return True
 
     def receipt(self) -> Receipt:
-        """The receipt as far as it is known now."""
+        """Build the receipt from what has been recorded so far."""
         write = self._forwarded_write
         if write is None and self._write is not None:
             write = self._write.reply_trace()
@@ -127,7 +127,7 @@ class Trace:
         )
 
     def attach_to(self, error: DynamoError) -> None:
-        """Add the receipt, as far as it is known, to the error of the request."""
+        """Attach the receipt recorded so far to the request's error."""
         receipt = self.receipt()
         if not receipt.is_empty:
             error.receipt = encode_receipt(receipt)
@@ -135,11 +135,11 @@ class Trace:
             error.acks = max(error.acks, receipt.write.acks)
 
     def record_request(self, node: NodeId) -> None:
-        """Count a request to a node, whose answer the receipt must wait for."""
+        """Record a request to a node. The receipt waits for its reply."""
         self._asked_s.setdefault(node, []).append(self._clock_s())
 
     def record_answer(self, node: NodeId) -> None:
-        """Count a request to a node as answered or failed."""
+        """Record that the oldest outstanding request to a node has received a reply or failed."""
         del self._asked_s[node][0]
         if not self._asked_s[node]:
             del self._asked_s[node]
@@ -173,7 +173,7 @@ class _TracedCall:
 
 
 class TraceRecorder:
-    """Records what each replica answered in one read or write, on its coordinator."""
+    """Records each replica's reply to one read or write, on the coordinator."""
 
     def __init__(self, trace: Trace, me: NodeId, clock_s: Callable[[], float]) -> None:
         self._trace = trace
@@ -188,7 +188,7 @@ class TraceRecorder:
         self._hints: list[_TracedCall] = []
 
     def reply_trace(self) -> QuorumTrace:
-        """The record as far as it is known now, for the receipt."""
+        """Return what has been recorded so far, for the receipt."""
         return QuorumTrace(
             coordinator=self._me,
             version=self._version,
@@ -228,27 +228,27 @@ class TraceRecorder:
         self._trace.stragglers.add(node)
 
     def record_read_answer(self, node: NodeId, clock: bytes) -> None:
-        """Record that a node answered a read with this clock."""
+        """Record that a node replied to a read with this clock."""
         note = self._replicas[node]
         note.version = version_tag(clock)
         self._end(note, Outcome.FOUND if clock else Outcome.MISSING)
 
     def record_write_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        """Record that a node stored the write or refused it."""
+        """Record that a node stored the write or rejected it."""
         self._conclude(self._replicas[node], reply)
 
     def record_read_failure(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        """Record that a node failed to answer a read."""
+        """Record that a read from a node failed."""
         self._fail(self._replicas[node], reply)
 
     def record_fetch_request(self, node: NodeId) -> None:
-        """Record that a node which answered with its clock is asked for the whole object too."""
+        """Record that a node that replied with only its clock was asked for the whole object."""
         self._trace.record_request(node)
 
     def record_fetch_answer(
         self, node: NodeId, clock: bytes | None, reply: Reply | DynamoError
     ) -> None:
-        """Record that a node sent the whole object with this clock, or failed if that is None."""
+        """Record that a node sent the whole object with this clock, or failed (`clock` is None)."""
         note = self._replicas[node]
         self._trace.record_answer(node)
         if clock is not None:
@@ -310,9 +310,9 @@ def trace_of_replies(
     asked_s: Mapping[NodeId, float],
     replies: Replies,
 ) -> QuorumTrace:
-    """A reduced receipt for a request that was not traced, made from its replies.
+    """Build a reduced receipt from the replies to a request that was not traced.
 
-    `asked_s` has the send times of the nodes that were not asked at `began_s`.
+    `asked_s` contains the send times of the nodes that were not asked at `began_s`.
     """
     answers = []
     for node, stands_in_for in slots:

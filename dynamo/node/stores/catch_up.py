@@ -1,7 +1,8 @@
-"""Knows whether this node is getting missing data in bulk: by a refill, or as a backlog of hints.
+"""Tracks whether missing data is arriving in bulk, from a rebuild or as a backlog of hints.
 
-Anti-entropy skips this node meanwhile, since it would send the same keys again, at several times
-the cost. This lasts only while data arrives, so a stuck refill or delivery holds up no repair.
+Anti-entropy skips this node during a bulk transfer, since it would send the same keys again at
+several times the cost. The pause lasts only while data keeps arriving, so a stuck rebuild or hint
+delivery does not block repair.
 """
 
 import math
@@ -11,7 +12,7 @@ from typing import Final
 QUIET_S: Final = 2.0
 """A bulk transfer to this node counts as ended after this long without new data.
 
-That is a refill after a lost disk, or a backlog of hints.
+A bulk transfer is a rebuild (refill) after a disk was lost, or a backlog of hints.
 """
 
 HINTS_S_MAX: Final = 60.0
@@ -29,7 +30,7 @@ class BulkTransferTracker:
         self._until_s = self._hints_since_s = -math.inf
 
     def note_bulk_page(self) -> None:
-        """Record that a page of a bulk copy has arrived, or that a refill is about to begin."""
+        """Record that a page of a bulk copy has arrived, or that a rebuild is about to begin."""
         self._until_s = self._clock_s() + QUIET_S
 
     def note_hints(self) -> None:

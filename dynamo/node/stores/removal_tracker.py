@@ -1,10 +1,12 @@
 """Records when values were removed from this node, for every key and partition.
 
-A node that holds a tombstone now, or nothing, may have held a value a minute ago. So it records the
-time whenever a value is removed: a value that is deleted, replaced by one that expires, moved to
-another node, or lost, a hint that was delivered, a write that was relayed or made without a local
-copy. The keys share 2^21 slots of memory by their hashes. If two keys share a slot, the older time
-looks newer than it is, and that key's tombstone is collected a little later.
+A node that now holds a tombstone, or nothing, may have held a value a minute ago. The node
+therefore records the time of every removal: when a value is deleted, replaced by an expiring value,
+moved to another node or lost; when a hint is delivered; and when a write is relayed or made without
+a local copy.
+
+Keys are hashed into 2^21 slots in memory. If two keys collide, the older removal looks more recent
+than it was, and that key's tombstone is collected slightly later.
 """
 
 from collections import Counter
@@ -19,7 +21,7 @@ from dynamo.storage.records import storage_key_of
 SLOTS: Final = 2**21
 """The size of the hash table of removal times: 8 MiB, of which only used pages take memory.
 
-At 3,000 deletes per second, 12 % of the keys share a slot with another delete within the 90 seconds
+At 3,000 deletes per second, 12% of the keys share a slot with another delete within the 90 seconds
 that a tombstone must wait, which delays their collection.
 """
 
@@ -56,7 +58,7 @@ class RemovalTracker:
         partitions: int,
         process: int,
     ) -> None:
-        """Start without records.
+        """Create an empty tracker.
 
         Args:
             clock_s: the loop's clock.
@@ -90,10 +92,10 @@ class RemovalTracker:
         self.record_removal(self._storage_key(key))
 
     def record_hint_change(self, key: bytes, change: int) -> None:
-        """Record a change of a key's hint: stored (`change` 1), about to go (0) or removed (-1).
+        """Record that a key's hint was stored (`change` 1), is being removed (0) or is gone (-1).
 
         The key is b"" if it is unknown. A removal is recorded before it begins, because the hint
-        may be gone from the disk before this node hears of it.
+        may be gone from the disk before the commit is reported.
         """
         if not key:
             self._has_unknown_hints = True
@@ -102,7 +104,7 @@ class RemovalTracker:
         if change <= 0:
             self.record_key_removal(key)
 
-    # -- questions -------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------
 
     def recently_removed_keys(
         self, storage_keys: Iterable[bytes], since: ProcessTimestamp

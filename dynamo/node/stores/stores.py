@@ -47,8 +47,8 @@ class Stores(Part):
         deleted: the list of its copies that are tombstones.
         promises: its Paxos promises to the coordinators of ordered (linearizable) updates.
         watch: records when values were removed.
-        refill: whether the data is complete again after the disk was lost.
-        catch_up_tracker: whether missing data is arriving in bulk.
+        refill: tracks whether the data has been rebuilt after a disk loss.
+        catch_up_tracker: tracks whether missing data is arriving in bulk.
     """
 
     def __init__(self, ctx: NodeContext, view: ClusterView, engine: Engine) -> None:
