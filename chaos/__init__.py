@@ -1,4 +1,5 @@
-"""The chaos lab: real nodes, real faults, and checkers that say what they cost.
+"""The chaos lab, which injects faults into real nodes and checks their effect on clients.
 
-PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it started.
+PYTEST_DONT_REWRITE: without this marker, pytest warns if the package was imported before pytest
+started.
 """

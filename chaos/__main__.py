@@ -33,7 +33,7 @@ Usage: {name} COMMAND [ARGS]...
 
 
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
-    """Run a command of the lab and exit, or say which packages it lacks."""
+    """Run a lab command and exit, or report which required packages are missing."""
     if list(arguments[:1]) in (["exec"], ["new"], ["search"]):
         from chaos.commands import commands_without_extras
 

@@ -33,11 +33,12 @@ from chaos.faults.links import CutKind, Link
 from chaos.report.checked import show_history_verdict
 
 EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
-"""The exit status of each verdict. Status 2 is for a wrong command line, or an error of the lab."""
+"""The exit status for each result. Status 2 means a usage error or an error in the lab itself."""
 
 _SOAK_S_MAX: Final = 3600.0
-"""The longest soak test. Its recording stays in memory until it is judged, and grows by 8 MB a
-minute."""
+"""The maximum length of a soak test. Its recording stays in memory until it is checked, and grows
+by 8 MB per minute.
+"""
 
 
 class _CannotWork(click.ClickException):
@@ -125,7 +126,7 @@ _bypass = click.option(
 
 
 class _Options(TypedDict):
-    """The options of every command that runs clusters."""
+    """The options shared by all commands that run clusters."""
 
     seed: int | None
     cuts: tuple[str, ...]
@@ -333,7 +334,7 @@ async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
 
 
 def _words_of(options: _Options) -> Iterator[str]:
-    """The command-line arguments that choose these options again, for the replay command."""
+    """The command-line arguments that reproduce these options, for the replay command."""
     if options["cuts"] != ALL_CUTS:
         for cut in dict.fromkeys(options["cuts"]):
             yield from ("--cut", cut)

@@ -1,15 +1,16 @@
-"""Why the lab could not do its work; each text says what to do about it.
+"""Errors that prevent the lab from doing its work. Each message suggests a remedy.
 
     LabError
-    |-- ServerMissing    there is no Toxiproxy and none could be had, or the proxy server has died
-    |-- MeshError        a change of the network was refused, or did not come about
-    |-- ClusterError     the cluster under test does not start, or is lost
-    |   `-- NodeLost     a node that was killed does not come back
-    |-- PowerError       the power of a node cannot be cut on this machine, or was not
-    |-- RecordingError   what a run left behind cannot be read
-    `-- SettingError     what was asked of the lab makes no sense
+    |-- ServerMissing    Toxiproxy is missing and could not be installed, or the proxy server died
+    |-- MeshError        a network change was rejected, or did not take effect
+    |-- ClusterError     the cluster under test failed to start, or was lost
+    |   `-- NodeLost     a killed node failed to restart
+    |-- PowerError       a simulated power failure is unsupported on this machine, or did not happen
+    |-- RecordingError   the files of a run cannot be read
+    `-- SettingError     an option or argument is invalid
 
-Only `NodeLost` is a failure of the store. A run that ends with any other of these has no verdict.
+Only `NodeLost` indicates a failure of the store. A run that ends with any other of these errors
+neither passes nor fails.
 """
 
 
@@ -18,7 +19,7 @@ class LabError(Exception):
 
 
 class ServerMissing(LabError):
-    """No proxy server; the text says how to get one."""
+    """No proxy server is available. The message explains how to get one."""
 
 
 class MeshError(LabError):
@@ -26,20 +27,20 @@ class MeshError(LabError):
 
 
 class ClusterError(LabError):
-    """The cluster under test does not start, or cannot be asked."""
+    """The cluster under test failed to start, or cannot be queried."""
 
 
 class NodeLost(ClusterError):
-    """A node does not come back, which is a failure of the store."""
+    """A node failed to restart. This counts as a failure of the store."""
 
 
 class PowerError(LabError):
-    """The power of a node cannot be cut; the text says what is missing."""
+    """A power failure cannot be simulated for a node. The message names what is missing."""
 
 
 class RecordingError(LabError):
-    """A run's files are missing or broken."""
+    """A run's files are missing or corrupt."""
 
 
 class SettingError(LabError):
-    """An option or name that the lab does not know."""
+    """An option or name is invalid or unknown."""

@@ -1,1 +1,1 @@
-"""For the tests of an application: the fixtures, the search for faults, and `exec`."""
+"""Tools for testing applications under faults: pytest fixtures, the fault search and `exec`."""

@@ -1,11 +1,11 @@
-"""Real nodes for the tests of an application, with or without asyncio.
+"""A cluster of real nodes for application tests, usable with or without asyncio.
 
     with BreakableCluster() as cluster, cluster.sync_client("n1") as client:
         with cluster.split("n1,n2", "n3,n4,n5"):
             client.bucket("carts").put("ann", b"milk")
 
-The nodes are controlled from another process (`control/`), so the cluster outlives the event loops
-of single tests, and their mocks, frozen clocks and forks do not reach it.
+The nodes are controlled from a separate process (`control/`). The cluster therefore outlives each
+test's event loop, and is unaffected by the tests' mocks, frozen clocks and forks.
 """
 
 import asyncio
@@ -28,8 +28,8 @@ from dynamo.local.cluster_directory import NODES_DEFAULT
 class Change:
     """The result of a fault or repair method, such as `split` or `heal`.
 
-    `await` and `str` wait until the nodes have noticed the change, and return one line of text
-    that describes its effect on clients.
+    Awaiting it or calling `str` on it waits until the nodes have noticed the change, and returns a
+    one-line description of the effect on clients.
     """
 
     def __init__(self, request: PendingRequest) -> None:
@@ -43,7 +43,7 @@ class Change:
 
 
 class ActiveFault(Change):
-    """An active fault. Used in `with` or `async with`, it ends when the block exits."""
+    """An active fault. If it is used in `with` or `async with`, it ends when the block exits."""
 
     def __init__(self, request: PendingRequest, undo: Callable[[], PendingRequest]) -> None:
         super().__init__(request)
@@ -81,11 +81,12 @@ Fault = ActiveFault
 
 
 class BreakableCluster(FaultMethods[ActiveFault]):
-    """The nodes n1, n2, ... behind proxies, which run inside `with` or `async with`.
+    """A cluster of real nodes (n1, n2, ...) behind proxies. Start it with `with` or `async with`.
 
-    A group of nodes is one string, such as "n1,n2". Several faults can be active at once. A fault
-    or repair method returns when the nodes have noticed its change. Inside an event loop it returns
-    when the change is made, and `await` or `async with` waits for the nodes.
+    Pass a group of nodes as one string, such as "n1,n2". Several faults can be active at the same
+    time. The fault and repair methods block until the nodes have noticed the change. Inside an
+    event loop, they return as soon as the change is applied; use `await` or `async with` to wait
+    for the nodes.
 
     These methods raise `SettingError` or `ServerMissing` if they changed nothing, and
     `ClusterError` if the nodes have not noticed the change in time.
@@ -98,10 +99,11 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         data_dir: Path | str | None = None,
         say: Callable[[str], None] = lambda line: None,
     ) -> None:
-        """Describe the cluster, without starting it.
+        """Configure the cluster without starting it.
 
-        The nodes' logs are kept in `data_dir`. An earlier cluster in that directory is deleted.
-        `say` gets a line for each step of the start, and one names the proxy server in use.
+        The nodes' logs are kept in `data_dir`, and any earlier cluster in that directory is
+        deleted. `say` is called with a progress message for each startup step. One of these
+        messages names the proxy server in use.
         """
         if type(nodes) is not int or nodes < 1:
             raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
@@ -137,53 +139,53 @@ class BreakableCluster(FaultMethods[ActiveFault]):
 
     @property
     def nodes(self) -> list[str]:
-        """The names of the members, the newest last."""
+        """The names of the cluster members, from oldest to newest."""
         return self._send("nodes").wait().split()
 
     def url(self, node: str) -> str:
-        """The HTTP address of a node."""
+        """Return a node's HTTP URL."""
         return self._send("url", node).wait()
 
     def redis_url(self, node: str) -> str:
-        """The address of a node for Redis clients."""
+        """Return a node's Redis URL."""
         return self._send("redis-url", node).wait()
 
     def client(self, *nodes: str) -> Client:
-        """An asyncio client that knows only these nodes; by default all."""
+        """Create an asyncio client that connects only to the given nodes (default: all)."""
         return Client(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
 
     def sync_client(self, *nodes: str) -> SyncClient:
-        """A blocking client that knows only these nodes; by default all."""
+        """Create a blocking client that connects only to the given nodes (default: all)."""
         return SyncClient(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
 
     def fault(self, words: faults.Fault | str) -> ActiveFault:
-        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
+        """Inject the fault described by a string, such as "split n1,n2 n3,n4,n5"."""
         fault, number = faults.Fault.parse(str(words)), next(self._fault_numbers)
-        # The key holds the process id, so a forked child that exits `with` cannot end the fault.
+        # The key includes the process id, so a forked child that exits `with` cannot end the fault.
         request = self._change("inject", f"{os.getpid()}-{number}", str(fault))
         return ActiveFault(request, lambda: self._send("undo", f"{os.getpid()}-{number}"))
 
     def heal(self, source: str = "", target: str = "") -> Change:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Killed and paused nodes stay so until `start`.
+        Killed and paused nodes are not affected; use `start` to bring them back.
         """
         return Change(self._change("heal", source, target))
 
     def start(self, nodes: str = "") -> Change:
-        """Restart or resume these nodes, or all."""
+        """Restart or resume the given nodes (default: all)."""
         return Change(self._change("start", nodes))
 
     def recover(self) -> Change:
-        """End all faults, start all nodes, and wait until all replicas are equal."""
+        """End all faults, start all nodes, and wait until the replicas have converged."""
         return Change(self._change("recover"))
 
     def add(self) -> Change:
-        """Start a new node, and wait until it has its partitions."""
+        """Start a new node, and wait until it has received its ring partitions."""
         return Change(self._change("add"))
 
     def leave(self, nodes: str) -> Change:
-        """Let nodes hand over their partitions and exit."""
+        """Decommission nodes: they hand over their ring partitions and then exit."""
         return Change(self._change("leave", nodes))
 
     def reset(self) -> Change:

@@ -1,4 +1,4 @@
-"""Runs another program against a real cluster, while faults come and go."""
+"""Runs another program against a real cluster while faults are injected and healed."""
 
 import asyncio
 import itertools
@@ -33,7 +33,7 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 def make_node_environment(
     urls: Iterable[str], redis_urls: Iterable[str], recover_url: str
 ) -> dict[str, str]:
-    """The environment variables from which a command learns where the nodes are."""
+    """Build the environment variables that give a command the nodes' addresses."""
     return {
         NODES_VARIABLE: ",".join(urls),
         "DYNAMO_REDIS_URLS": ",".join(redis_urls),
@@ -44,9 +44,9 @@ def make_node_environment(
 def draw_schedule(
     seed: int, nodes: Sequence[str], faults: Sequence[Fault]
 ) -> Iterator[ScheduledFault]:
-    """An endless schedule: cycles through `faults`, or draws random ones if it is empty.
+    """Yield an endless schedule that cycles through `faults`, or random faults if it is empty.
 
-    Each `at_s` counts from the end of the fault before.
+    Each `at_s` is measured from the end of the previous fault.
     """
     rng, shapes = Random(seed), select_fault_shapes(DEFAULT_KINDS)
     for given in itertools.cycle(faults or [None]):

@@ -27,18 +27,18 @@ from chaos.testing.search.settings import SearchSettings
 from dynamo.terminal.text import escape_control_characters
 
 _OUTPUT_BYTES_MAX: Final = 4000
-"""How much of the end of a failing run's output is shown."""
+"""How many bytes from the end of a failing run's output are shown."""
 
 
 class CommandFailed(Exception):
-    """A command has exited with another status than 0."""
+    """A command exited with a nonzero status."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommandTest:
     """A test (`stage.Test`) that runs `setup`, then the command `work` under faults, then `check`.
 
-    `setup` and `check` are lines for the shell, or empty.
+    `setup` and `check` are shell commands, and may be empty.
     """
 
     work: Sequence[str]
@@ -109,7 +109,7 @@ def _serve_callback(work: Callable[[], object]) -> str:
         do_POST = do_PUT = do_GET
 
         def log_message(self, *_: object) -> None:
-            """Nothing is logged."""
+            """Suppress the access log."""
 
     server = HTTPServer((HOST, 0), Handler, bind_and_activate=False)
     server.socket.bind(server.server_address)  # `server_bind` would ask the resolver for our name
@@ -137,7 +137,7 @@ def search_commands(
     """Run the fault search, or only `replay`. `format_command` makes a replay's command line.
 
     Raises:
-        LabError: the commands cannot be searched.
+        LabError: the fault search cannot run on these commands.
     """
     with Runner(settings.node_names, settings.base_port, is_mortal=settings.kill_caller) as runner:
         runner.use_real_ports("it is a command")

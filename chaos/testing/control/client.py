@@ -1,11 +1,13 @@
 """Starts the control process of a cluster (`process.py`), and sends it requests.
 
-This runs in a test's process, which may freeze its clock, replace `socket`, `subprocess` or
-`threading`, and fork. So it uses only the C modules below those, keeps no thread, and leaves
-deadlines to the kernel. It never signals by closing a pipe, since a fork would keep that open.
+This code runs in the test's process, which may freeze its clock, patch `socket`, `subprocess` or
+`threading`, and fork. It therefore uses only the underlying C modules, starts no threads, and lets
+the kernel enforce timeouts. It never signals by closing a pipe, because a forked child would keep
+the pipe open.
 
-A request is one datagram: a JSON list of words, with a socket for its replies attached. So threads
-and forked children can send requests without a lock, and each reads only its own replies.
+A request is a single datagram that contains a JSON list of words and carries a socket for the
+replies. Threads and forked children can therefore send requests without a lock, and each reads only
+its own replies.
 """
 
 import _socket
@@ -25,10 +27,10 @@ from typing import Final
 from chaos.clusters.local.modules import module_command
 from chaos.errors import ClusterError, SettingError
 
-REQUEST_BYTES_MAX: Final = 2048  # the limit of macOS for a datagram
+REQUEST_BYTES_MAX: Final = 2048  # the maximum datagram size on macOS
 REPLY_LENGTH: Final = struct.Struct("!I")
 
-_SILENCE_S_MAX: Final = 600.0  # longer than all deadlines of one request together
+_SILENCE_S_MAX: Final = 600.0  # longer than the sum of a request's timeouts
 _STOP_S_MAX: Final = 60.0
 
 
@@ -38,13 +40,13 @@ class ReplyKind(Enum):
     The pair is (kind, content).
     """
 
-    PROGRESS = auto()  # a line that describes a step of the start
+    PROGRESS = auto()  # a progress message during startup
     APPLIED = auto()  # the change is made, but the nodes may not have noticed it
-    RESULT = auto()  # the last reply: a text, or the exception to raise
+    RESULT = auto()  # the final reply: a string, or the exception to raise
 
 
 class PendingRequest:
-    """A request that has been sent. Its replies are read when somebody waits for them."""
+    """A request that has been sent. Its replies are not read until `wait` is called."""
 
     def __init__(self, replies: _socket.socket, say: Callable[[str], None]) -> None:
         self._replies, self._say = replies, say
@@ -53,7 +55,7 @@ class PendingRequest:
         self._result: str | Exception | None = None
 
     def wait(self, until: ReplyKind = ReplyKind.RESULT) -> str:
-        """Wait for a reply of this kind or for the result. Returns the result if it has come."""
+        """Wait for a reply of this kind, or for the result. Returns the result if it arrived."""
         with self._lock:
             while self._result is None:
                 kind, content = self._read_reply()
@@ -86,7 +88,7 @@ class PendingRequest:
 
 
 class ControlClient:
-    """A control process, which is started here and runs until `stop` or this process's exit."""
+    """Starts a control process, which runs until `stop` is called or this process exits."""
 
     def __init__(self, nodes: int, data_dir: str, say: Callable[[str], None]) -> None:
         self._owner_pid, self._say = posix.getpid(), say
@@ -129,7 +131,9 @@ class ControlClient:
         return pending
 
     def stop(self) -> None:
-        """Stop the nodes, and wait until the process has exited. A forked child stops nothing."""
+        """Stop the nodes and wait for the process to exit. In a forked child, nothing is
+        stopped.
+        """
         try:
             if posix.getpid() == self._owner_pid:
                 with suppress(ClusterError):

@@ -1,8 +1,8 @@
-"""The process that runs the nodes of a `BreakableCluster`, out of reach of the test's mocks.
+"""The process that runs a `BreakableCluster`'s nodes, isolated from the test's mocks.
 
-Its arguments are the test's process id, the number of nodes, and the data directory or "". Its
-stdin brings the requests that `client.py` describes. It stops the nodes and exits at the request
-`stop`, at a signal, or when the test's process has ended.
+Its arguments are the test's process id, the number of nodes, and the data directory or "". It reads
+requests from stdin, in the format described in `client.py`. It stops the nodes and exits on a
+`stop` request, on a signal, or when the test's process has exited.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Runs a verb that another process has sent as words, such as ["heal", "n1", "n3"]."""
+"""Runs a control command received from another process, such as ["heal", "n1", "n3"]."""
 
 from collections.abc import Sequence
 
@@ -7,9 +7,9 @@ from chaos.faults.fault import Fault
 
 
 async def run_verb(control: ClusterControl, words: Sequence[str], key: object = None) -> str:
-    """Run a repair, a change of members, or else a fault, which `control.undo(key)` ends.
+    """Run a repair or a membership change, or inject a fault that `control.undo(key)` ends.
 
-    Returns the text that describes the result. Raises the errors of `ClusterControl`.
+    Returns a description of the result. Errors from `ClusterControl` propagate.
     """
     match words:
         case ["heal", *groups] if len(groups) <= 2:

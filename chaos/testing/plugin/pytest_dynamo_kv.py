@@ -21,7 +21,7 @@ import pytest
 _SIMULATION_FIXTURE: Final = "dynamo_simulation"
 
 _LANDMARKS: Final = {"dynamo": "rpc/wire.py", "chaos": "testing/breakable.py"}
-"""For each of our packages, a file that tells it from another package of that name."""
+"""For each of our packages, a file that distinguishes it from others with the same name."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -74,7 +74,7 @@ def dynamo_simulation(request: pytest.FixtureRequest) -> object:
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Register the hooks of simulated tests, so that they see all fixtures being set up."""
     if any(map(_is_simulated, session.items)):
-        with suppress(pytest.fail.Exception):  # each of these tests will fail with it
+        with suppress(pytest.fail.Exception):  # each of these tests fails with this error later
             _register_hooks(session.config)
 
 
@@ -119,8 +119,8 @@ def _is_simulated(item: pytest.Item) -> bool:
 def _keep_packages_from_rewriting(pluginmanager: pytest.PytestPluginManager) -> None:
     """Exempt our packages from assertion rewriting, so that they load from cached bytecode.
 
-    pytest marks each package of a distribution that has a plugin, to parse its modules and rewrite
-    their assertions. No public interface takes a mark back.
+    pytest marks every package in a distribution that provides a plugin for assertion rewriting,
+    which parses its modules. There is no public interface for removing the mark.
     """
     hook = getattr(pluginmanager, "rewrite_hook", None)
     getattr(hook, "_must_rewrite", set()).difference_update(_LANDMARKS)
@@ -148,7 +148,7 @@ def _prepare_imports(fixture: str) -> None:
 
 
 def _locate(package: str) -> list[str]:
-    """The folders of the package that `import` would give, or the file if it is a plain module."""
+    """The directories of the package that `import` would load, or the file of a plain module."""
     if module := sys.modules.get(package):
         return [*getattr(module, "__path__", [getattr(module, "__file__", None) or repr(module)])]
     spec = find_spec(package)

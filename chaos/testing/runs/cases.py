@@ -1,7 +1,7 @@
 """The input of one run of a simulated test (`FaultCase`), and its result (`RunResult`). No IO.
 
-A fault is placed by request number and not by time, since a test that never sleeps ends within
-milliseconds.
+A fault is scheduled by request number rather than by time, because a test that never sleeps
+finishes within milliseconds.
 """
 
 import enum
@@ -20,7 +20,7 @@ SEEDS_PER_BASELINE: Final = 20
 share the network's timing, the test's randomness, and one baseline run without faults."""
 
 DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
-"""The fault durations that a search chooses from, when it draws faults and when it shrinks them."""
+"""The fault durations that a search chooses from, both when generating and when shrinking."""
 
 _REPLAY_PATTERN: Final = re.compile(r"(\d{1,18}):([^#]*)(?:#([0-9a-f]+))?")
 _PLACED_FAULT_PATTERN: Final = re.compile(r"(.+) at (\d{1,9})(?: for (\d{1,9}(?:\.\d+)?)s)?")
@@ -29,7 +29,7 @@ _PLACED_FAULT_PATTERN: Final = re.compile(r"(.+) at (\d{1,9})(?: for (\d{1,9}(?:
 class CallerFault(enum.StrEnum):
     """A fault of the application or its connection, at one request.
 
-    Only the fault search injects these. A test can inject only a `Fault` by itself.
+    Only the fault search injects these. A test itself can inject only a `Fault`.
     """
 
     LOSE_REQUEST = "lose-request"
@@ -56,9 +56,9 @@ class PlacedFault:
     """A fault, with the request at which it begins. It ends when `under_faults` returns or sooner.
 
     Attributes:
-        at_request: the request that it begins with, counted from 1. With 0 it begins before the
-            first, and `lasts_s` counts from when the nodes have noticed it.
-        lasts_s: with 0, it ends with that request.
+        at_request: the number of the request at which it begins, counted from 1. If 0, it begins
+            before the first request, and `lasts_s` is measured from when the nodes have noticed it.
+        lasts_s: its duration. If 0, the fault ends when that request does.
     """
 
     fault: Fault | CallerFault
@@ -114,7 +114,7 @@ class FaultInterval:
     """The time during which a fault was active.
 
     Attributes:
-        placed: the fault as the `FaultCase` has it; None if the test itself injected it.
+        placed: the fault as specified in the `FaultCase`; None if the test itself injected it.
         connection: the number of the connection of the request at which it began.
         line: the application's line that sent that request; "" if it is not known.
     """
@@ -143,7 +143,7 @@ class FaultInterval:
 
 @dataclass(frozen=True, slots=True)
 class RunOutcome:
-    """How a run of a test has ended. It can be sent to another process.
+    """The outcome of one run of a test. It can be sent to another process.
 
     Attributes:
         error: what the test raised, without its traceback.
@@ -167,7 +167,7 @@ class RunResult:
         work_intervals_s: for each call of `under_faults`, when its work began and ended.
         recoveries: for each recovery from faults, when it ended and how many hints were delivered.
         digest: a hash of all network traffic and its timing, up to the end of the test; "" if the
-            application ran on real time, so that no two traces are equal.
+            application ran on real time, where traces are not reproducible.
     """
 
     case: FaultCase
@@ -189,7 +189,9 @@ class RunResult:
 
     @property
     def is_deterministic(self) -> bool:
-        """Whether the application ran on virtual time, so that its case decides everything."""
+        """Whether the application ran on virtual time, so that the case fully determines the
+        run.
+        """
         return bool(self.digest)
 
     @property
@@ -202,7 +204,7 @@ class RunResult:
 
     @property
     def replay_string(self) -> str:
-        """The text that repeats this run; see `parse_replay`."""
+        """The string that reproduces this run; see `parse_replay`."""
         return f"{self.case} #{self.digest}".removesuffix(" #")
 
     def is_affected(self, request: SeenRequest) -> bool:

@@ -31,7 +31,7 @@ class Hang(BaseException):
 
 
 class Crash(Exception):
-    """The process of the test ended before the test did."""
+    """The test's process exited before the test finished."""
 
 
 def is_application_file(file: str) -> bool:
@@ -41,7 +41,7 @@ def is_application_file(file: str) -> bool:
 
 
 def find_application_line(frames: Iterable[FrameType]) -> str:
-    """The first of these frames that is the application's, as `shop.py:12`; "" if none is."""
+    """The first application frame among these, formatted as `shop.py:12`; "" if there is none."""
     own = (frame for frame in frames if is_application_file(frame.f_code.co_filename))
     return next((f"{Path(one.f_code.co_filename).name}:{one.f_lineno}" for one in own), "")
 
@@ -53,7 +53,7 @@ def walk_stack(frame: FrameType) -> Iterator[FrameType]:
 
 
 def walk_coroutine(coroutine: object) -> list[FrameType]:
-    """The frames in which a coroutine waits, the innermost first."""
+    """The frames of a suspended coroutine, innermost first."""
     frames: list[FrameType] = []
     while frame := getattr(coroutine, "cr_frame", None):
         frames.insert(0, frame)

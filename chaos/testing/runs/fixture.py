@@ -25,7 +25,7 @@ _USAGE: Final = (
 
 
 class SimulatedFault:
-    """An active fault. `await` waits until the nodes have noticed it; a block also ends it."""
+    """An active fault. Await it to wait until the nodes notice it; a `with` block also ends it."""
 
     def __init__(self, fixture: "SimulationFixture", fault: Fault, key: int) -> None:
         self._fixture, self._key = fixture, key
@@ -48,10 +48,10 @@ class SimulatedFault:
 
 
 class SimulationFixture(FaultMethods[SimulatedFault]):
-    """The simulated nodes n1, n2, ... A group of nodes is one string, such as "n1,n2".
+    """A simulated cluster (n1, n2, ...). Pass a group of nodes as one string, such as "n1,n2".
 
-    Several faults can be active at once. A fault that is used in `with` or `async with` ends when
-    the block exits. In an async test, await the methods that change faults.
+    Several faults can be active at the same time. A fault that is used in `with` or `async with`
+    ends when the block exits. In an async test, await the methods that inject or end faults.
     """
 
     _client_options: ClassVar[Mapping[str, Any]] = NO_LOGIN
@@ -66,20 +66,20 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
 
     @abstractmethod
     def url(self, node: str) -> str:
-        """The HTTP address of a node."""
+        """Return a node's HTTP URL."""
 
     @abstractmethod
     def redis_url(self, node: str) -> str:
-        """The address of a node for Redis clients."""
+        """Return a node's Redis URL."""
 
     def client(self, *nodes: str) -> Client:
-        """An asyncio client that knows only these nodes; by default all."""
+        """Create an asyncio client that connects only to the given nodes (default: all)."""
         return Client(
             [self.url(node) for node in self._parse_nodes(*nodes)], **self._client_options
         )
 
     def sync_client(self, *nodes: str) -> SyncClient:
-        """A blocking client that knows only these nodes; by default all."""
+        """Create a blocking client that connects only to the given nodes (default: all)."""
         self.require_blocking("a blocking client")
         return SyncClient(
             [self.url(node) for node in self._parse_nodes(*nodes)], **self._client_options
@@ -87,20 +87,21 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
 
     @abstractmethod
     def beside(self, node: str) -> AbstractContextManager[None]:
-        """Put the clients that the block makes on this node's side of any split or cut.
+        """Place clients created in the block on this node's side of any network partition or cut.
 
-        They reach only the nodes that this node reaches. Take their addresses and open their
-        connections inside the block, or in tasks and servers that start there.
+        These clients can reach only the nodes that this node can reach. Look up the node URLs and
+        open the connections inside the block, or in tasks and servers that are started there.
         """
 
     def under_faults(self, *work: Awaitable[Any] | Callable[[], Any]) -> Any:  # noqa: ANN401
-        """Run coroutines, or plain functions, side by side under the faults of this run.
+        """Run coroutines or plain functions concurrently, under this run's faults.
 
-        Await it if you pass coroutines.
+        If you pass coroutines, await the call. It returns once all faults have ended, the hints
+        have been delivered and the replicas have converged.
 
         Returns:
-            The result of the work, or a list for several; once all faults have ended, the hints
-            are delivered and all replicas are equal. The result of a killed caller is None.
+            The result of the coroutine or function, or a list of results if you passed several. The
+            result of a killed caller is None.
         """
         __tracebackhide__ = True
         functions = [one for one in work if callable(one) and not inspect.iscoroutinefunction(one)]
@@ -138,7 +139,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
         return results if len(work) > 1 else results[0]
 
     def require_awaited(self) -> None:
-        """Raises `SettingError` if a call of `under_faults` was never awaited."""
+        """Raise `SettingError` if a call to `under_faults` was never awaited."""
         __tracebackhide__ = True
         for call in self._calls:
             if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
@@ -146,25 +147,25 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
                 raise SettingError(f"the work never ran; write `await` before it: {_USAGE}")
 
     def fault(self, words: Fault | str) -> SimulatedFault:
-        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
+        """Inject the fault described by a string, such as "split n1,n2 n3,n4,n5"."""
         return SimulatedFault(self, Fault.parse(str(words)), self._next_key())
 
     def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Killed and paused nodes stay so until `start`.
+        Killed and paused nodes are not affected; use `start` to bring them back.
         """
         return self.send_order(FaultInjector.heal, source, target)
 
     def start(self, nodes: str = "") -> Awaitable[None]:
-        """Restart or resume these nodes, or all."""
+        """Restart or resume the given nodes (default: all)."""
         return self.send_order(FaultInjector.start, self._parse_nodes(nodes) if nodes else None)
 
     def recover(self) -> Awaitable[None]:
-        """End all faults, start all nodes, and wait until all replicas are equal."""
+        """End all faults, start all nodes, and wait until the replicas have converged."""
         return self.send_order(FaultInjector.recover)
 
-    # -- what virtual time and real ports do differently -----------------------------------------
+    # -- methods that differ between virtual time and real ports ---------------------------------
 
     @abstractmethod
     def send_order(self, order: Order, *arguments: object) -> Awaitable[None]:
@@ -177,7 +178,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     def require_blocking(self, what: str) -> None:
         """Declare that the test needs blocking IO, for the reason `what`.
 
-        On virtual time this raises, and the test is rerun behind real ports. There it does nothing.
+        On virtual time this raises, and the test is rerun behind real ports, where it does nothing.
         """
 
     @abstractmethod

@@ -1,4 +1,4 @@
-"""Runs a function in a copy of this process, so that nothing it changes in memory stays behind."""
+"""Runs a function in a forked child, so that its changes to memory do not persist."""
 
 import ctypes
 import fcntl
@@ -26,8 +26,9 @@ _TEARDOWN_S_MAX: Final = 5.0
 """How long an interrupted child may take to tear its fixtures down, before it is killed."""
 
 _EXIT_POLL_S: Final = 0.2
-"""How often to check whether a child has exited. A crash does not close its pipe if a fork of the
-child holds that too, and conda's Python has no pidfd."""
+"""How often to check whether a child has exited. A crash does not close the child's pipe if a
+grandchild still holds it open, and conda's Python lacks pidfd support.
+"""
 
 _PR_SET_CHILD_SUBREAPER: Final = 36  # sys/prctl.h
 
@@ -69,7 +70,7 @@ class Fork(Generic[T]):
 
     Attributes:
         pid: the child's process id. The child leads a session of its own.
-        results: the pipe that carries what the function has returned or raised.
+        results: the pipe that carries the function's result or exception.
     """
 
     def __init__(self, work: Callable[[], T]) -> None:
@@ -162,7 +163,7 @@ class Fork(Generic[T]):
                     "".join(["In its own process:\n", *traceback.format_exception(raised)])
                 )
                 error = make_picklable_error(raised)
-            if me == os.getpid():  # and not a fork of the application's
+            if me == os.getpid():  # not a process that the application forked
                 _flush_output()
                 sender.send((result, error))
                 os.read(lifeline, 1)  # stay alive, so the parent can find our descendants
@@ -171,9 +172,10 @@ class Fork(Generic[T]):
 
 
 def _is_pool_worker(thread: threading.Thread) -> bool:
-    """Whether a thread is a `ThreadPoolExecutor`'s worker, which a fork must start anew.
+    """Whether a thread is a `ThreadPoolExecutor` worker, which a forked child must restart.
 
-    A fork inherits no other threads. The executor would not notice that, and wait for ever.
+    A forked child inherits only the calling thread. The executor would not notice that its workers
+    are gone, and would wait forever.
     """
     return (
         getattr(getattr(thread, "_target", None), "__module__", "") == "concurrent.futures.thread"

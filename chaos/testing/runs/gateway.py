@@ -1,11 +1,12 @@
 """Serves simulated nodes on real ports, to an application that runs on real time.
 
-The nodes and the application take turns, so that a busy machine changes nothing:
+The nodes and the application take turns, so that machine load does not affect the result:
 
-1. While a thread of the application can run, virtual time stands still.
-2. Once all wait, what they have sent goes to the nodes, in a fixed order.
-3. While a reply depends on the nodes alone, virtual time races ahead, up to the next reply.
-4. Otherwise the application sleeps, or waits for a timeout, and virtual time follows the real one.
+1. While any application thread is runnable, virtual time is stopped.
+2. Once all threads are blocked, the data that they sent is delivered to the nodes in a fixed order.
+3. While a reply depends only on the nodes, virtual time races ahead until the next reply.
+4. Otherwise the application is sleeping or waiting for a timeout, and virtual time follows real
+   time.
 """
 
 import asyncio
@@ -77,7 +78,9 @@ class RealPortServer:
         questions: Connection,
         lead: WallClockOffset,
     ) -> None:
-        """`orders` carries the test's calls; `questions` goes to a thread in the test's process."""
+        """`orders` carries the test's calls; `questions` leads to a thread in the test's
+        process.
+        """
         self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
         self._pid, self._orders, self._questions = application_pid, orders, questions
         self._lead = lead
@@ -92,7 +95,7 @@ class RealPortServer:
         self._busy_since_s = math.inf
 
     def serve(self) -> RunResult:
-        """Serve until the other end of `orders` is closed. Returns what has happened."""
+        """Serve until the other end of `orders` is closed, and return the record of the run."""
         world = self._world
         with replace_attribute(world.loop, "run_in_executor", self._app.run_in_executor):
             return self._cluster.run(self._serve(), limit_s=math.inf, is_sealed=False)
@@ -114,7 +117,7 @@ class RealPortServer:
         )
 
     def _measure_lead_s(self) -> float:
-        """How far the nodes' date is ahead of the real one."""
+        """How far the nodes' wall clock is ahead of real time."""
         return EPOCH_MS / 1000 + self._world.true_time_s() - time.time()
 
     async def _take_turns(self) -> None:
@@ -194,7 +197,9 @@ class RealPortServer:
         return {descriptor for descriptor, _ in poller.poll(within_s * 1000)}
 
     def _take_input(self) -> bool:
-        """Take the application's connections, bytes and calls. Returns whether there were any."""
+        """Process new connections, data and calls from the application. False if there were
+        none.
+        """
         self._relays = [relay for relay in self._relays if not relay.is_closed]
         ready = self._poll(0)
         for listener in self._listeners:
@@ -222,7 +227,7 @@ class RealPortServer:
         return accepted
 
     def _on_output(self) -> None:
-        # The open ports and the date must be up to date before the application reacts.
+        # Update the open ports and the wall clock before the application reacts.
         self._open_ports_of_running_nodes()
         self._lead.raise_to(self._measure_lead_s())
         self._has_output.set()
@@ -233,7 +238,7 @@ class RealPortServer:
             if listener.is_open != (is_up := port in self._world.network.host(host).listening):
                 listener.set_open(is_up)
 
-    # -- orders of the test ----------------------------------------------------------------------
+    # -- calls from the test ---------------------------------------------------------------------
 
     def _take_order(self) -> None:
         try:
@@ -260,11 +265,11 @@ class RealPortServer:
     def sync_with_idle_threads(self) -> None:
         """Do nothing. The test calls this to block until the application's other threads are idle.
 
-        That works because the test's calls are taken only once all threads wait.
+        This works because the test's calls are processed only when all threads are blocked.
         """
 
     def open_ports_beside_node(self, node: str) -> NodePorts:
-        """For the test: open further ports, whose clients are on this node's side of any split."""
+        """Open extra ports for the test, whose clients are on this node's side of any partition."""
         ports = NodePorts.choose_free(self._world.names)
         self._listeners += [Listener(port, target, node) for port, target in ports.targets.items()]
         return ports
@@ -280,7 +285,7 @@ class RealPortServer:
     def pause(self) -> Callable[[], Awaitable[None]]:
         """Let virtual time race while the caller's request is held, so that locks expire.
 
-        Returns the function that ends the pause, which lets the other callers go on first.
+        Returns the function that ends the pause. It lets the other callers proceed first.
         """
         self._paused_count += 1
 

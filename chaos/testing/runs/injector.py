@@ -1,6 +1,7 @@
-"""Begins and ends the faults of one run: those of its case, and those that the test asks for.
+"""Injects and ends one run's faults, both those in its case and those that the test requests.
 
-It lives with the simulated nodes. A test behind real ports calls it from another process.
+The injector runs in the same process as the simulated nodes. A test behind real ports calls it from
+another process.
 """
 
 import asyncio
@@ -44,7 +45,7 @@ class CallerControl(Protocol):
 class FaultInjector:
     """Begins and ends the faults of one run of a test.
 
-    A method that returns a `Wait` changes the set of active faults at once. Awaiting the result
+    A method that returns a `Wait` changes the set of active faults immediately. Awaiting the result
     applies that change to the nodes.
     """
 
@@ -82,7 +83,7 @@ class FaultInjector:
             recoveries=[*self._recoveries],
         )
 
-    # -- what the test asks for ------------------------------------------------------------------
+    # -- faults requested by the test ------------------------------------------------------------
 
     def begin_fault(self, fault: Fault, key: int) -> Wait:
         """Begin a fault, and wait until the nodes have noticed it. Raises `SettingError`."""
@@ -105,7 +106,9 @@ class FaultInjector:
         return self._apply(self._cluster.wait_for_handoff)
 
     async def recover(self) -> None:
-        """End all faults, and wait until the hints are delivered and all replicas are equal."""
+        """End all faults, and wait until the hints are delivered and the replicas have
+        converged.
+        """
         self._cluster.faults.end_kinds()
         self._close_intervals()
         await self._cluster.recover()
@@ -113,7 +116,7 @@ class FaultInjector:
         earlier = sum(hints for _, hints in self._recoveries)
         self._recoveries.append((self._now_s(), delivered - earlier))
 
-    # -- the work --------------------------------------------------------------------------------
+    # -- the code under test ---------------------------------------------------------------------
 
     async def begin_under_faults(self) -> None:
         """Begin `under_faults`, whose requests are counted and trigger the case's faults."""
@@ -133,14 +136,14 @@ class FaultInjector:
     def abandon_under_faults(self) -> None:
         """End `under_faults` after an error.
 
-        All faults end too, since the test may catch the error and go on.
+        All faults end too, since the test may catch the error and continue.
         """
         self._stop_work()
         self._cluster.faults.end_kinds()
         self._spawn(self._apply())
 
     async def end_under_faults(self) -> None:
-        """End `under_faults` and all faults, and wait until all replicas are equal."""
+        """End `under_faults` and all faults, and wait until the replicas have converged."""
         self._stop_work()
         with suppress(TimeoutError):
             await until(
@@ -211,7 +214,7 @@ class FaultInjector:
     ) -> None:
         self._endings[each] = (end, None if each.lasts_s else request)
         # Even a fault that ends with its request gets a timer. Otherwise a request that waits for
-        # the fault to end would wait for ever.
+        # the fault to end would wait forever.
         lasts_s = each.lasts_s or _LAST_REQUEST_S_MAX
         self._world.loop.call_later(lasts_s, self._end, each, context=Context())
 
@@ -245,7 +248,7 @@ class FaultInjector:
                 interval.until_s = min(interval.until_s, self._now_s())
 
     def _spawn(self, work: Wait) -> None:
-        """Start a task that belongs to no caller, so that it goes on if one is paused or killed."""
+        """Start a task that belongs to no caller, so that pausing or killing one cannot stop it."""
         task = self._world.loop.create_task(work, context=Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard, context=Context())

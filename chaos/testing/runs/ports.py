@@ -1,4 +1,4 @@
-"""The real ports on loopback behind which an application finds the simulated nodes."""
+"""The real loopback ports through which an application reaches the simulated nodes."""
 
 import os
 import socket
@@ -18,12 +18,12 @@ BASE_PORTS: Final = range(1, 65536 - REDIS_PORT_OFFSET - 100)
 
 _TURN_POLL_S: Final = 0.2
 _TURN_S_MAX: Final = 3600
-"""How long a search waits for others that use the same fixed ports."""
+"""How long a search waits for other searches that are using the same fixed ports."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodePorts:
-    """The port of each node, for HTTP and for Redis clients."""
+    """Each node's HTTP and Redis ports."""
 
     http: Mapping[str, int]
     redis: Mapping[str, int]
@@ -36,13 +36,13 @@ class NodePorts:
 
     @classmethod
     def choose_free(cls, nodes: Sequence[str]) -> Self:
-        """Ports that are free, and reserved against other tests."""
+        """Choose free ports, and reserve them so that other tests do not take them."""
         ports = iter(free_ports(2 * len(nodes)))
         return cls({node: next(ports) for node in nodes}, {node: next(ports) for node in nodes})
 
     @property
     def targets(self) -> dict[int, Address]:
-        """For each port, the address in the simulated network that it leads to."""
+        """Maps each port to its target address in the simulated network."""
         sides = ((self.http, HTTP_PORT), (self.redis, REDIS_PORT))
         return {port: Address(node, to) for ports, to in sides for node, port in ports.items()}
 
@@ -56,10 +56,11 @@ class NodePorts:
 
 
 class Listener:
-    """A bound port that leads to a node.
+    """A bound port that forwards to a node.
 
     Attributes:
-        beside: the node on whose side of a split its clients are; "" if they reach all nodes.
+        beside: the node whose side of a network partition its clients are on; "" if they reach all
+            nodes.
     """
 
     def __init__(self, port: int, target: Address, beside: str = "") -> None:
@@ -92,7 +93,7 @@ class Listener:
 def listen_on(ports: NodePorts) -> Iterator[list[Listener]]:
     """Wait until no other fault search uses these ports, and listen on them inside the block.
 
-    Raises `SettingError` if another program uses one.
+    Raises `SettingError` if another program is using one of the ports.
     """
     with ExitStack() as stack:
         _wait_for_turn(stack.enter_context(socket.socket(socket.AF_UNIX)), min(ports.targets))

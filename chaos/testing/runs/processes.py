@@ -1,4 +1,4 @@
-"""Reads from /proc which processes an application has, and whether any of its threads can run."""
+"""Uses /proc to list an application's processes and check whether any thread is runnable."""
 
 import os
 import signal
@@ -7,11 +7,11 @@ from contextlib import suppress
 from typing import Final
 
 _BUSY_STATES: Final = b"RD"
-"""The states in /proc of a thread that runs, waits for a core, or waits for the disk."""
+"""The /proc states of a thread that is running, or is waiting for a core or for the disk."""
 
 
 def list_children(pid: int) -> list[int]:
-    """The processes that the threads of this one have started or adopted."""
+    """The processes that this process's threads have started or adopted."""
     return [int(one) for task in _list_tasks(pid) for one in _read(f"{task}/children").split()]
 
 
@@ -31,10 +31,10 @@ def kill_processes(roots: Iterable[int]) -> None:
 
 
 def are_all_threads_waiting(root: int) -> bool:
-    """Whether all threads of process `root` and its descendants wait, ignoring this process.
+    """Whether all threads of `root` and its descendants are blocked, ignoring this process.
 
-    The threads are read one after another, and one may wake another meanwhile. So they are read
-    twice, and none may have run in between.
+    The threads are inspected one at a time, and one may wake another in the meantime. They are
+    therefore inspected twice, and none may have run in between.
     """
     before = _read_run_times(root)
     return before is not None and before == _read_run_times(root)

@@ -1,7 +1,8 @@
 """Runs the functions given to `under_faults` on real threads and tasks, and can kill them.
 
-Python cannot end a thread, and cancelling a task runs its `finally`. So a killed caller is kept
-from running again: a thread blocks in its profile function, and the loop drops a task's callbacks.
+Python cannot kill a thread, and cancelling a task runs its `finally` blocks. Instead, a killed
+caller is prevented from ever running again: a thread blocks in its profile function, and the loop
+drops a task's callbacks.
 """
 
 import asyncio
@@ -52,16 +53,16 @@ class KillableLoop(asyncio.SelectorEventLoop):
 
 
 class RealCallers:
-    """Runs the work (the functions or coroutines) of `under_faults`, in a test on real time.
+    """Runs the functions or coroutines passed to `under_faults`, in a test on real time.
 
     A kill ends all of them, as if they were one process.
 
     Attributes:
-        has_killed: some work has been killed.
+        has_killed: a caller has been killed.
     """
 
     def __init__(self, *, are_mortal: bool) -> None:
-        """`are_mortal`: the work may be killed, so it never runs in the test's thread or task."""
+        """With `are_mortal`, callers may be killed, so they never use the test's thread or task."""
         self.has_killed = False
         self._are_mortal = are_mortal
         self._coroutines: Sequence[Awaitable[Any]] = ()
@@ -78,7 +79,7 @@ class RealCallers:
         if len(work) == 1 and not self._are_mortal:
             return [work[0]()]  # in this thread, which has the test's database connections
         results: list[Any] = [None] * len(work)
-        ends = SimpleQueue[BaseException | bool]()  # an error, or whether the work was killed
+        ends = SimpleQueue[BaseException | bool]()  # an error, or whether the caller was killed
 
         def call(number: int) -> None:
             __tracebackhide__ = True
@@ -101,7 +102,7 @@ class RealCallers:
         return results
 
     async def await_coroutines(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
-        """Await the coroutines side by side."""
+        """Await the coroutines concurrently."""
         __tracebackhide__ = True
         self._coroutines = work
         if len(work) == 1 and not self._are_mortal:
@@ -137,7 +138,7 @@ class RealCallers:
         if threading.get_ident() in self._dead_threads:
             threading.Event().wait()
 
-    # -- what the gateway asks, from another thread, while all callers wait ----------------------
+    # -- called by the gateway from another thread, while all callers are blocked ----------------
 
     def kill(self) -> bool:
         """Kill the threads, tasks and processes of `under_faults`. False if that is impossible.
@@ -156,7 +157,7 @@ class RealCallers:
         return True
 
     def find_sending_line(self) -> str:
-        """The application's source line that waits for a socket; "" unless exactly one does."""
+        """The application line that is blocked on a socket; "" unless there is exactly one."""
         frames = [
             frame
             for thread, frame in sys._current_frames().items()

@@ -1,4 +1,4 @@
-"""The application's side of a run behind real ports. Nothing of it is patched."""
+"""The application's side of a run behind real ports. The application is not patched."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ from chaos.testing.runs.stage import AsyncTest, RunEnvironment, TaskErrorCollect
 
 
 class _Done:
-    """An awaitable that is done already, so that an async test can await a blocking call."""
+    """An already completed awaitable, so that an async test can await a blocking call."""
 
     def __await__(self) -> Generator[Any, None, None]:
         yield from ()
@@ -84,7 +84,7 @@ class RealPortsFixture(SimulationFixture):
     def _call_gateway(self, order: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
         __tracebackhide__ = True
         with self._lock:
-            if self._is_broken:  # an interrupted call's answer would be mistaken for this one's
+            if self._is_broken:  # an interrupted call's reply would be mistaken for this one's
                 return None
             self._is_broken = True
             try:
@@ -141,7 +141,7 @@ class RealPortsEnvironment(RunEnvironment):
         try:
             with watcher.watch(loop):
                 loop.run_until_complete(main)
-            watcher.raise_unretrieved_error()  # before the tasks that are left are cancelled
+            watcher.raise_unretrieved_error()  # before the remaining tasks are cancelled
         except Hang as hang:
             if not main.done():  # `Hang` hit the event loop; cancel the test to see where it waits
                 loop.run_until_complete(cancel_tasks([main]))

@@ -1,4 +1,4 @@
-"""Carries the bytes of one real connection to a simulated node, and back."""
+"""Relays bytes between one real connection and a simulated node."""
 
 import asyncio
 import select
@@ -21,8 +21,8 @@ class RealConnectionBridge(asyncio.Protocol):
     """Bridges an application's real socket to a simulated node, connecting at its first bytes.
 
     Attributes:
-        unsent: what the application has sent, and the node's connection has not taken yet.
-        active_s: when the last bytes passed, in either direction.
+        unsent: data from the application that has not been written to the node's connection yet.
+        active_s: when data was last transferred in either direction.
     """
 
     def __init__(
@@ -51,12 +51,12 @@ class RealConnectionBridge(asyncio.Protocol):
 
     @property
     def wanted_events(self) -> int:
-        """What to poll the socket for."""
+        """The poll events to register for the socket."""
         can_read = not (self._has_client_finished or self._is_node_full or self.unsent)
         return select.POLLIN * can_read | select.POLLOUT * bool(self._unwritten)
 
     def exchange_with_client(self) -> None:
-        """Write and read what the socket allows now."""
+        """Write to and read from the socket, as far as is possible without blocking."""
         self.write_to_client()
         if not self.is_closed and self.wanted_events & select.POLLIN:
             try:
@@ -68,7 +68,7 @@ class RealConnectionBridge(asyncio.Protocol):
                 self._close(resets=True)
 
     def send_to_node(self, app: Application) -> None:
-        """Pass on what `exchange_with_client` has read."""
+        """Forward the data that `exchange_with_client` has read."""
         self.active_s = asyncio.get_running_loop().time()
         if self._end is not None:
             unsent, self.unsent = self.unsent, b""
@@ -90,7 +90,7 @@ class RealConnectionBridge(asyncio.Protocol):
         else:
             self.send_to_node(app)
 
-    # -- what the simulated connection calls -----------------------------------------------------
+    # -- callbacks from the simulated connection -------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         self.active_s = asyncio.get_running_loop().time()
@@ -111,7 +111,7 @@ class RealConnectionBridge(asyncio.Protocol):
         self._on_output()
 
     def write_to_client(self) -> None:
-        """Pass on what the node has sent, as far as the socket takes it."""
+        """Forward as much of the node's data as the socket accepts."""
         if self._end is None or not self._unwritten:
             return
         try:

@@ -1,4 +1,4 @@
-"""Runs a test again and again, each time in a fork of this process and of one started cluster."""
+"""Runs a test repeatedly, each time in a fork of this process and its already started cluster."""
 
 import gc
 import os
@@ -55,7 +55,7 @@ class Runner:
             self._close_cluster()
 
     def use_real_ports(self, reason: str) -> None:
-        """Put further runs behind real ports. Raises `SettingError` if fixed ports are taken."""
+        """Use real ports for all later runs. Raises `SettingError` if the fixed ports are taken."""
         self._close_cluster()
         self._ports = self._ports or NodePorts.choose_free(self._nodes)
         self._listeners = self._resources.enter_context(listen_on(self._ports))
@@ -83,7 +83,7 @@ class Runner:
         self, cluster: StartedCluster, test: Test, case: FaultCase, timeout_s: float, *, forks: bool
     ) -> RunResult:
         __tracebackhide__ = True
-        find_imports_by_name()  # here, so that not every fork searches all modules
+        find_imports_by_name()  # here, so that the forks need not each search all modules
 
         def run_test() -> RunResult:
             __tracebackhide__ = True
@@ -108,7 +108,7 @@ class Runner:
     ) -> RunResult:
         __tracebackhide__ = True
         for listener in self._listeners:
-            listener.set_open(False)  # which drops the connections that the last run has left
+            listener.set_open(False)  # drops the connections left over from the last run
             listener.set_open(True)
         (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
         lead = WallClockOffset()

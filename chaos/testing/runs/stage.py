@@ -100,7 +100,7 @@ class TaskErrorCollector:
 
 
 async def cancel_tasks(tasks: Sequence[asyncio.Task[Any]]) -> None:
-    """Cancel the tasks that still run, and give them a moment to end."""
+    """Cancel the tasks that are still running, and wait briefly for them to finish."""
     if running := [task for task in tasks if task.cancel()]:
         await asyncio.wait(running, timeout=_CANCELLATION_S_MAX)
     for task in running:

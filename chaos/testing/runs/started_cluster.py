@@ -1,4 +1,4 @@
-"""A simulated cluster that has started and then stands still, so that each run can fork it."""
+"""A simulated cluster that is started once and then frozen, so that each run can fork it."""
 
 import logging
 from collections.abc import Coroutine, Iterator
@@ -21,10 +21,10 @@ _START_S_MAX: Final = 120.0
 
 
 class StartedCluster:
-    """A simulated cluster that has started and is healthy. Its time passes only inside `run`.
+    """A simulated cluster that has started and is healthy. Time advances only inside `run`.
 
     Attributes:
-        ports: where the application finds the nodes on loopback; None if it uses their names.
+        ports: the nodes' loopback ports; None if the application connects by node name.
     """
 
     def __init__(self, seed: int, nodes: int, ports: NodePorts | None = None) -> None:
@@ -36,7 +36,7 @@ class StartedCluster:
         serve_clients(self.world)
         if ports:
             for name, machine in self.world.machines.items():
-                machine.settings = {  # what Sentinel tells its clients
+                machine.settings = {  # the address that Sentinel advertises to clients
                     "redis_advertise_host": HOST,
                     "redis_advertise_port": ports.redis[name],
                 }
@@ -55,7 +55,7 @@ class StartedCluster:
             return loop.run_until_complete(main)
 
     def close(self) -> None:
-        """End the nodes."""
+        """Shut down the nodes."""
         with forbid_real_io() as self.world.loop.seal:
             shut_down(self.world.loop)
 

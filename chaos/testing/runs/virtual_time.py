@@ -63,7 +63,7 @@ class VirtualCallers:
         self._deaths: dict[Process, asyncio.Future[None]] = {}
 
     async def run(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
-        """Await the coroutines side by side."""
+        """Await the coroutines concurrently."""
         __tracebackhide__ = True
         callers = [Process(self._loop, "caller") for _ in work]
         self._loop.application_processes.update(callers)
@@ -77,7 +77,7 @@ class VirtualCallers:
         )
 
     def find_sending_line(self) -> str:
-        # A library may send from a task of its own, while the caller waits for that.
+        # A library may send from its own task while the caller waits for that task.
         caller = process_of_context(None)
         waiting = walk_coroutine(self._work.get(caller)) if caller else []
         return find_application_line([*walk_stack(sys._getframe()), *waiting])
@@ -89,7 +89,8 @@ class VirtualCallers:
             caller.pause()
 
         async def resume() -> None:
-            # Postpone the timers: the pause counts as before the request, so no timeout ran in it.
+            # Postpone the timers: the pause logically precedes the request, so it must not count
+            # towards any timeout.
             if caller and is_pausing and caller.alive:
                 caller.postpone_timers(self._loop.time() - paused_s)
                 caller.resume()
@@ -112,7 +113,7 @@ async def _await(work: Awaitable[Any]) -> Any:  # noqa: ANN401
 
 
 class _Shielded:
-    """A task that goes on if whoever awaits it is cancelled."""
+    """A task that keeps running if the code that awaits it is cancelled."""
 
     def __init__(self, task: asyncio.Future[None]) -> None:
         self._task = task
@@ -165,7 +166,7 @@ class VirtualTimeEnvironment(RunEnvironment):
     """The environment of one run on virtual time. Its cluster cannot be used again afterwards.
 
     Attributes:
-        run: what has happened, without the test's outcome.
+        run: the record of the run, without the test's outcome.
     """
 
     def __init__(self, cluster: StartedCluster, case: FaultCase, timeout_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Lets the date of a Python application follow that of the nodes, whose time races ahead.
+"""Makes a Python application's wall clock follow the nodes' clocks, which run ahead of real time.
 
 Otherwise a key could expire early by the application's clock, and an expiry that it computes from
 that clock could have passed already. Monotonic clocks stay real, so that no timeout fires early.
@@ -18,7 +18,9 @@ _NANOSECONDS: Final = struct.Struct("q")
 
 
 class WallClockOffset:
-    """How far the nodes' date is ahead of the real one, in memory that forks share."""
+    """How far the nodes' wall clock is ahead of real time. Stored in memory shared between
+    forks.
+    """
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, _NANOSECONDS.size)
@@ -35,7 +37,7 @@ class WallClockOffset:
             return time_machine.escape_hatch.time.time_ns() + self._read_ns()
 
         with ExitStack() as undo:
-            with suppress(RuntimeError):  # freezegun has the clock
+            with suppress(RuntimeError):  # freezegun controls the clock
                 wall = undo.enter_context(time_machine.travel(0, tick=False))
                 undo.enter_context(replace_attribute(wall, "time_ns", read_date_ns))
             yield

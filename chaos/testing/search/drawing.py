@@ -1,4 +1,4 @@
-"""Draws a seed's random faults, aimed at the requests of the fault-free run. No IO."""
+"""Generates a seed's random faults, aimed at the requests of the fault-free run. No IO."""
 
 from collections.abc import Collection, Sequence
 from random import Random
@@ -15,8 +15,9 @@ failure detection. For `lose-replies` it is the fraction of long faults."""
 
 _LONG_S: Final = (2.0, 2.0, 3.0, 5.0, 5.0, 8.0, 15.0)
 _LONG_SPLIT_DURATIONS_S: Final = (5.0, 5.0, 8.0)
-"""The durations to draw from for a long split. None is short, because both sides make progress only
-after the nodes have noticed the split."""
+"""The possible durations of a long network partition. None is short, because both sides make
+progress only after the nodes have noticed the partition.
+"""
 
 _TOTAL_FAULT_S_MAX: Final = 8.0
 """Once the faults of a seed last this long in total, further faults are brief, because simulating
@@ -26,7 +27,9 @@ virtual time costs CPU."""
 def draw_case(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], kinds: Collection[str]
 ) -> FaultCase:
-    """Draw up to three different faults, aimed at the requests in `work`; fewer if it is short."""
+    """Generate up to three different faults aimed at the requests in `work`; fewer if it is
+    short.
+    """
     rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
     faults: list[PlacedFault] = []

@@ -1,8 +1,8 @@
 """Lists the faults that a systematic search tries at the requests of a run. No IO.
 
-Faults are chosen by the request: its node, the primaries of its key, and whether it writes. Those
-that cannot differ from another are left out. To a client, for example, a read whose reply is lost
-is a read that never arrived.
+The faults depend on the request: its node, its key's primaries, and whether it is a write.
+Equivalent faults are omitted. To a client, for example, a read whose reply is lost is
+indistinguishable from a read that never arrived.
 """
 
 import re
@@ -20,8 +20,9 @@ SEARCHED_KINDS: Final = (*DEFAULT_KINDS, CallerFault.LOSE_REQUEST.kind, CallerFa
 """The kinds of fault that a search tries by default."""
 
 Placement = tuple[PlacedFault, ...]
-"""What the search counts as a single fault. It may have two parts: a split, for example, comes with
-a pause of the caller, so that the nodes have time to notice it."""
+"""What the search counts as a single fault. It may have two parts: for example, a network partition
+is combined with a pause of the caller, so that the nodes have time to notice it.
+"""
 
 _NOTICE_S: Final = 4.5
 _LONG_S: Final = 5.0
@@ -54,7 +55,7 @@ class _Target:
     """The properties of a request that decide which faults are tried at it.
 
     Attributes:
-        next_node: the next other node that gets a request for the key; "" if none does.
+        next_node: the next different node that receives a request for the key; "" if there is none.
     """
 
     nodes: tuple[str, ...]
@@ -71,7 +72,7 @@ class _Target:
         return self.node if self.node in self.primaries else self.primaries[0]
 
     def split_off(self, side: Collection[str]) -> Fault:
-        """The split between these nodes and the others."""
+        """The network partition between these nodes and the rest."""
         group = tuple(node for node in self.nodes if node in side)
         return Fault("split", (group,)).resolve_nodes(self.nodes)
 
@@ -105,9 +106,9 @@ class FaultPlanner:
     def list_single_faults(self, run: RunResult) -> list[Placement]:
         """List each fault at each request of a run, and the faults that begin before the first.
 
-        Of similar requests (`request_signature`), the first comes before the others, and the
-        likeliest faults come first. So a search that its budget cuts short has tried the widest
-        variety.
+        The first of several similar requests (`request_signature`) is tried before the others, and
+        the most promising faults come first. A search that runs out of budget has then tried the
+        widest variety.
         """
         ranked: list[tuple[tuple[int, int, int], Placement]] = []
         seen = set[object]()
@@ -115,7 +116,7 @@ class FaultPlanner:
             is_repeated = (shape := request_signature(request)) in seen
             seen.add(shape)
             for rank, choices in enumerate(_choose_faults(target, self._kinds)):
-                # Requests that a pipeline sends together get their faults together.
+                # Pipelined requests that are sent together share their faults.
                 if (key := (choices, request.connection, request.sent_s)) not in seen:
                     ranked.append(((is_repeated, rank, at), _place(choices, at)))
                 seen.add(key)
@@ -165,7 +166,7 @@ def _place(choices: Sequence[_Choice], at: int) -> Placement:
 
 @lru_cache(256)
 def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice, ...]]:
-    """The faults of one request, the likeliest to show a mistake first."""
+    """The faults to try at one request, starting with those most likely to expose a bug."""
     node, writes = target.node, target.is_write
     lost, killed = _Choice(CallerFault.LOSE_REQUEST), _Choice(CallerFault.KILL)
     others = [one for one in target.primaries if one != node]
@@ -227,7 +228,7 @@ def _other_kinds(kinds: frozenset[str]) -> list[str]:
 def _aim_other_kind(kind: str, target: _Target) -> Fault:
     """Aim `ring` and full or slow disks at all nodes, and any other fault at the coordinator.
 
-    One full or slow disk does not show to a client, and several wiped ones lose its data.
+    A single full or slow disk is invisible to clients, and wiping several disks loses data.
     """
     is_everywhere = kind in ("ring", "fill-disk", "slow-disk")
     return Fault.of(kind, target.nodes if is_everywhere else target.coordinator)

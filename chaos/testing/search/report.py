@@ -47,7 +47,7 @@ def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
 
 
 def format_progress(coverage: SearchCoverage) -> str:
-    """One short line on what a search is doing."""
+    """Format a one-line progress report for a search."""
     if coverage.failed:
         return f"run {coverage.runs} has failed; shrinking and replaying it"
     steps = {
@@ -70,7 +70,7 @@ def format_failure(
 ) -> str:
     """The report of a failure: its faults, its timeline, and how to replay it.
 
-    `is_known` says that an earlier pytest session has found this failure.
+    `is_known` means that an earlier pytest session found this failure.
     """
     parts = [
         wrap_text(_headline(finding, coverage, is_known)),
@@ -99,7 +99,7 @@ def describe_passed_replay(run: RunResult) -> str:
 
 
 def wrap_text(text: str) -> str:
-    """A paragraph, in lines as wide as those of the report."""
+    """Wrap a paragraph to the report's line width."""
     return textwrap.fill(text, _WIDTH)
 
 
@@ -282,7 +282,8 @@ def _advice(run: RunResult) -> str:
 def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str:
     """Example code that injects the failure's faults into the real nodes of `dynamo_cluster`.
 
-    "" if it has no faults, or has a `CallerFault`, which that fixture cannot inject.
+    Returns "" if the failure has no faults, or includes a `CallerFault`, which that fixture cannot
+    inject.
     """
     run = finding.run
     faults = [each.fault for each in run.case.faults if isinstance(each.fault, Fault)]

@@ -1,7 +1,7 @@
 """The fault search: runs a test without faults, then under more and more of them, until it fails.
 
-1. Each single fault at each request of the run without faults, and before the work.
-2. Each single fault at the requests that only a fault brings about, such as those of a fallback.
+1. Each single fault at each request of the fault-free run, and before the code under test starts.
+2. Each single fault at the requests that are sent only after a fault, such as fallback requests.
 3. Some pairs of faults.
 4. Random cases of up to three faults, one for each seed.
 """
@@ -43,8 +43,8 @@ class ShrunkFailure:
     Attributes:
         run: the simplest failing run.
         original: the case before shrinking.
-        replays: how often the run was repeated, and `equal_replays` how often with the same
-            failure. On virtual time the trace must be the same, too.
+        replays: the number of times that the run was replayed. `equal_replays` counts the replays
+            that failed in the same way; on virtual time, their traces must also match.
         fails_throughout: the test also fails if the faults last for the whole of `under_faults`.
     """
 
@@ -73,7 +73,7 @@ class SearchCoverage:
     """What a search has tried.
 
     Attributes:
-        requests: how many requests the work of `under_faults` sends without faults.
+        requests: the number of requests sent inside `under_faults` in the fault-free run.
         reached: the numbers of the requests at which a single fault was tried.
         failed: how many runs failed.
         is_cut_short: the time budget ran out before a phase of the search was done.
@@ -231,7 +231,7 @@ class Search:
             )
 
     def shrink_failure(self, failed: RunResult, *, shrinks: bool = True) -> ShrunkFailure:
-        """Shrink a failing case, and see how well it replays."""
+        """Shrink a failing case, and check how reliably it replays."""
         runs, seed = {failed.case: failed}, failed.case.seed
         deadline_s = self._clock_s() + _SHRINKING_S_MAX
 
@@ -245,7 +245,7 @@ class Search:
             return ShrunkFailure(run=runs[calm], original=calm, replays=1, equal_replays=0)
         faults = failed.case.faults
         if shrinks:
-            # On real time, keep the durations: the shortest failing one would fail only sometimes.
+            # Do not shrink durations on real time, because the minimal case would be flaky.
             faults = shrink(
                 faults, lambda one: fails_alike(FaultCase(seed, one)), times=failed.is_deterministic
             )

@@ -1,4 +1,4 @@
-"""The settings of a search, and the rules for them that pytest's marker and the command share."""
+"""Fault search settings and their validation, shared by the pytest marker and the command."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -62,13 +62,13 @@ class SearchSettings:
     Attributes:
         faults: the kinds of fault to try.
         kill_caller: also kill the application at each request.
-        base_port: the first of the fixed ports; 0 for any free ones.
+        base_port: the first of the fixed ports; 0 to use any free ports.
         pairs: how many pairs of faults to try.
-        seeds: how many random cases must pass, whatever the budget; None for `SEEDS_DEFAULT`
-            within the budget.
-        budget_s: the real time after which the search begins no further run.
+        seeds: the number of random cases that must pass, regardless of the budget. If None, up to
+            `SEEDS_DEFAULT` are tried within the budget.
+        budget_s: the real time after which the search starts no new runs.
         timeout_s: how long a run may take, on the application's clock.
-        continues_after_failure: go on after a failure, to count all failing runs.
+        continues_after_failure: keep searching after a failure, to count all failing runs.
     """
 
     faults: Sequence[str] = SEARCHED_KINDS
@@ -99,7 +99,7 @@ class SearchSettings:
         return cls(**given)
 
     def __post_init__(self) -> None:
-        if "ring" in self.faults:  # raises if the nodes are too few
+        if "ring" in self.faults:  # raises if there are too few nodes
             Fault.of("ring", self.node_names).resolve_nodes(self.node_names)
 
     @property
@@ -111,5 +111,5 @@ class SearchSettings:
 
     @property
     def node_names(self) -> list[str]:
-        """n1, n2, ..."""
+        """The node names: n1, n2, ..."""
         return [f"n{number + 1}" for number in range(self.nodes)]
