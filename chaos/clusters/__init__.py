@@ -1,1 +1,1 @@
-"""Clusters that faults are injected into: one interface, for real and for simulated nodes."""
+"""Clusters for fault injection, with a common interface for real and simulated nodes."""

@@ -1,4 +1,4 @@
-"""The one interface for breaking a cluster, whether its nodes are real or simulated.
+"""The common interface for injecting faults into a real or simulated cluster.
 
     await cluster.inject(Fault.parse("split n1,n2"), key)
     await cluster.wait_until_faults_noticed()
@@ -6,9 +6,9 @@
     await cluster.heal(key)
     await cluster.wait_for_handoff()
 
-The active faults are the wanted state, and `apply_faults` makes links and nodes match them. So
-faults can overlap and end in any order: a node that two faults have killed starts when both have
-ended.
+The active faults describe the desired state, and `apply_faults` reconciles the links and nodes with
+it. Faults can therefore overlap and end in any order: a node that two faults have killed restarts
+when both have ended.
 """
 
 import asyncio
@@ -33,26 +33,26 @@ FILES_ROLLED_BACK: Final = "files that a power cut took something from"
 OLD_DISKS_REFUSED: Final = "old disks on which a node refused to run"
 
 _REFUSAL_S_MAX: Final = 4.0
-"""How long to wait for a serving node to notice that its disk is an old snapshot, and to exit."""
+"""How long to wait for a serving node to detect that its disk is an old snapshot, and exit."""
 
 _DISK_RETRY_S: Final = 1.1
-"""A node with a full disk tries it again once a second, and refuses writes until then."""
+"""A node with a full disk retries it once per second, and rejects writes in the meantime."""
 
 NodeFaults = Mapping[str, Fault]
-"""The faults of one node, by kind."""
+"""One node's faults, by kind."""
 
 
 class Cluster(ABC):
-    """Running nodes, and the faults that they suffer.
+    """A running cluster and its active faults.
 
     Attributes:
-        faults: the faults that should be in force. Whoever changes them calls `apply_faults`.
+        faults: the faults that should be active. Call `apply_faults` after changing them.
         clients: the names of the clients whose links can be broken.
         counts: counters of the faults' effects, under `FILES_ROLLED_BACK` and `OLD_DISKS_REFUSED`.
     """
 
     wait_s_max: ClassVar[float]
-    """The longest wait for the nodes to notice a change, or to repair its damage."""
+    """How long to wait for the nodes to notice a change, or to repair the damage."""
 
     def __init__(self, clients: Sequence[str], clock_s: Callable[[], float]) -> None:
         self.faults = ActiveFaults()
@@ -61,14 +61,14 @@ class Cluster(ABC):
         self._clock_s = clock_s
         self._applied: dict[str, NodeFaults] = {}
         self._requested: dict[str, NodeFaults] = {}
-        self._wiped = set[str]()  # nodes that were wiped, and not seen to serve since
+        self._wiped = set[str]()  # wiped nodes that have not been seen serving since
         self._node_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
     def add_fault(self, fault: Fault, key: object = None) -> None:
         """Add a fault to `faults`, as `ActiveFaults.begin` does, without applying it yet.
 
         Raises:
-            SettingError: the fault is invalid, or these nodes cannot suffer it.
+            SettingError: the fault is invalid, or this cluster does not support it.
         """
         fault = fault.resolve_nodes(self.nodes, self.clients)
         if reason := self.why_impossible(fault):
@@ -76,17 +76,17 @@ class Cluster(ABC):
         self.faults.begin(key, fault, self.nodes, self.clients)
 
     async def inject(self, fault: Fault, key: object = None) -> TimeBounds:
-        """Begin a fault, which `heal(key)` ends. Raises as `add_fault` and `apply_faults` do."""
+        """Inject a fault, which `heal(key)` ends. See `add_fault` and `apply_faults` for errors."""
         self.add_fault(fault, key)
         return await self.apply_faults()
 
     async def heal(self, key: object) -> TimeBounds:
-        """End a fault. Raises as `apply_faults` does."""
+        """End a fault. See `apply_faults` for errors."""
         self.faults.end_by_key(key)
         return await self.apply_faults()
 
     async def recover(self) -> None:
-        """End all faults, start all nodes, and wait until all replicas are equal."""
+        """End all faults, start all nodes, and wait until the replicas have converged."""
         self.faults.end_kinds()
         await self.apply_faults(also=self.nodes)
         await self.wait_for_handoff()
@@ -95,11 +95,11 @@ class Cluster(ABC):
     async def apply_faults(self, also: Collection[str] = ()) -> TimeBounds:
         """Make the links and nodes match `faults`. Returns the interval in which that took effect.
 
-        It updates the nodes whose faults have changed since the last call, and those in `also`. A
-        node in `also` is restarted even if it has exited by itself. Calls may overlap.
+        Updates the nodes whose faults have changed since the last call, and the nodes in `also`. A
+        node in `also` is restarted even if it exited unexpectedly. Concurrent calls are allowed.
 
         Raises:
-            NodeLost: a node does not come back.
+            NodeLost: a node failed to restart.
             MeshError, ClusterError: a link or a disk cannot be changed.
         """
         from_s = self._clock_s()
@@ -149,7 +149,7 @@ class Cluster(ABC):
                 await asyncio.sleep(_DISK_RETRY_S)
 
     async def _try_old_disk(self, node: str) -> None:
-        """Start the node on its snapshot; it should exit. Then wipe it, as the manual says."""
+        """Start the node on its snapshot, expecting it to exit. Then wipe it, as operators must."""
 
         async def has_exited() -> bool:
             return self.state_of(node) is ProcessState.DIED
@@ -176,7 +176,7 @@ class Cluster(ABC):
         return bool(peers - self._wiped) or len(peers) == len(self.nodes) - 1
 
     def _reachable_peers(self, node: str) -> set[str]:
-        """The other nodes whose answers reach `node` under the active faults."""
+        """The other nodes whose replies reach `node` under the active faults."""
         unanswered = self.state().unanswered_pairs
         return {
             other
@@ -189,12 +189,12 @@ class Cluster(ABC):
     # -- waits; each raises `ClusterError` after `wait_s_max` --------------------------------------
 
     def state(self) -> ClusterState:
-        """The state of each node, and the active faults."""
+        """Return the state of each node, and the active faults."""
         nodes = {node: (self.url(node), self.state_of(node)) for node in self.nodes}
         return ClusterState.of(nodes, self.faults)
 
     async def wait_until_faults_noticed(self) -> None:
-        """Wait until the failure detector of every node agrees with the active faults."""
+        """Wait until every node's failure detector reflects the active faults."""
 
         async def why_unnoticed() -> str:
             state = self.state()
@@ -242,7 +242,7 @@ class Cluster(ABC):
         if not await wait_until(is_clear, within_s=self.wait_s_max):
             raise ClusterError(f"the change is made, but after {self.wait_s_max:g} s {reason}")
 
-    # -- what real and simulated nodes do differently ----------------------------------------------
+    # -- methods that differ between real and simulated nodes --------------------------------------
 
     @property
     @abstractmethod
@@ -255,27 +255,30 @@ class Cluster(ABC):
 
     @abstractmethod
     def state_of(self, node: str) -> ProcessState:
-        """What the node's process is doing."""
+        """Return the state of the node's process."""
 
     @abstractmethod
     def describe_exit(self, node: str) -> str:
-        """Why a node has exited by itself."""
+        """Explain why a node exited unexpectedly."""
 
     @abstractmethod
     def why_impossible(self, fault: Fault) -> str:
-        """Why these nodes cannot suffer a fault, and what can; "" if they can."""
+        """Explain why this cluster does not support the fault, and suggest an alternative.
+
+        Returns "" if the fault is supported.
+        """
 
     @abstractmethod
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> TimeBounds | None:
-        """Replace all link faults by `effect`. `dead` nodes refuse clients' connections."""
+        """Replace all link faults with `effect`. `dead` nodes refuse client connections."""
 
     @abstractmethod
     async def _start(self, node: str, *, waits: bool) -> None:
-        """Start the node unless it runs; with `waits`, wait until it serves. Raises `NodeLost`."""
+        """Start the node if it is down. With `waits`, wait until it serves. Raises `NodeLost`."""
 
     @abstractmethod
     async def _kill(self, node: str, *, loses_power: bool) -> None:
-        """Kill the node if it runs."""
+        """Kill the node if it is running."""
 
     @abstractmethod
     def _set_paused(self, node: str, *, is_paused: bool) -> None:
@@ -291,7 +294,7 @@ class Cluster(ABC):
 
     @abstractmethod
     async def _wipe(self, node: str) -> None:
-        """Empty the disk of a dead node."""
+        """Erase a dead node's disk."""
 
     @abstractmethod
     async def _take_snapshot(self, node: str) -> None:
@@ -299,11 +302,11 @@ class Cluster(ABC):
 
     @abstractmethod
     async def _restore_snapshot(self, node: str) -> None:
-        """Replace the disk of a dead node by its copy."""
+        """Replace a dead node's disk with its snapshot."""
 
     @abstractmethod
     async def _ask_peers_up(self, node: str) -> Collection[str]:
-        """The nodes that a node takes to be up, itself included."""
+        """The nodes that this node considers up, including itself."""
 
     @abstractmethod
     async def _ask_hint_targets(self, node: str) -> Collection[str]:

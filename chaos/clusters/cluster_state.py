@@ -16,8 +16,9 @@ from chaos.faults.links import unanswered_pairs
 Pair = tuple[str, str]
 
 _HARMLESS_DELAY_MS: Final = 400
-"""The largest link delay at which nodes are sure to see each other as up. With more, heartbeats may
-be late enough for the nodes to suspect each other at times."""
+"""The largest link delay at which nodes reliably see each other as up. With a longer delay,
+heartbeats may arrive late enough for the nodes to suspect each other intermittently.
+"""
 
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -37,9 +38,9 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         cuts: (source, target), where nothing that the source sends reaches the target.
         delays: (source, target, milliseconds).
         others: a sentence for each other fault, apart from kills and pauses.
-        unanswered_pairs: (caller, callee), where a cut keeps the caller from getting answers.
-        unsteady: (caller, callee), where the link is so bad that it may act like a cut one.
-        bad_disks: the nodes with a fault of the disk, which may act like nodes that are down.
+        unanswered_pairs: (caller, callee), where a cut prevents the caller from receiving replies.
+        unsteady: (caller, callee), where the link is so degraded that it may behave as if cut.
+        bad_disks: the nodes with a disk fault, which may behave as if they were down.
     """
 
     nodes: Mapping[str, NodeSummary]
@@ -82,7 +83,9 @@ class ClusterState(Struct, frozen=True, kw_only=True):
 
     @property
     def split_sides(self) -> list[list[str]]:
-        """The sides of a network split: groups of serving nodes that cannot reach other groups."""
+        """The sides of a network partition: groups of serving nodes that cannot reach each
+        other.
+        """
         sides, left = [], self.serving_nodes
         while left:
             side = left[:1]
@@ -100,7 +103,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         return [name for name, node in self.nodes.items() if node.state == "serving"]
 
     def can_reach(self, source: str, target: str) -> bool:
-        """Whether `source` gets answers from `target`."""
+        """Whether `source` receives replies from `target`."""
         return {source, target} <= set(self.serving_nodes) and (
             source,
             target,
@@ -109,7 +112,8 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     def expects_up(self, source: str, target: str) -> bool | None:
         """Whether the failure detector of `source` should eventually see `target` as up.
 
-        None if their link or one of their disks is so bad that it may see either up or down.
+        Returns None if their link or one of their disks is so degraded that either status is
+        possible.
         """
         if not self.can_reach(source, target):
             return False
@@ -138,7 +142,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         ]
 
     def describe_reachable_quorums(self, primaries: Sequence[Sequence[str]]) -> str:
-        """Say which nodes can reach a majority quorum, given each partition's primaries."""
+        """Describe which nodes can reach a majority quorum, given each partition's primaries."""
         if self.unsteady or self.bad_disks:
             worst = structs.replace(
                 self,

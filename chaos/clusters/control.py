@@ -1,13 +1,14 @@
-"""Breaks and repairs a real cluster for the demo, `exec` and `BreakableCluster`, and reports it.
+"""Injects and heals faults in a real cluster, for the demo, `exec` and `BreakableCluster`.
 
     async with ClusterControl(Path("data")) as control:
         print(await control.inject(Fault.parse("split n1,n2 n3,n4,n5")))
         ...
         print(await control.heal())
 
-A *verb* is an operation such as `split`, `kill` or `heal`. It sets a desired state, so it is
-idempotent. It returns once every node's failure detector agrees, with a line that describes the
-effect on clients. In a split, a client is on the same side as the node that it sends to.
+A *verb* is an operation such as `split`, `kill` or `heal`. Each sets a desired state, and is
+therefore idempotent. It returns once every node's failure detector reflects the change, with a
+one-line description of the effect on clients. During a network partition, a client is on the same
+side as the node that it sends requests to.
 """
 
 import asyncio
@@ -52,7 +53,7 @@ ON_CHANGE_APPLIED: Final = ContextVar[Callable[[], object]]("on_change", default
 
 
 class ClusterControl:
-    """The nodes n1, n2, ..., which run inside `async with`.
+    """A cluster of real nodes (n1, n2, ...). Start it with `async with`.
 
     The fault and repair methods take a group of nodes as one string, such as "n1,n2", and run one
     at a time. They raise `SettingError` or `ServerMissing` if they changed nothing, and
@@ -74,16 +75,17 @@ class ClusterControl:
         say: LinePrinter = lambda line: None,
         say_progress: LinePrinter = lambda line: None,
     ) -> None:
-        """Describe the cluster. Starts nothing yet.
+        """Configure the cluster without starting it.
 
         Args:
             data_dir: holds the settings, logs and data; an existing cluster there is reused.
-            nodes: by default as many as `data_dir` has, 5 if it is new.
+            nodes: the number of nodes. Defaults to the number in `data_dir`, or 5 for a new
+                cluster.
             base_port: the HTTP port of n1; by default a free one.
             fresh: delete an earlier cluster in `data_dir`.
             for_tests: also put proxies between clients and nodes, and allow `reset`.
             say: called with the result line of each operation.
-            say_progress: called with each step of the start, such as the choice of a proxy server.
+            say_progress: called with each startup step, such as the choice of proxy server.
         """
         self.data_dir = data_dir
         self.base_port = base_port or free_base_port((nodes or NODES_DEFAULT) + ADDED_NODES_MAX)
@@ -114,23 +116,23 @@ class ClusterControl:
 
     @property
     def nodes(self) -> Mapping[str, NodeProcess]:
-        """The node processes by name, without the nodes that have left the cluster."""
+        """The node processes by name, excluding nodes that have left the cluster."""
         return {node.name: node for node in self._local.nodes.values()}
 
     def url(self, node: str) -> str:
-        """The HTTP address of a node."""
+        """Return a node's HTTP URL."""
         return f"http://{self._address('http', node)}"
 
     def redis_url(self, node: str) -> str:
-        """The address of a node for Redis clients."""
+        """Return a node's Redis URL."""
         return f"redis://{self._address('redis', node)}"
 
     def urls(self, *nodes: str) -> list[str]:
-        """The HTTP addresses of these nodes; by default of all."""
+        """Return the HTTP URLs of the given nodes (default: all)."""
         return [self.url(node.name) for node in self._named(*nodes or self.nodes)]
 
     def client(self, *nodes: str) -> Client:
-        """A client that knows only these nodes; by default all."""
+        """Create a client that connects only to the given nodes (default: all)."""
         return Client(self.urls(*nodes), **NO_LOGIN)
 
     def _address(self, client: str, name: str) -> str:
@@ -146,7 +148,7 @@ class ClusterControl:
         return self._cluster.state()
 
     async def describe(self) -> str:
-        """One line that lists the active faults, and says where quorums can still be reached."""
+        """Describe in one line the active faults, and where quorums can still be reached."""
         await self._require_proxies()
         state = self.current_state()
         refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
@@ -164,7 +166,7 @@ class ClusterControl:
     # -- faults ----------------------------------------------------------------------------------
 
     async def inject(self, fault: Fault, key: object = None) -> str:
-        """Begin a fault, which `undo(key)` ends. Without a key, it replaces faults of its kind."""
+        """Inject a fault, which `undo(key)` ends. Without a key, it replaces faults of its kind."""
         async with self._one_at_a_time():
             down = [
                 node
@@ -180,7 +182,7 @@ class ClusterControl:
             return self._record(str(fault), await self.describe())
 
     async def undo(self, key: object) -> str:
-        """End the fault that was begun with `key`, and wait for hinted handoff."""
+        """End the fault that was injected with `key`, and wait for hinted handoff."""
         async with self._one_at_a_time():
             self._cluster.faults.end_by_key(key)
             return await self._repair()
@@ -188,7 +190,8 @@ class ClusterControl:
     async def heal(self, source: str = "", target: str = "") -> str:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Waits for hinted handoff. Killed and paused nodes stay so until `start`.
+        Waits for hinted handoff. Killed and paused nodes are not affected; use `start` to bring
+        them back.
         """
         async with self._one_at_a_time():
             self._cluster.faults.end_between(source, target, self.nodes, self._cluster.clients)
@@ -202,11 +205,11 @@ class ClusterControl:
             return self._record(f"start {nodes}", await self._repair(names))
 
     async def recover(self) -> str:
-        """End all faults, start all nodes, and wait until all replicas are equal."""
+        """End all faults, start all nodes, and wait until the replicas have converged."""
         async with self._one_at_a_time():
             faults, state = self._cluster.faults, self.current_state()
             before = await self.observer.read_stats(state.serving_nodes)
-            # Some nodes are left out of the count of repairs: refilling a wiped disk also raises
+            # Some nodes are left out of the count of repairs: rebuilding a wiped disk also raises
             # the anti-entropy counters, and a paused node cannot report its counters.
             uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
@@ -238,7 +241,7 @@ class ClusterControl:
     # -- members ---------------------------------------------------------------------------------
 
     async def add(self) -> str:
-        """Start a new node, and wait until it has its partitions."""
+        """Start a new node, and wait until it has received its ring partitions."""
         async with self._one_at_a_time():
             self._require_no_faults()
             if self._added == ADDED_NODES_MAX:
@@ -260,7 +263,7 @@ class ClusterControl:
             return self._record("add", description)
 
     async def leave(self, nodes: str) -> str:
-        """Let nodes hand over their partitions and exit."""
+        """Decommission nodes: they hand over their ring partitions and then exit."""
         async with self._one_at_a_time():
             names = [node.name for node in self._named(nodes)]
             self._require_no_faults()
@@ -332,9 +335,9 @@ class ClusterControl:
     async def _repair(self, also: Collection[str] = (), *, reports_conflicts: bool = True) -> str:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
-        Returns one line that describes the faults, the hints and, if no split remains, the keys
-        with siblings. The search for those keys triggers read repair. The nodes in `also` are
-        restarted even if they have exited by themselves.
+        Returns one line that describes the faults, the hints and, if no network partition remains,
+        the keys with siblings. The search for those keys triggers read repair. The nodes in `also`
+        are restarted even if they exited unexpectedly.
         """
         try:
             await self._poll_delivered_hints()
@@ -372,7 +375,7 @@ class ClusterControl:
 
 
 def _count_increase(before: _Figures, after: _Figures, names: Sequence[str]) -> int:
-    """How much these counters have grown at the nodes in `after`. A new process begins at 0."""
+    """How much these counters have grown on the nodes in `after`. A new process starts at 0."""
     by_pid = {of["os_pid"]: of for of in before.values()}
     pairs = [(by_pid.get(of["os_pid"], {}), of) for of in after.values()]
     return int(sum(new[name] - old.get(name, 0) for old, new in pairs for name in names))

@@ -1,6 +1,7 @@
 """Reads a cluster's statistics, key locations and replicas directly, bypassing the proxies.
 
-So the lab sees both sides of a split. `/admin/local` reads one node's disk and repairs nothing.
+This lets the lab see both sides of a network partition. `/admin/local` reads one node's disk
+without triggering a repair.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ ObjectKey = tuple[str, str, str]
 
 _LOOK_S_MAX: Final = 2.0
 _DUMP_S_MAX: Final = 60.0
-_AT_ONCE: Final = 8  # requests to one node
+_AT_ONCE: Final = 8  # concurrent requests per node
 
 _T = TypeVar("_T")
 
@@ -46,7 +47,7 @@ class Observer:
         login: CredentialOptions = NO_LOGIN,
         timeout_s: float = _LOOK_S_MAX,
     ) -> None:
-        """`urls` has each node's own HTTP address, not that of a proxy."""
+        """`urls` maps each node to its direct HTTP address, not to its proxy's."""
         self._urls = dict(urls)
         self._login = login
         self._timeout_s = timeout_s
@@ -63,11 +64,11 @@ class Observer:
         await self._open.aclose()
 
     def client(self, node: str) -> Client:
-        """The client that asks this node, and no other."""
+        """Return the client that connects only to this node."""
         return self._clients[node]
 
     async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
-        """The numbers in `/stats` of each node that answers, and how many nodes it sees `up`."""
+        """Read the numeric `/stats` of each responding node, and how many nodes it sees as `up`."""
 
         async def of(node: str) -> dict[str, float]:
             stats, up = await asyncio.gather(self.client(node).stats(), self.read_members_up(node))
@@ -81,18 +82,18 @@ class Observer:
         return await self._of_each(nodes, of)
 
     async def read_members_up(self, node: str) -> frozenset[str]:
-        """The members that a node takes to be up, itself included.
+        """The members that a node considers up, including itself.
 
         Raises:
-            DynamoError: it does not answer.
+            DynamoError: the request failed.
         """
         return await self._named(node, "opinion", "up")
 
     async def read_members(self, node: str) -> frozenset[str]:
-        """The members that a node knows, up or down.
+        """All members known to a node, whether up or down.
 
         Raises:
-            DynamoError: it does not answer.
+            DynamoError: the request failed.
         """
         return await self._named(node, "state", "member")
 
@@ -102,7 +103,7 @@ class Observer:
         return frozenset(_names(node, [m for m in members if m[field] == value]))
 
     async def count_hints(self, node: str) -> dict[str, int]:
-        """How many hints a node holds, by the node that they are for. Raises `DynamoError`."""
+        """Count the hints that a node holds, by target node. Raises `DynamoError`."""
         held = parse_report(await self.client(node).hints(), Hints).hints
         return {kept.target: kept.hints for kept in held if kept.hints}
 
@@ -115,7 +116,7 @@ class Observer:
         """The nodes that serve each partition, as a node sees it.
 
         Raises:
-            ClusterError: it does not say.
+            ClusterError: the request failed.
         """
         try:
             return decode_routing_table(await self.client(node).placement()).replicas
@@ -125,10 +126,10 @@ class Observer:
     async def locate_objects(
         self, places: Iterable[ObjectKey], *nodes: str
     ) -> tuple[Placement, ...]:
-        """The primaries and stand-ins of each object, asked of the first node of each region.
+        """Look up each object's primaries and stand-ins on the first node of each region.
 
         Raises:
-            ClusterError: one does not say.
+            ClusterError: a request failed.
         """
 
         async def of(place: ObjectKey) -> Placement:
@@ -152,10 +153,10 @@ class Observer:
         places: Sequence[ObjectKey],
         primaries: Mapping[ObjectKey, Sequence[str]],
     ) -> tuple[ReplicaState, ...]:
-        """What each of the nodes holds of each object.
+        """Read each node's stored state of each object.
 
         Raises:
-            ClusterError: one does not say.
+            ClusterError: a request failed or timed out.
         """
 
         async def of_node(node: str) -> list[ReplicaState]:
@@ -173,7 +174,7 @@ class Observer:
     async def count_divergent_objects(
         self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
     ) -> int | None:
-        """How many of the objects differ between those of their primaries that answer."""
+        """Count the objects whose responding primaries hold different states."""
 
         async def differs(place: ObjectKey) -> bool:
             held = await self._of_each(primaries[place], lambda node: self._local(node, place))
@@ -186,12 +187,12 @@ class Observer:
     async def find_key_holders(
         self, place: ObjectKey, nodes: Iterable[str]
     ) -> dict[str, tuple[bool, bool]]:
-        """For each node that answers, the pair (has a copy of the object, holds a hint for it)."""
+        """For each node that responds, the pair (has a copy of the object, holds a hint for it)."""
         found = await self._of_each(nodes, lambda node: self._local(node, place))
         return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
 
     async def find_refilling_nodes(self, nodes: Sequence[str]) -> list[str]:
-        """The nodes that lost their disk, and do not count in reads until they have their data."""
+        """The nodes that are rebuilding a lost disk, and do not count in reads until done."""
         figures = await self.read_stats(nodes)
         return [node for node, of in figures.items() if of.get("refill_nodes_left")]
 
@@ -241,7 +242,7 @@ class Observer:
     async def _of_each(
         self, nodes: Iterable[str], of: Callable[[str], Awaitable[_T]]
     ) -> dict[str, _T]:
-        """The result of `of(node)` for each node that answers."""
+        """The result of `of(node)` for each node that responds."""
 
         async def one(node: str) -> tuple[str, _T] | None:
             with suppress(DynamoError):
@@ -257,7 +258,7 @@ def first_node_of_each_region(nodes: Sequence[str]) -> list[str]:
 
 
 def _names(asked: str, entries: object) -> tuple[str, ...]:
-    """The names of the nodes in a report from node `asked`, qualified with its region."""
+    """The node names in a report from the node `asked`, qualified with that node's region."""
     listed = cast("Sequence[Mapping[str, object]]", entries)
     return tuple(qualified_node_name(region_of(asked), str(entry["node"])) for entry in listed)
 

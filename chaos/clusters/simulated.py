@@ -1,7 +1,7 @@
-"""The `Cluster` of simulated nodes.
+"""The `Cluster` implementation for simulated nodes.
 
-The simulated network is configured from the same toxics as Toxiproxy, so a fault of links acts
-alike on real and on simulated nodes.
+The simulated network is configured from the same toxics as Toxiproxy, so a link fault has the same
+effect on real and simulated nodes.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -25,7 +25,7 @@ _JOIN_S_MAX: Final = 5.0
 
 
 def why_impossible_in_simulation(fault: Fault) -> str:
-    """Why simulated nodes cannot suffer a fault; "" if they can."""
+    """Explain why simulated nodes do not support a fault; "" if they do."""
     toxic = fault.make_toxic(Stream.UPSTREAM)
     if toxic is None or toxic.kind is ToxicKind.LATENCY or toxic == links.reset_peer(toxic.stream):
         return ""
@@ -33,7 +33,7 @@ def why_impossible_in_simulation(fault: Fault) -> str:
 
 
 class SimulatedCluster(Cluster):
-    """The nodes of a simulated world. It reads their state directly, without sending requests."""
+    """A simulated cluster. The nodes' state is read directly, without sending requests."""
 
     wait_s_max = 120.0
 
@@ -111,7 +111,7 @@ class SimulatedCluster(Cluster):
     async def _kill(self, node: str, *, loses_power: bool) -> None:
         if self._machine(node).process is not None:
             self._world.crash(node, silent=loses_power)
-        self._set_disk(node, {})  # as a real node, it starts on a sound disk
+        self._set_disk(node, {})  # like a real node, it restarts with a healthy disk
 
     def _set_paused(self, node: str, *, is_paused: bool) -> None:
         if is_paused != self._machine(node).is_paused:

@@ -1,1 +1,1 @@
-"""Faults as plain data: the table of their kinds, their effects, schedules and random choice."""
+"""Faults as plain data: their kinds, effects, schedules and random generation."""

@@ -14,7 +14,7 @@ Target = Direction | str
 class ActiveFaults:
     """The active faults, oldest first. They can overlap, and each can be ended separately.
 
-    Where two faults of one kind affect the same node or direction, the newer one counts.
+    Where two faults of one kind affect the same node or direction, the newer one takes precedence.
     """
 
     def __init__(self) -> None:

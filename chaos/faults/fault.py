@@ -28,13 +28,13 @@ _FLAGS: Final = {option.flag: name for name, option in OPTIONS.items()}
 class Fault:
     """One fault, without its start and duration. Invalid fields raise `SettingError`.
 
-    A fault of links with one group affects the links between that group and all other nodes.
+    A link fault with a single group affects the links between that group and all other nodes.
 
     Attributes:
         kind: a key of `KINDS`.
         groups: the groups of nodes that it applies to. An experiment may name its clients too.
         one_way: only what the first group sends is affected.
-        only: only `requests` are affected, or only `replies`.
+        only: restricts the fault to `requests` or to `replies`.
         how: what a cut does with the bytes (`CutKind`); by default it drops them.
         offset_s: how far the nodes' clocks are ahead.
     """
@@ -74,7 +74,7 @@ class Fault:
 
     @classmethod
     def on_stream(cls, kind: str, link: Link, stream: Stream, **options: Any) -> Self:  # noqa: ANN401
-        """Create a fault of the requests on one link, or of the replies to them."""
+        """Create a fault that affects either the requests or the replies on one link."""
         ends, only = (link, "requests") if stream is Stream.UPSTREAM else (link[::-1], "replies")
         return cls.of(kind, *ends, one_way=True, only=only, **options)
 
@@ -131,7 +131,7 @@ class Fault:
 
     @property
     def is_link_fault(self) -> bool:
-        """Whether it breaks links, and not nodes."""
+        """Whether the fault affects links rather than nodes."""
         return self.scope in (FaultScope.CUT, FaultScope.TRAFFIC)
 
     @property
@@ -166,18 +166,18 @@ class Fault:
         return CutKind(self.how or CutKind.DROP)
 
     def make_toxic(self, stream: Stream) -> Toxic | None:
-        """The Toxiproxy toxic for this fault on one stream; None for a cut or a fault of nodes."""
+        """The Toxiproxy toxic for this fault on one stream; None for a cut or a node fault."""
         toxic = KINDS[self.kind].toxic
         return toxic and toxic(stream, **self.options)
 
     def split_by_node(self) -> list[Self]:
-        """Split a fault of several nodes into one fault for each node."""
+        """Split a fault on several nodes into one fault per node."""
         return [replace(self, groups=((node,),)) for node in self.nodes]
 
     def resolve_nodes(self, nodes: Collection[str], clients: Collection[str] = ()) -> Self:
         """Validate the fault for a cluster of `nodes`, and return it.
 
-        In the result, the nodes that a split does not name form one more side.
+        If a split leaves some nodes unnamed, they form an additional side in the result.
 
         Raises:
             SettingError: the fault names an unknown node, or would have no effect.

@@ -1,8 +1,8 @@
-"""Draws random faults: for searches, `exec`, the soak and the store's own simulation tests. No IO.
+"""Generates random faults for searches, `exec`, soak tests and the simulation tests. No IO.
 
-A *shape* is a function that draws one pattern of fault. Some shapes aim at the nodes that a request
-needs, and the others at any nodes. The shapes of cuts are Jepsen's. A kind of fault that has no
-shape here is drawn for a single node.
+A *shape* is a function that generates one pattern of fault. Some shapes target the nodes that a
+request needs, and the others target arbitrary nodes. The cut shapes come from Jepsen. A kind of
+fault that has no shape here is applied to a single node.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -13,13 +13,13 @@ from chaos.faults.fault import Fault, Group
 from chaos.faults.kinds import KINDS
 
 DEFAULT_KINDS: Final = ("split", "cut", "delay", "kill", "pause", "lose-replies", "clock")
-"""The kinds of fault that a fault search and `dynamo chaos exec` draw by default."""
+"""The kinds of fault that a fault search and `dynamo chaos exec` use by default."""
 
 _CLOCK_OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
 
 
 class FaultTarget(NamedTuple):
-    """The input for drawing a random fault: the cluster's `nodes`, and the request to disturb.
+    """The inputs for generating a fault: the cluster's `nodes`, and the request to disrupt.
 
     Attributes:
         node: the node that gets the request.
@@ -44,11 +44,11 @@ class FaultTarget(NamedTuple):
         return tuple(node for node in self.nodes if node in names)
 
     def nodes_except(self, *names: str) -> list[str]:
-        """The other nodes."""
+        """All nodes except the given ones."""
         return [node for node in self.nodes if node not in names]
 
     def draw_nodes_to_break(self) -> Group:
-        """Draw the nodes to break: the node that gets the request, or some primaries of its key."""
+        """Choose the nodes to break: the request's node, or some of its key's primaries."""
         if self.rng.random() < 0.5:
             return (self.node,)
         return self.in_cluster_order(
@@ -68,7 +68,7 @@ Shape = Callable[[FaultTarget], Fault]
 
 
 def _separate_clients(aim: FaultTarget) -> Fault:
-    """A split into about equal halves, which separates two nodes that clients send to."""
+    """Split the cluster roughly in half, separating two nodes that clients send requests to."""
     asked = [node for node in aim.asked if node != aim.node]
     rest = aim.nodes_except(aim.node, aim.rng.choice(asked or aim.nodes_except(aim.node)))
     count = (len(rest) + aim.rng.randint(0, 1)) // 2
@@ -100,25 +100,25 @@ def _for_one_node(kind: str, **choices: Sequence[object]) -> Shape:
 
 
 def _cut_pair(aim: FaultTarget) -> Fault:
-    """Draw a cut between two nodes, in one direction or both."""
+    """Generate a cut between two nodes, in one direction or both."""
     return Fault.of("cut", *aim.rng.sample(aim.nodes, 2), one_way=aim.rng.random() < 0.5)
 
 
 def _isolate(aim: FaultTarget) -> Fault:
-    """Draw a cut of all traffic to one node, or from it, or both."""
+    """Generate a cut of one node's inbound traffic, outbound traffic, or both."""
     node, lost = aim.rng.choice(aim.nodes), aim.rng.choice(["in", "out", "both"])
     sides = [aim.nodes_except(node), [node]] if lost == "in" else [[node], aim.nodes_except(node)]
     return Fault.of("cut", *sides, one_way=lost != "both")
 
 
 def _split_anywhere(aim: FaultTarget) -> Fault:
-    """Draw a cut between two random sides of the cluster, in one direction or both."""
+    """Generate a cut between two random sides of the cluster, in one direction or both."""
     side = aim.rng.sample(aim.nodes, aim.rng.randrange(1, len(aim.nodes)))
     return Fault.of("cut", side, aim.nodes_except(*side), one_way=aim.rng.random() < 0.3)
 
 
 def _bridge(aim: FaultTarget) -> Fault:
-    """Draw a cut between two sides, with one node left out that still reaches both."""
+    """Generate a cut between two sides, with one node left out that still reaches both."""
     _, *others = aim.rng.sample(aim.nodes, len(aim.nodes))
     return Fault.of("cut", others[::2], aim.in_cluster_order(others[1::2]))
 
@@ -144,7 +144,7 @@ CUT_SHAPES: Final[Mapping[str, Shape]] = {
 
 
 class WeightedShape(NamedTuple):
-    """A function that draws a fault (`draw`), its kind of fault, and its relative probability."""
+    """A fault generator (`draw`), with its kind of fault and its relative probability."""
 
     kind: str
     weight: int
@@ -168,12 +168,12 @@ _AIMED_SHAPES: Final = (
 
 
 def select_fault_shapes(kinds: Collection[str]) -> list[WeightedShape]:
-    """The functions that draw random faults of these kinds, each with its weight."""
+    """Return the weighted shapes that generate faults of these kinds."""
     has_shape = {shape.kind for shape in _AIMED_SHAPES}
     plain = [WeightedShape(kind, 2, _for_one_node(kind)) for kind in KINDS if kind not in has_shape]
     return [shape for shape in (*_AIMED_SHAPES, *plain) if shape.kind in kinds]
 
 
 def choose_shape(rng: Random, shapes: Sequence[WeightedShape]) -> WeightedShape:
-    """Draw one of the shapes, by their weights."""
+    """Choose a shape at random, according to the weights."""
     return rng.choices(shapes, [shape.weight for shape in shapes])[0]

@@ -1,8 +1,8 @@
 """The table of all kinds of fault, and of their options.
 
 Everything that names a fault reads this table: the parser, the fixtures' methods, the demo's
-commands, experiment files and the generator. A fault of links needs only its row here. A fault of
-nodes also needs its effect in `clusters/real/cluster.py` and `clusters/simulated.py`.
+commands, experiment files and the generator. A link fault needs only its row here. A node fault
+also needs its effect in `clusters/real/cluster.py` and `clusters/simulated.py`.
 """
 
 import enum
@@ -20,7 +20,7 @@ _SLICE_GAP_US: Final = 300
 
 
 class FaultOption(NamedTuple):
-    """An option of faults, which is a field of `Fault`.
+    """A fault option. Each corresponds to a field of `Fault`.
 
     Attributes:
         flag: its flag, such as `--ms`; "" for a value that is written last, without a flag.
@@ -71,7 +71,7 @@ class FaultScope(enum.Enum):
 
 
 class FaultKind(NamedTuple):
-    """A kind of fault. Its key in `KINDS` is the first word of its faults.
+    """A kind of fault. Its key in `KINDS` is the first word in the text form of such a fault.
 
     Attributes:
         example: correct usage, shown in help and after a syntax error.
@@ -176,7 +176,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         options={**_BOTH_WAYS, "delay_ms": 0},
         toxic=lambda stream, delay_ms, **_: links.reset_peer(stream, delay_ms),
     ),
-    # It resets the connection instead of dropping the reply, or a client without a timeout hangs.
+    # Reset the connection rather than drop the reply, which would hang a client with no timeout.
     "lose-replies": FaultKind(
         FaultScope.TRAFFIC,
         "lose-replies n1",

@@ -3,7 +3,8 @@
 A *link* `n1>n2` is the proxy that n1 dials to reach n2. Its two streams are n1's requests
 (upstream) and n2's replies to them (downstream). A `Direction`, or *way*, from n1 to n2 is all the
 bytes that n1 sends to n2: its requests on the link `n1>n2`, and its replies on the link `n2>n1`,
-since n2 dialled that. A network split is a set of ways. This module turns it into toxics.
+which n2 dialled. A network partition is a set of directions, which this module converts into
+toxics.
 
         n1>n2                     n2>n1
     n1 --requests--> n2       n2 --requests--> n1
@@ -11,8 +12,8 @@ since n2 dialled that. A network split is a set of ways. This module turns it in
 
     the way n1 -> n2: the upper arrow of the left link, the lower arrow of the right one
 
-Each fault has a `LinkEffect`. All effects give a link's wanted state, and `plan_proxy_changes`
-lists the changes that lead there, in a safe order.
+Each fault has a `LinkEffect`. Together, the effects determine a link's desired state, and
+`plan_proxy_changes` lists the changes that reach that state, in a safe order.
 """
 
 import enum
@@ -104,14 +105,15 @@ class CutKind(enum.StrEnum):
     """How a network fails to carry bytes."""
 
     REFUSE = "refuse"
-    """Connections are closed, and new ones refused: the sender knows at once."""
+    """Connections are closed, and new ones are refused, so the sender finds out immediately."""
 
     DROP = "drop"
-    """Bytes are discarded while connections seem fine. When the cut ends, connections close."""
+    """Bytes are discarded while connections appear healthy. They close when the cut ends."""
 
     STALL = "stall"
-    """Bytes are held back while connections seem fine, and arrive late when the cut ends. This is
-    closest to how TCP behaves on a network that loses all packets for a while."""
+    """Bytes are held back while connections appear healthy, and arrive late when the cut ends. This
+    is closest to how TCP behaves on a network that loses all packets for a while.
+    """
 
 
 PAST: Final = {CutKind.REFUSE: "refused", CutKind.DROP: "dropped", CutKind.STALL: "stalled"}
@@ -140,7 +142,7 @@ class Toxic:
 
     Attributes:
         attributes: every attribute of this kind of toxic, so that it can be compared with the
-            server's report. They are whole numbers, since the server refuses others.
+            server's report. They are integers, since the server rejects other numbers.
     """
 
     kind: ToxicKind
@@ -245,7 +247,7 @@ def narrow_to_traffic(
 
 
 def unanswered_pairs(ways: Iterable[Direction], kind: CutKind) -> frozenset[tuple[str, str]]:
-    """The pairs (caller, callee) that get no answers while these directions are cut.
+    """The pairs (caller, callee) that receive no replies while these directions are cut.
 
     A refusal closes only the link that the source dials, so the source still replies to others.
     """
@@ -254,7 +256,7 @@ def unanswered_pairs(ways: Iterable[Direction], kind: CutKind) -> frozenset[tupl
     return frozenset((link.source, link.target) for way in ways for link, _ in way.streams)
 
 
-# Effects: what one fault does to links, and what all of them together make of a link.
+# Effects: what one fault does to links, and the link state that all faults produce together.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -262,7 +264,7 @@ class LinkEffect:
     """What one fault does to the proxies: the links that it closes, and the toxics that it adds.
 
     Attributes:
-        refused: links that take no connections.
+        refused: links that refuse connections.
         toxics: for each link, its toxics by name. Two faults that give a toxic the same name mean
             the same toxic, which is removed when the last of them ends.
     """
@@ -281,8 +283,8 @@ class LinkState:
     """The state of a link's proxy.
 
     Attributes:
-        enabled: whether it takes connections.
-        toxics: by name.
+        enabled: whether the proxy accepts connections.
+        toxics: its toxics by name.
     """
 
     enabled: bool = True
@@ -384,20 +386,22 @@ _TEARING: Final = frozenset({ToxicKind.SLICER, ToxicKind.LIMIT_DATA})
 
 
 def plan_proxy_changes(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
-    """The next changes, in order, that bring a link closer to the wanted state.
+    """The next changes, in order, that bring a link closer to the desired state.
 
-    It may take another round after these, once the bytes that waited have had time to flow. The
-    order avoids these problems of Toxiproxy 2.12:
+    Another round may be needed after these changes, once the queued bytes have had time to drain.
+    The order avoids the following problems in Toxiproxy 2.12:
 
     * Adding a toxic after a stall in the chain lets some stalled bytes through. Changing or
-      removing one before the stall blocks that proxy for good. So a stall is the last toxic of its
-      chain, and while it lasts nothing else on its stream is changed; that would not show anyway.
-    * Removing a stall delivers the stalled bytes before the server answers. On a connection that
-      was abandoned meanwhile that takes 5 s for each chunk, during which the link is dead. So the
-      stall's latency is first set to 0, which takes a millisecond, and the next round removes it.
-    * A stall of replies ends before one of requests, or it would hold back the replies to those.
-    * Removing a `slicer` or `limit_data` toxic takes 5 s for each connection whose bytes nobody
-      reads. So the connections are closed first; many were torn anyway.
+      removing a toxic before the stall blocks the proxy permanently. A stall is therefore always
+      the last toxic in its chain, and nothing else on its stream is changed while it lasts. Such a
+      change would have no visible effect anyway.
+    * Removing a stall delivers the stalled bytes before the server responds. On a connection that
+      has been abandoned, this takes 5 s per chunk, during which the link is dead. The stall's
+      latency is therefore first set to 0, which takes a millisecond, and the next round removes it.
+    * A reply stall ends before a request stall. Otherwise it would hold back the replies to the
+      released requests.
+    * Removing a `slicer` or `limit_data` toxic takes 5 s for each connection that is not being
+      read. The connections are therefore closed first; many were torn anyway.
     """
     found: list[Step] = []
     if actual.enabled and not wanted.enabled:
@@ -450,7 +454,7 @@ def _stalled_steps(
 
 def _can_become(a: Toxic, b: Toxic | None) -> bool:
     # A toxic never changes into a stall. If a stream stalls again before its old stall is removed,
-    # the stall is added anew, so that it is the last of its chain.
+    # the stall is added again, so that it is last in its chain.
     return b is not None and a.kind is b.kind and a.stream is b.stream and not b.is_stall
 
 

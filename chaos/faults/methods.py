@@ -11,15 +11,15 @@ _Active = TypeVar("_Active")
 
 
 class FaultMethods(ABC, Generic[_Active]):
-    """The methods that inject faults. A group of nodes is one string, such as "n1,n2".
+    """The methods that inject faults. Pass a group of nodes as one string, such as "n1,n2".
 
-    Every kind of `KINDS` is a method, such as `fill_disk("n1")`. Those with named parameters are
-    defined below, and `__getattr__` provides the others.
+    Every kind in `KINDS` has a method, such as `fill_disk("n1")`. The methods with named parameters
+    are defined below, and `__getattr__` provides the rest.
     """
 
     @abstractmethod
     def fault(self, words: Fault | str) -> _Active:
-        """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
+        """Inject the fault described by a string, such as "split n1,n2 n3,n4,n5"."""
 
     def __getattr__(self, name: str) -> Callable[..., _Active]:
         kind = name.replace("_", "-")
@@ -35,7 +35,7 @@ class FaultMethods(ABC, Generic[_Active]):
         return self.fault(Fault.of("cut", source, target, one_way=one_way, **options))
 
     def split(self, *sides: str, **options: str) -> _Active:
-        """Cut the links between these sides. Nodes that are not named are another side."""
+        """Partition the network into these sides. Any unnamed nodes form an additional side."""
         return self.fault(Fault.of("split", *sides, **options))
 
     def delay(
@@ -46,16 +46,16 @@ class FaultMethods(ABC, Generic[_Active]):
         delay_ms: int = DELAY_MS_DEFAULT,
         **options: object,
     ) -> _Active:
-        """Delay the bytes in both directions between `source` and `target`, or all other nodes."""
+        """Delay traffic both ways between `source` and `target` (default: all other nodes)."""
         groups = [source, target, *more] if target else [source]
         return self.fault(Fault.of("delay", *groups, delay_ms=delay_ms, **options))
 
     def kill(self, nodes: str) -> _Active:
-        """End processes with SIGKILL. Their data stays."""
+        """Kill the nodes with SIGKILL. Their data is kept."""
         return self.fault(Fault.of("kill", nodes))
 
     def pause(self, nodes: str) -> _Active:
-        """Freeze processes with SIGSTOP. Their connections stay open."""
+        """Freeze the nodes with SIGSTOP. Their connections stay open."""
         return self.fault(Fault.of("pause", nodes))
 
     def lose_replies(self, nodes: str) -> _Active:
@@ -63,5 +63,5 @@ class FaultMethods(ABC, Generic[_Active]):
         return self.fault(Fault.of("lose-replies", nodes))
 
     def clock(self, nodes: str, offset_s: float) -> _Active:
-        """Set the clocks of these nodes `offset_s` ahead. Real nodes are restarted for this."""
+        """Set the nodes' clocks ahead by `offset_s` seconds. This restarts real nodes."""
         return self.fault(Fault.of("clock", nodes, offset_s=offset_s))

@@ -1,4 +1,4 @@
-"""When faults begin and end: the one form of schedule, for experiments and `exec`."""
+"""Fault schedules, which define when faults begin and end in experiments and `exec`."""
 
 import enum
 from collections.abc import Sequence

@@ -5,10 +5,10 @@
     with application(world) as app, app.on_host("client"):
         async with Client([url("n1")]) as client: ...
 
-The loop's functions for connections and servers are redirected to the simulated network, so any
-library that is built on them works. A socket object can be made and bound, which aiohttp does
-before it hands one to the loop, but it never carries a byte. Starting a thread, or connecting to
-an address outside the simulation, raises `RealIoError`.
+The loop's connection and server methods are redirected to the simulated network, so any library
+that is built on them works. A socket object can be created and bound, as aiohttp does before
+passing one to the loop, but it never carries data. Starting a thread, or connecting to an address
+outside the simulation, raises `RealIoError`.
 """
 
 import asyncio
@@ -57,8 +57,8 @@ class Application:
     Attributes:
         watch: called before each connection to a node, with the node's address and the node given
             to `beside` ("" if none). It returns a `ConnectionObserver` that observes the
-            connection, and is also told if connecting fails.
-        node_ports: the ports on loopback that lead to a node, with its address.
+            connection, and is also notified if connecting fails.
+        node_ports: maps each loopback port that forwards to a node to that node's address.
     """
 
     def __init__(self, world: World) -> None:
@@ -70,7 +70,7 @@ class Application:
 
     @contextmanager
     def on_host(self, host: str) -> Iterator[None]:
-        """The block runs on this host, and so do the tasks and servers that it starts."""
+        """Run the block on this host, along with any tasks and servers that it starts."""
         token = _host_name.set(host)
         try:
             yield
@@ -79,7 +79,7 @@ class Application:
 
     @contextmanager
     def beside(self, node: str) -> Iterator[None]:
-        """Run the block on a client host that is on this node's side of any split or cut."""
+        """Run the block on a client host on this node's side of any network partition or cut."""
         host = self._world.network.host(f"{CLIENT}-at-{node}")
         host.follows = (CLIENT, node)
         with self.on_host(host.name):

@@ -1,8 +1,9 @@
-"""One TCP connection in memory: two ends, each an asyncio transport, and a pipe either way.
+"""An in-memory TCP connection: two asyncio transports, joined by a pipe in each direction.
 
-Bytes arrive in order, but not in the pieces that they were written in. A pipe plays the kernel's
-part: it carries bytes, the end of the stream, or a reset. Its events belong to no process, so they
-go on while the sender is paused or dead. An endpoint calls its protocol in its own process.
+Bytes arrive in order, but not necessarily in the chunks in which they were written. A pipe plays
+the role of the kernel: it carries bytes, the end of the stream, or a reset. Its events belong to no
+process, so they continue while the sender is paused or dead. An endpoint calls its protocol in the
+endpoint's own process.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
 
-# The socket buffers of both kernels together. Bytes beyond it count as the transport's own buffer.
+# The combined size of both kernels' socket buffers. Any excess counts as the transport's buffer.
 KERNEL_BYTES_MAX = 256 * 1024
 
 DEFAULT_HIGH_BYTES = 64 * 1024
@@ -53,7 +54,7 @@ class Host:
     Attributes:
         name: the host name, as used in addresses.
         process: the process that runs on this host; None if there is none.
-        powered: the machine is on, so its kernel answers even without a process.
+        powered: the machine is on, so its kernel responds even without a process.
         listening: the protocol factory for each listening port.
         ends: this host's endpoints of its connections.
         follows: other hosts whose network faults also apply to the connections that this host
@@ -75,7 +76,7 @@ class Host:
         return self._ports_used
 
     def track_connection(self, end: "Endpoint") -> None:
-        """Remember a connection, and forget those that are over."""
+        """Track a connection, and discard the closed ones."""
         self.ends = [other for other in self.ends if not other.gone]
         self.ends.append(end)
 
@@ -213,7 +214,7 @@ class Endpoint(asyncio.Transport):
         self._in = pipe
         self._protocol = protocol
         protocol.connection_made(self)
-        if self._is_loss_told:  # a paused process can hear of the reset before it accepts
+        if self._is_loss_told:  # a paused process may see the reset before it accepts
             protocol.connection_lost(ConnectionResetError("connection reset by peer"))
         self._pump_soon()
 
@@ -230,7 +231,7 @@ class Endpoint(asyncio.Transport):
         """Set the value that `get_extra_info(name)` returns."""
         self._extra[name] = value  # type: ignore[attr-defined]
 
-    # -- what a protocol calls ---------------------------------------------------------------------
+    # -- called by the protocol --------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not isinstance(data, (bytes, bytearray, memoryview)):
@@ -302,14 +303,14 @@ class Endpoint(asyncio.Transport):
         assert isinstance(protocol, asyncio.Protocol)
         self._protocol = protocol
 
-    # -- what the network calls --------------------------------------------------------------------
+    # -- called by the network ---------------------------------------------------------------------
 
     def receive(self, item: Travelling) -> None:
         """Take bytes or a signal from the pipe, as this host's kernel would."""
         if not self._host.powered:
             return
         if self.gone:
-            # This end is closed, so the kernel answers bytes with a reset.
+            # This end is closed, so the kernel responds to data with a reset.
             if isinstance(item, bytes):
                 self._out.send(RESET)
         elif isinstance(item, bytes):
@@ -322,7 +323,7 @@ class Endpoint(asyncio.Transport):
             self.on_kernel_reset(ConnectionResetError("connection reset by peer"))
 
     def on_kernel_reset(self, error: OSError) -> None:
-        """The kernel ended the connection: what was not read yet is lost."""
+        """Handle a reset by the kernel. Unread data is lost."""
         self._inbox.clear()
         self._out.stop()
         self._closing = True
@@ -334,7 +335,7 @@ class Endpoint(asyncio.Transport):
             end.on_kernel_reset(ConnectionResetError("connection reset by peer"))
 
     def close_on_process_death(self, *, silent: bool) -> None:
-        """Close this end because its process has died. With `silent`, the peer is not told."""
+        """Close this end because its process has died. With `silent`, the peer is not notified."""
         if not self.gone:
             self.gone = True
             if silent:
@@ -342,7 +343,7 @@ class Endpoint(asyncio.Transport):
             else:
                 self._out.send(RESET if self._inbox else FINISH)
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _in_process(self, callback: Callable[..., object], *args: object) -> None:
         self._loop.call_soon(callback, *args, context=self.process.context)
@@ -353,7 +354,7 @@ class Endpoint(asyncio.Transport):
             self._in_process(self._pump)
 
     def _pump(self) -> None:
-        """Pass the received bytes to the protocol, all of them or a random first part."""
+        """Pass the received bytes to the protocol: either all of them, or a random prefix."""
         self._pumping = False
         if not self._reading or self._closing:
             return
@@ -376,7 +377,8 @@ class Endpoint(asyncio.Transport):
         try:
             return method(*args)
         except Exception as error:
-            # As asyncio does: a protocol that fails loses its connection, and the loop hears of it.
+            # As in asyncio, a protocol that raises loses its connection, and the error is reported
+            # to the loop.
             message = f"a {type(self._protocol).__name__} failed"
             self._loop.call_exception_handler({"message": message, "exception": error})
             self.abort()

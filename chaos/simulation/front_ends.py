@@ -31,7 +31,7 @@ def url(node: str) -> str:
 
 
 def redis_url(node: str) -> str:
-    """The Redis URL of a simulated node. The same port also answers as a Sentinel."""
+    """The Redis URL of a simulated node. The same port also acts as a Sentinel."""
     return f"redis://{node}:{REDIS_PORT}"
 
 

@@ -1,8 +1,8 @@
 """Intercepts functions of other modules, only while a simulation runs and only in its thread.
 
-A replacement can outlive its simulation: a module imports it by name, or `monkeypatch` saves it and
-puts it back later. So it holds nothing of a simulation. At each call it looks for a handler of the
-calling thread, and is the original function if there is none.
+A replacement can outlive its simulation: a module may import it by name, or `monkeypatch` may save
+it and restore it later. A replacement therefore holds no simulation state. On each call it looks up
+the calling thread's handler, and falls back to the original function if there is none.
 """
 
 import sys

@@ -1,13 +1,14 @@
-"""Guards a simulation: using real clocks, randomness, threads or sockets inside it raises.
+"""Raises an error when simulated code uses real clocks, randomness, threads or sockets.
 
-A simulation is worth something only if its seed decides everything. Accidental real IO would work,
-and show up months later as a failure that does not replay. So the standard library's functions for
-it are replaced while a simulation runs, for its thread only, and each call raises `RealIoError`
-with the caller's name. Code that swallows the error is found anyway: the guard (`loop.seal`)
-records it, and `IoGuard.raise_first_violation` raises it at the end.
+A simulation is useful only if its seed fully determines the result. Accidental real IO would appear
+to work, and surface months later as a failure that cannot be replayed. The relevant standard
+library functions are therefore replaced while a simulation runs, for its thread only, and each call
+raises a `RealIoError` that names the caller. Swallowing the error does not hide it: the guard
+(`loop.seal`) records it, and `IoGuard.raise_first_violation` raises it at the end.
 
-Not seen: a function that was imported by name before (`from time import monotonic`), and what C
-code asks for by itself (`datetime.now`). Lint rules and the comparison of traces cover those.
+The guard cannot detect functions that were imported by name beforehand
+(`from time import monotonic`), or calls made directly by C code (`datetime.now`). Lint rules and
+trace comparisons cover those cases.
 """
 
 import os
@@ -26,7 +27,7 @@ from typing import Any
 from chaos.simulation import interception
 from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 
-# These packages are exempt: a log record has a real time, and Hypothesis times garbage collection.
+# Exempt packages: log records have real timestamps, and Hypothesis times garbage collection.
 _TRUSTED = frozenset({"logging", "hypothesis"})
 
 # These packages only do IO for their callers, so `RealIoError` names the code that called them.
@@ -47,7 +48,7 @@ _CLOCK_NAMES = (
 )
 
 SHARED_GENERATOR_METHODS = tuple(name for name in random.__all__ if name.islower())
-"""The functions of `random`: methods of one hidden generator, which any code may have advanced."""
+"""The functions in `random`. They share one hidden generator, which any code may have advanced."""
 
 GUARDED_SITES = (
     *(InterceptedFunction(time, name, f"time.{name}") for name in _CLOCK_NAMES),
@@ -80,7 +81,7 @@ class RealIoError(Exception):
 
 
 class IoGuard:
-    """Refuses real IO in one simulation, and records each attempt in `escapes`."""
+    """Blocks real IO in one simulation, and records each attempt in `escapes`."""
 
     def __init__(self) -> None:
         self.escapes: list[RealIoError] = []
@@ -97,7 +98,9 @@ class IoGuard:
             raise self.escapes[0]
 
     def make_refusing_handler(self, what: str) -> Handler:
-        """A handler that calls the original for trusted callers, and refuses everybody else."""
+        """Build a handler that calls the original for trusted callers, and raises for all
+        others.
+        """
 
         def guarded(original: Callable[..., Any], /, *args: object, **options: object) -> object:
             if _package(_asker()) in _TRUSTED:

@@ -14,13 +14,13 @@ PACKET_BYTES = 16 * 1024
 
 
 class Cut(enum.Enum):
-    """What becomes of the bytes that one host sends towards another.
+    """What happens to the bytes sent over a cut link.
 
     Attributes:
-        REFUSE: connections between the two are reset, and new ones refused, so both notice.
-        DROP: silence. What arrives during the cut is lost, and the connection with it: TCP does not
-            deliver what comes after a gap. Nobody is told, not even after the heal.
-        STALL: held back, and delivered after the heal, in order.
+        REFUSE: connections between the hosts are reset and new ones are refused, so both notice.
+        DROP: bytes are silently discarded. This also breaks the connection, because TCP delivers
+            nothing after a gap. Neither end is notified, even after the link heals.
+        STALL: bytes are held back, and delivered in order after the link heals.
     """
 
     REFUSE = "refuse"
@@ -34,10 +34,10 @@ class LatencyProfile:
 
     Attributes:
         base_s: the range from which each link's base latency is drawn.
-        jitter_s: the mean extra delay of each piece of bytes, exponentially distributed.
-        spike_share: the fraction of pieces that are delayed by a spike.
-        spike_s: how long a spike is at most.
-        split_share: the fraction of pieces that arrive in two parts.
+        jitter_s: the mean extra delay of each chunk of bytes, exponentially distributed.
+        spike_share: the fraction of chunks that are delayed by a spike.
+        spike_s: the maximum length of a spike.
+        split_share: the fraction of chunks that arrive in two parts.
     """
 
     base_s: tuple[float, float] = (0.0002, 0.002)
@@ -81,7 +81,7 @@ class BandwidthLimit:
             self._next()
 
     def drop(self, connection: object) -> None:
-        """Forget what a connection has not sent yet."""
+        """Discard a connection's unsent packets."""
         self._waiting.pop(connection, None)
 
     def _next(self, on_sent: Callable[[], None] = lambda: None) -> None:
@@ -100,12 +100,12 @@ class Link:
     """One direction between two hosts.
 
     Attributes:
-        source: who sends.
-        target: who receives.
-        base_s: its least latency.
+        source: the sending host.
+        target: the receiving host.
+        base_s: its minimum latency.
         cut: how it is cut, None if it is open.
         changed_s: when it was last cut, healed or reset.
-        bottleneck: limits its rate, if it has one.
+        bottleneck: its bandwidth limit, if any.
         stalled: the deliveries that a stall holds back; called in order when the link reopens.
     """
 
@@ -123,7 +123,7 @@ class Link:
         self.base_s = rng.uniform(*weather.base_s)
 
     def draw_latency_s(self) -> float:
-        """Draw the latency of the next piece of bytes."""
+        """Sample the latency of the next chunk of bytes."""
         rng, weather = self._rng, self._weather
         latency_s = self.base_s + rng.expovariate(1.0) * weather.jitter_s
         if rng.random() < weather.spike_share:
@@ -131,7 +131,7 @@ class Link:
         return latency_s
 
     def draw_piece_size(self, size: int) -> int:
-        """Draw how many of `size` received bytes the next read returns; usually all of them."""
+        """Choose how many of `size` received bytes the next read returns; usually all of them."""
         if size < 2 or self._rng.random() >= self._weather.split_share:
             return size
         return self._rng.randrange(1, size)

@@ -1,12 +1,13 @@
-"""An asyncio event loop on virtual time, sealed from the real world.
+"""An asyncio event loop that runs on virtual time, isolated from real IO.
 
-When nothing is ready the clock jumps to the next timer, so an hour of heartbeats takes seconds;
-when everything waits and there is no timer, that is a deadlock, and it is reported at once instead
-of hanging (trio's autojump clock and FoundationDB's simulator do the same).
+When no callback is ready, the clock jumps to the next timer, so an hour of heartbeats takes
+seconds. If every task is waiting and there is no timer, the loop reports a deadlock immediately
+instead of hanging. trio's autojump clock and FoundationDB's simulator do the same.
 
-The order of everything is fixed: ready callbacks first in first out, timers by time and then by
-age, and tasks and futures hash by their age, so that sets of them iterate the same way in every
-run. The garbage collector is off inside, since it calls finalizers when it likes.
+Execution order is deterministic. Ready callbacks run in FIFO order, and timers by due time and then
+by creation order. Tasks and futures hash by creation order, so that sets of them iterate the same
+way in every run. Automatic garbage collection is disabled, because it runs finalizers at
+unpredictable times.
 """
 
 import asyncio
@@ -47,16 +48,17 @@ _CREATE_TASK_SIGNATURE = inspect.signature(asyncio.BaseEventLoop.create_task)
 
 
 class SimulationStuck(Exception):
-    """Everything waits for ever, or time no longer passes, or the simulation ran past its limit."""
+    """The simulation deadlocked, stopped advancing in time, or exceeded its time limit."""
 
 
 class VirtualLoop(ProcessLoop):
     """A deterministic event loop whose clock jumps to the next timer when nothing is ready.
 
     Attributes:
-        errors: what reached the loop's exception handler; a simulation with any of these failed.
+        errors: the errors that reached the loop's exception handler. Any such error fails the
+            simulation.
         application_processes: the simulated processes that run an application, and not a node.
-        seal: the guard that refuses real IO, and records each attempt.
+        seal: the guard that blocks real IO, and records each attempt.
         limit_s: the time after which the simulation counts as stuck.
     """
 
@@ -81,7 +83,7 @@ class VirtualLoop(ProcessLoop):
         self._callbacks = 0
         self._callbacks_at_jump = 0
         self.set_exception_handler(lambda _, context: self.errors.append(context))
-        self.set_debug(False)  # whatever the environment says
+        self.set_debug(False)  # regardless of the environment
 
     def set_debug(self, enabled: bool) -> None:
         super().set_debug(enabled)
@@ -105,7 +107,7 @@ class VirtualLoop(ProcessLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """As asyncio's, but timers of one instant run in the order in which they were set."""
+        """Like asyncio's `call_at`, but timers with the same due time run in creation order."""
         if self._debug:
             self._check_callback(callback, "call_at")
         timer = asyncio.TimerHandle(when, callback, args, self, context)
@@ -233,10 +235,10 @@ class VirtualLoop(ProcessLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """The same as `call_soon` in the loop's own thread. Other threads are refused.
+        """Like `call_soon`, but calls from any thread other than the loop's are rejected.
 
         Raises:
-            RealIoError: from another thread.
+            RealIoError: it was called from another thread.
         """
         if threading.get_ident() != self._thread:
             raise self.seal.record_violation("call_soon_threadsafe from another thread")
@@ -245,12 +247,12 @@ class VirtualLoop(ProcessLoop):
     def _tasks(self) -> list[asyncio.Task[Any]]:
         return sorted(asyncio.all_tasks(self), key=hash)
 
-    # -- the end ---------------------------------------------------------------------------------
+    # -- shutdown --------------------------------------------------------------------------------
 
     def cancel_remaining_tasks(self) -> None:
         """Cancel the remaining tasks and wait for them. Their errors are ignored.
 
-        Killed processes run again, to end their tasks. So they may find their disks closed.
+        Killed processes are resumed so that their tasks can end, and may find their disks closed.
         """
         self.set_exception_handler(lambda _, __: None)
         for process in list(self.held):
@@ -282,14 +284,14 @@ class VirtualLoop(ProcessLoop):
 def simulate(
     main: Callable[[VirtualLoop], Coroutine[Any, Any, T]], *, limit_s: float = 3600.0
 ) -> T:
-    """Run `main` on virtual time, sealed from the real world, and give back what it returns.
+    """Run `main` on virtual time, isolated from real IO, and return its result.
 
     :param limit_s: virtual time after which the simulation counts as stuck.
 
     Raises:
         SimulationStuck: all tasks wait and no timer is set, or the limit passed.
         RealIoError: the simulated code tried to use a real clock, socket or other resource.
-        AssertionError: an exception inside that nobody retrieved.
+        AssertionError: the simulated code raised an exception that was never retrieved.
     """
     with disable_garbage_collector(), forbid_real_io() as seal:
         loop = VirtualLoop(seal, limit_s=limit_s)
@@ -328,7 +330,7 @@ def disable_garbage_collector() -> Iterator[None]:
     gc.disable()
     if next(_simulations) % THAW_EVERY == 0:
         gc.unfreeze()
-    gc.collect()  # else the garbage of the previous simulation would be frozen with the rest
+    gc.collect()  # or the previous simulation's garbage would be frozen too
     gc.freeze()  # so that later collections skip the objects that already exist
     try:
         yield

@@ -1,11 +1,12 @@
-"""Hosts and links in memory, in the place of TCP: a `Wire` for each node of a simulation.
+"""In-memory hosts and links that replace TCP, providing a `Wire` for each simulated node.
 
 A cut affects a directed link: all bytes from host a to host b. These are a's requests on its own
 connections, and its replies on connections that b opened. A connection attempt needs both
 directions, and is repeated every second until it succeeds or the caller gives up.
 
 If a host's process is killed, its kernel closes the connections. If the host loses power, it is
-silent until it is on again, and then its kernel resets the connections that it does not know.
+silent until it is powered on again, and its kernel then resets any connection that it does not
+recognise.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 
-# Linux repeats the SYN of a new connection for this long (six times in fact) before it gives up.
+# How long Linux retransmits a new connection's SYN (six times in reality) before giving up.
 DIAL_S_MAX = 127.0
 DIAL_AGAIN_S = 1.0
 
@@ -43,7 +44,7 @@ class Network:
         self._streams: dict[tuple[str, str], tuple[Stream, Stream]] = {}
 
     def host(self, name: str) -> Host:
-        """The machine of that name."""
+        """Return the host with this name, creating it if necessary."""
         return self._hosts.setdefault(name, Host(name))
 
     def link(self, source: str, target: str) -> Link:
@@ -84,7 +85,7 @@ class Network:
         return HostWire(self, host, process)
 
     def kill(self, name: str, *, silent: bool = False) -> None:
-        """Detach a host's dead process. With `silent` the host lost power, so no peer is told."""
+        """Detach a host's dead process. `silent` means a power loss, so peers are not notified."""
         host = self.host(name)
         host.process = None
         host.powered = not silent
@@ -104,7 +105,7 @@ class Network:
             self.reset(source, target)
 
     def heal(self, source: str, target: str) -> None:
-        """Open the direction again."""
+        """Restore the direction from `source` to `target`."""
         self._reopen(self.link(source, target))
 
     def heal_all(self) -> None:
@@ -113,7 +114,7 @@ class Network:
             self._reopen(link)
 
     def reset(self, a: str, b: str) -> None:
-        """Break the connections between two hosts, whoever dialled them."""
+        """Reset all connections between two hosts, regardless of which host opened them."""
         for host, other in ((a, b), (b, a)):
             for end in self._ends_between(host, other):
                 error = ConnectionResetError("connection reset by peer")
@@ -228,7 +229,7 @@ class HostWire:
 
 
 class _Listening:
-    """A port of a host that is listened on."""
+    """A listening port on a host."""
 
     def __init__(self, host: Host, port: int, factory: ProtocolFactory) -> None:
         self._host = host

@@ -1,9 +1,9 @@
-"""A node's process in a simulation: it can be paused, resumed and killed as by the kernel.
+"""A simulated process, which can be paused, resumed and killed like a real one.
 
-All tasks, callbacks and timers of a node carry its process in their context. A pause holds back its
-callbacks, as SIGSTOP does; time passes meanwhile. A kill holds them back for ever: as after
-SIGKILL, no `finally` runs and no last message is sent. The held callbacks run only at the very end,
-when the trace is closed, so that Python can tidy up.
+All of a node's tasks, callbacks and timers carry its process in their context. A pause holds back
+its callbacks while time passes, as SIGSTOP does. A kill holds them back forever: as after SIGKILL,
+no `finally` block runs and no last message is sent. The held callbacks run only at the very end,
+after the trace is closed, so that Python can clean up.
 """
 
 import asyncio
@@ -18,15 +18,15 @@ _current: ContextVar["Process | None"] = ContextVar("process", default=None)
 
 
 class ProcessDied(Exception):
-    """The process was killed before it answered."""
+    """The process was killed before the call returned."""
 
 
 class ProcessLoop(asyncio.BaseEventLoop):
-    """What processes need of their event loop, which is the `VirtualLoop` of `loop.py`.
+    """The event loop interface that processes need. `VirtualLoop` in `loop.py` implements it.
 
     Attributes:
         held: processes that are frozen or killed.
-        next_number: numbers the tasks and futures by their age.
+        next_number: numbers tasks and futures in creation order.
     """
 
     held: list["Process"]
@@ -45,10 +45,10 @@ class Process:
     """Everything that runs on behalf of one node between its start and its end.
 
     Attributes:
-        name: of the node.
+        name: the node's name.
         context: callbacks run in it belong to this process.
-        alive: False once it was killed.
-        is_paused: nothing of it runs now.
+        alive: False once the process has been killed.
+        is_paused: none of its callbacks may run now.
     """
 
     def __init__(self, loop: ProcessLoop, name: str) -> None:
@@ -78,10 +78,10 @@ class Process:
     async def call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` in this process for a caller outside it.
 
-        A caller that is cancelled stops waiting; the work goes on.
+        If the caller is cancelled, it stops waiting, but `work` keeps running.
 
         Raises:
-            ProcessDied: killed before the work was done. It may have had effects.
+            ProcessDied: the process was killed before `work` finished. It may have had effects.
         """
         if not self.alive:
             work.close()
@@ -114,7 +114,7 @@ class Process:
                 self._loop.postpone_timer(timer, by_s)
 
     def kill(self) -> None:
-        """Stop this process for good. Callers that wait in `call` get `ProcessDied`."""
+        """Stop this process permanently. Callers that are waiting in `call` get `ProcessDied`."""
         self.alive = False
         if not self.is_paused:
             self.pause()
@@ -149,8 +149,8 @@ class Process:
 class NumberedTask(asyncio.Task[Any]):
     """A task that knows its simulated process, and whose hash is its creation number.
 
-    So a set of tasks has the same order in every run, including the sets inside asyncio
-    (`asyncio.wait`, `TaskGroup`).
+    A set of tasks therefore iterates in the same order in every run, including the sets inside
+    asyncio (`asyncio.wait`, `TaskGroup`).
     """
 
     __slots__ = ("number", "process")
@@ -180,10 +180,10 @@ class NumberedFuture(asyncio.Future[Any]):
 
 
 def process_of_task(task: asyncio.Task[Any]) -> Process | None:
-    """The process that a task belongs to, None if it is of the simulation itself."""
+    """The process that a task belongs to; None if it belongs to the simulation itself."""
     return task.process if isinstance(task, NumberedTask) else None
 
 
 def process_of_context(context: Context | None) -> Process | None:
-    """The process that a context belongs to. With `context` None, the process that runs now."""
+    """The process that a context belongs to, or the current process if `context` is None."""
     return _current.get() if context is None else context.get(_current)

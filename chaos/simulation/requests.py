@@ -1,4 +1,4 @@
-"""Reads an application's requests and their answers from the bytes of its connections.
+"""Parses an application's requests and their responses from the bytes on its connections.
 
 This works with any client library, and also shows the retries that a library hides from its caller.
 """
@@ -55,13 +55,13 @@ class SeenRequest:
 
     Attributes:
         beside: the node given to `Application.beside`, whose network faults the client shares.
-        connection: numbers the application's connections.
+        connection: the number of the application's connection that carried the request.
         key: the key's name for display; empty unless the request has exactly one key.
         primaries: the primaries of that key.
         is_blocking: it may wait for another client, as BLPOP does.
         lease_s: the TTL of a create-if-absent write, such as SET NX EX for a lock; else 0.
-        ended_s: when its answer came or its connection ended; None until then.
-        is_answered: an answer came, and it was neither an HTTP 5xx nor a Redis error.
+        ended_s: when its response arrived or its connection ended; None until then.
+        is_answered: a response arrived, and it was neither an HTTP 5xx nor a Redis error.
     """
 
     node: str
@@ -84,7 +84,7 @@ class RequestLog:
 
     Attributes:
         on_sent: called with each request and its connection, before the node receives it.
-        on_ended: called with each request that got its answer, or lost its connection.
+        on_ended: called with each request that received its response, or lost its connection.
     """
 
     def __init__(self, world: World) -> None:
@@ -205,7 +205,7 @@ class _HttpTap(RequestTap):
     def on_received(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._answers.feed_data(data)
-        # A response to HEAD has a Content-Length but no body, so the parser would wait for ever.
+        # A response to HEAD has a Content-Length but no body, so the parser would wait forever.
         if self._is_head_request and self._waiting and data.endswith(b"\n"):
             self._on_answer(b"", b"")
             self._answers = httptools.HttpResponseParser(_Message(self._on_answer))

@@ -1,8 +1,8 @@
-"""What happened in a simulation, in order, and its digest: same seed, same trace.
+"""The ordered event log of a simulation, and its digest. The same seed gives the same trace.
 
-Events that a person wants to read (faults, client operations, verdicts) are kept as text. Frequent
-events, such as each arrival of bytes, only go into the digest. With `keep_all` they are kept as
-text too, to find the first difference between two runs.
+Events that are useful to a reader (faults, client operations, check results) are kept as text.
+Frequent events, such as each arrival of bytes, only update the digest. With `keep_all` they are
+kept as text too, which helps to find the first difference between two runs.
 """
 
 import hashlib

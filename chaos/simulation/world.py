@@ -1,4 +1,4 @@
-"""A whole cluster on virtual time: real nodes on simulated machines, everything from one seed.
+"""A whole cluster on virtual time: real nodes on simulated machines, determined by one seed.
 
 A `Machine` holds what survives a crash of its node: a name, a disk, a clock that may be wrong.
 The nodes run the production code; only the event loop, randomness, network, disk and wall clock are
@@ -62,20 +62,20 @@ class WorldOptions:
     """The configuration of a simulated cluster.
 
     Attributes:
-        nodes: how many; they are called n1, n2, ...
-        prefix: what the nodes' names begin with.
-        seeds: how many of them, from the first on, are seeds.
+        nodes: the number of nodes, which are named n1, n2, ...
+        prefix: the prefix of the node names.
+        seeds: the number of seed nodes, which are the first nodes.
         shared: if not 0, the nodes' setting `machine` cycles through this many names: m1, m2, ...
         planning_s: how long it takes to compute a placement.
-        partitions: of the cluster.
-        commit_s: the least and the most time that a commit to disk takes.
+        partitions: the number of ring partitions.
+        commit_s: the minimum and maximum latency of a commit to disk.
         read_s: if given, the stores act as if their data were not cached in memory, and this is the
-            least and the most time that a read from disk takes.
+            minimum and maximum latency of a disk read.
         clocks_ms: the largest skew between the machines' wall clocks.
         weather: latencies between machines.
         cluster: the cluster-wide settings, apart from `partitions`.
         settings: each node's own settings, except for its name, addresses and seeds.
-        frame_bytes_max: of one message between nodes.
+        frame_bytes_max: the maximum size of a message between nodes.
         keep_all: keep every event of the trace as text, to find where two runs diverge.
     """
 
@@ -98,7 +98,7 @@ class WorldOptions:
 
 
 def with_slow_heartbeats(options: WorldOptions) -> WorldOptions:
-    """The options with rarer heartbeats and gossip, which take most of an idle cluster's CPU."""
+    """Return the options with less frequent heartbeats and gossip, which dominate idle CPU use."""
     settings = replace(options.settings, heartbeat_interval_s=2.0, gossip_interval_s=2.0)
     return replace(options, settings=settings)
 
@@ -132,15 +132,15 @@ class Machine:
         node: the running node; None between a crash and the next start.
         api: the node's `Api`, which the HTTP and Redis front ends call.
         process: the simulated process of that node.
-        starts: how often a node was started here.
+        starts: the number of times that a node has been started on this machine.
         skew_ms: how far its wall clock is ahead.
         slept_s: how long this machine was suspended while the others ran. Its monotonic clock has
             not counted that time.
         thawed_s: when its process last resumed after a freeze.
         changed_s: when a fault on this machine last began or ended, or is scheduled to end.
-        is_sick: its disk or its network hangs or is very slow.
+        is_sick: its disk or network is hanging or very slow.
         stall_s: returns the extra delay for the next commit to its disk.
-        lies: its disk confirms writes as durable that a power cut will lose.
+        lies: its disk acknowledges writes as durable, but loses them in a power cut.
         lost_s: when its disk last lost data that it had confirmed as durable.
         gave_up: the reason why its node has asked to be stopped; None if it has not asked.
         settings: the settings in which its node differs from the others.
@@ -172,12 +172,12 @@ class Machine:
 
     @property
     def is_serving(self) -> bool:
-        """Whether its node would take a client's request now."""
+        """Whether its node would accept a client request now."""
         return self.node is not None and self.node.is_serving
 
     @property
     def is_paused(self) -> bool:
-        """Whether its process stands still."""
+        """Whether its process is paused."""
         return self.process is not None and self.process.is_paused
 
 
@@ -185,7 +185,7 @@ class World:
     """A simulated cluster: its machines, the network between them, and a trace of events.
 
     Attributes:
-        machines: by name, in order.
+        machines: the machines by name, in creation order.
         network: cuts and heals links.
         trace: the record of all events.
         counts: the metric counters of the node processes that have died.
@@ -247,13 +247,13 @@ class World:
         """The names of all machines that are not retired."""
         return [name for name, machine in self.machines.items() if not machine.is_retired]
 
-    # -- life and death of nodes -------------------------------------------------------------------
+    # -- node lifecycle ----------------------------------------------------------------------------
 
     async def start(self, name: str) -> None:
-        """Start the node; it then joins by itself.
+        """Start the node, which then joins the cluster automatically.
 
         Raises:
-            ProcessDied: it was killed meanwhile.
+            ProcessDied: the node was killed during startup.
         """
         machine = self.machines[NodeId(name)]
         if machine.is_retired:
@@ -351,7 +351,7 @@ class World:
         """Wait until every running node serves, sees the others as up, and agrees with them.
 
         Raises:
-            TimeoutError: they do not.
+            TimeoutError: the cluster did not become healthy in time.
         """
         try:
             async with asyncio.timeout(within_s):
@@ -364,7 +364,7 @@ class World:
             ) from error
 
     def crash(self, name: str, *, silent: bool = False) -> None:
-        """Kill the node. With `silent` its machine loses power, so its peers are not told."""
+        """Kill the node. With `silent` its machine loses power, so its peers are not notified."""
         machine = self.machines[NodeId(name)]
         assert machine.process is not None, f"{name} does not run"
         assert machine.engine is not None
@@ -393,7 +393,7 @@ class World:
         return machine.name
 
     def retire(self, name: str) -> None:
-        """Switch a machine off for good."""
+        """Power off a machine permanently."""
         machine = self.machines[NodeId(name)]
         if machine.process is not None:
             self.crash(name)
@@ -402,7 +402,7 @@ class World:
         machine.lost_s = self.loop.time()
 
     def wipe(self, name: str) -> None:
-        """Empty the disk of a node that does not run."""
+        """Erase the disk of a stopped node."""
         machine = self.machines[NodeId(name)]
         assert machine.process is None, f"{name} runs"
         self.trace.note_readable_event(f"{name} loses its disk")
@@ -414,14 +414,16 @@ class World:
         machine.lost_s = self.loop.time()
 
     def make_disk_ignore_syncs(self, name: str) -> None:
-        """Make the disk ignore syncs: the next power cut loses all that is stored from now on."""
+        """Make the disk ignore syncs, so that the next power cut loses everything stored from
+        now.
+        """
         machine = self.machines[NodeId(name)]
         self.trace.note_readable_event(f"the disk of {name} lies")
         machine.disk.start_losing_fsyncs()
         machine.lies = True
 
     def lose_unsynced_commits(self, name: str) -> None:
-        """Drop all that the machine's disk has stored since `make_disk_ignore_syncs`."""
+        """Discard everything that the machine's disk has stored since `make_disk_ignore_syncs`."""
         machine = self.machines[NodeId(name)]
         self.trace.note_readable_event(f"{machine.name} loses the tail of its disk")
         machine.disk.lose_unsynced_commits()
@@ -429,21 +431,21 @@ class World:
         machine.lost_s = self.loop.time()
 
     def corrupt(self, name: str, table: Table, key: bytes, rng: random.Random) -> None:
-        """Let a bit of a stored record flip."""
+        """Flip a bit in a stored record."""
         machine = self.machines[NodeId(name)]
         self.trace.note_readable_event(f"a record in {table.value} of {name} rots")
         machine.disk.corrupt(table, key, rng)
         machine.lost_s = self.loop.time()
 
     def pause(self, name: str) -> None:
-        """Stop the process as SIGSTOP does."""
+        """Pause the process, as SIGSTOP does."""
         process = self.machines[NodeId(name)].process
         assert process is not None
         self.note_fault(name, f"{name} freezes")
         process.pause()
 
     def resume(self, name: str) -> None:
-        """Let the process go on."""
+        """Resume a paused process."""
         machine = self.machines[NodeId(name)]
         assert machine.process is not None
         self.note_fault(name, f"{name} thaws")
@@ -468,7 +470,7 @@ class World:
         await self.wait_until_healthy()
 
     async def end_faults(self) -> None:
-        """End all faults: heal links, thaw processes, set clocks right, start what is down."""
+        """End all faults: heal links, resume processes, reset clocks and start stopped nodes."""
         self.trace.note_readable_event("calm")
         self.network.heal_all()
         for machine in self.machines.values():
@@ -481,7 +483,7 @@ class World:
         await self._start_stopped()
 
     def add_duplicate_node(self, of: str, *, copied: bool = False) -> NodeId:
-        """Another machine, given the node_id of the machine `of`; returns its host name.
+        """Add a machine with the same node_id as the machine `of`. Returns its host name.
 
         Args:
             of: the machine whose node_id is duplicated.
@@ -511,13 +513,13 @@ class World:
             **own | machine.settings,
         )
 
-    # -- asking nodes ------------------------------------------------------------------------------
+    # -- requests to nodes -------------------------------------------------------------------------
 
     async def call(self, name: str, request: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         """Run a request at a node, as its HTTP interface would.
 
         Raises:
-            ProcessDied: the node does not run, or is killed before it answers.
+            ProcessDied: the node is not running, or was killed before the request finished.
         """
         machine = self.machines[NodeId(name)]
         if machine.process is None or machine.node is None:
@@ -537,30 +539,30 @@ class World:
         return await self.call(name, lambda _node: request(api))
 
     def node(self, name: str) -> Node:
-        """The running node of that name."""
+        """Return the running node with this name."""
         node = self.machines[NodeId(name)].node
         assert node is not None, f"{name} does not run"
         return node
 
     def sum_counters(self) -> Counter[str]:
-        """What all nodes have counted since the world began, those that died included."""
+        """Sum the counters of all nodes since the simulation began, including dead processes."""
         counts = self.counts.copy()
         for node in self.running_nodes():
             counts.update(_counted(node))
         return counts
 
     def running_nodes(self) -> Iterator[Node]:
-        """All nodes that run."""
+        """Yield all running nodes."""
         for machine in self.machines.values():
             if machine.node is not None:
                 yield machine.node
 
     def peer_status(self, name: str, of: str) -> str:
-        """What a node thinks of another: up, suspect or down."""
+        """Return one node's view of another's status: up, suspect or down."""
         return self.node(name).links.heartbeats.peer_status(NodeId(of))
 
     def describe_disagreements(self) -> list[str]:
-        """Describe wrong suspicions among running nodes, differing gossip, and unfinished moves."""
+        """Describe false suspicions, diverging gossip and unfinished transfers in running nodes."""
         running = [node.view.me for node in self.running_nodes()]
         found = [
             f"{node.view.me} thinks that {name} is {opinion}"
@@ -573,7 +575,7 @@ class World:
         return found + self.describe_unfinished_moves()
 
     def describe_unfinished_moves(self) -> list[str]:
-        """Describe the unfinished joins and partition moves that do not wait for a stopped node."""
+        """Describe unfinished joins and transfers that are not waiting for a stopped node."""
         found = []
         running = {node.view.me for node in self.running_nodes()}
         for node in self.running_nodes():
@@ -594,7 +596,7 @@ class World:
         return found
 
     def view_hashes(self) -> set[bytes]:
-        """The distinct hashes of the running nodes' gossiped facts; one if they all agree."""
+        """The distinct hashes of the running nodes' gossiped records; one if they all agree."""
         return {node.view.facts.hash for node in self.running_nodes()}
 
 
@@ -604,10 +606,10 @@ def _counted(node: Node) -> dict[str, int]:
 
 
 async def until(condition: Callable[[], bool], *, within_s: float, every_s: float = 0.01) -> None:
-    """Wait until something holds.
+    """Wait until `condition` is true.
 
     Raises:
-        TimeoutError: it does not hold in time.
+        TimeoutError: the condition did not become true in time.
     """
     loop = asyncio.get_running_loop()
     begun_s = loop.time()

@@ -11,7 +11,7 @@ def cache_directory(environment: Mapping[str, str] = os.environ) -> Path:
     """The lab's directory in the user's cache. It may not exist yet.
 
     Raises:
-        SettingError: this user has no home directory, and names no other place.
+        SettingError: the user has no home directory, and `$XDG_CACHE_HOME` is not set.
     """
     base = environment.get("XDG_CACHE_HOME") or "~/.cache"
     try:

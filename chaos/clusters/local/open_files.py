@@ -1,4 +1,4 @@
-"""How many files and sockets a process has open, where the system tells."""
+"""Counts a process's open files and sockets, on systems that report them."""
 
 from pathlib import Path
 

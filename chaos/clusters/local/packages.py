@@ -1,4 +1,4 @@
-"""The packages that the lab needs and the store does not: the extra `chaos` of the distribution."""
+"""The optional packages that only the lab needs (the distribution's `chaos` extra)."""
 
 from importlib.util import find_spec
 from typing import Final
@@ -9,7 +9,7 @@ EXTRA_MODULES: Final = {
     "numpy": "numpy",
     "redis": "redis",
 }
-"""For each package of the extra, the name under which it is imported."""
+"""The import name of each package in the extra."""
 
 
 def missing_packages() -> list[str]:

@@ -1,11 +1,12 @@
-"""Free ports that stay free while nobody listens on them.
+"""Allocates ports that stay free even while nothing is listening on them.
 
-All are below 32768. The kernel picks the ports of outgoing connections from there upwards, so such
-a connection could otherwise take the port of a proxy or node while that is down.
+All ports are below 32768, where the kernel's ephemeral range begins. Otherwise an outgoing
+connection could take the port of a proxy or node while it is down.
 
-For the same reason a process reserves a block of ports before it hands out any of them, so labs and
-tests can run side by side. It binds the UDP port with the block's first number: only one process
-can, it is in the way of no TCP server, and the kernel releases it when the process exits.
+For the same reason, a process reserves a whole block of ports before handing out any of them, which
+lets labs and tests run concurrently. To reserve a block, the process binds the UDP port with the
+block's first number. Only one process can do so, the socket does not conflict with any TCP server,
+and the kernel releases it when the process exits.
 """
 
 import os
@@ -68,10 +69,10 @@ def _link_ports() -> Iterator[int]:
 
 
 def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
-    """Free ports, reserved for this process, ascending, and none of `avoid`.
+    """Reserve `count` free ports that are not in `avoid`, and return them in ascending order.
 
     Raises:
-        MeshError: there are not enough.
+        MeshError: not enough ports are free.
     """
     usable = (port for port in _link_ports() if port not in avoid and is_port_free(port))
     free = sorted(islice(usable, count))

@@ -1,7 +1,7 @@
 """Chooses and starts the server that carries a cluster's links: Toxiproxy, or the built-in relay.
 
-Both speak Toxiproxy's HTTP API from a process of their own, so nothing else needs to know which
-one runs. Nothing is built here, since a build takes minutes.
+Both run in a separate process and implement Toxiproxy's HTTP API, so no other code needs to know
+which one is running. This module never builds Toxiproxy, because a build takes minutes.
 """
 
 import os
@@ -47,12 +47,12 @@ def make_relay_server(directory: Path) -> ProxyServer:
 async def run_proxy_server(
     directory: Path, say: LinePrinter, environment: Mapping[str, str] = os.environ
 ) -> AsyncIterator[ToxiproxyClient]:
-    """Run the server that `$CHAOS_PROXY` names; by default Toxiproxy if it is at hand.
+    """Run the server named by `$CHAOS_PROXY`. The default is Toxiproxy, if it is available.
 
     Raises:
-        SettingError: the variable names neither.
-        ServerMissing: it names Toxiproxy, and there is none.
-        MeshError: the server does not start.
+        SettingError: the variable has an invalid value.
+        ServerMissing: the variable requests Toxiproxy, which is not available.
+        MeshError: the server failed to start.
     """
     choice = environment.get(PROXY_VARIABLE, "")
     found = await _find_toxiproxy(choice, say, environment)

@@ -33,7 +33,7 @@ from chaos.faults.links import (
 from dynamo.core.ids import Address, NodeId, is_node_id
 
 _FLUSH_S: Final = 0.1
-"""Time for stalled bytes to flow before the stall is removed."""
+"""How long stalled bytes are given to drain before the stall is removed."""
 
 _ROUNDS_MAX: Final = 4  # rounds of proxy changes; ending a stall usually takes two
 _PORT_TRIES: Final = 3
@@ -61,7 +61,7 @@ class ProxyMesh:
 
     Attributes:
         links: all links.
-        client_links: those that begin at a client.
+        client_links: the links whose source is a client.
         bypassed: links that dial the node directly, to test that the lab detects a leak.
     """
 
@@ -76,7 +76,7 @@ class ProxyMesh:
         routes: Mapping[Link, LinkRoute] | None = None,
         avoid: Collection[int] = (),
     ) -> None:
-        """Describe the proxies, without starting them.
+        """Configure the proxies without starting them.
 
         `nodes` includes the nodes that will join later. `clock_s` gives the faults' timestamps. No
         proxy listens on a port of `nodes`, or on a port in `avoid`.
@@ -113,7 +113,7 @@ class ProxyMesh:
             }
             try:
                 await self._api.create_proxies(specs.values())
-            except MeshError as error:  # somebody may have taken a port in between
+            except MeshError as error:  # another process may have taken a port meanwhile
                 if "address already in use" not in str(error) or attempt == _PORT_TRIES - 1:
                     raise
             else:
@@ -146,19 +146,19 @@ class ProxyMesh:
         return spec.upstream if link in self.bypassed else spec.listen
 
     async def apply(self, name: str, effect: LinkEffect) -> TimeBounds:
-        """Begin a fault, or replace the one of this name. An empty effect ends it.
+        """Inject a fault, or replace the fault with this name. An empty effect ends it.
 
         If a stall ends, its bytes are delivered before this returns.
 
         Raises:
-            SettingError: it is about links that do not exist.
-            MeshError: the proxies did not reach the wanted state.
+            SettingError: the effect refers to links that do not exist.
+            MeshError: the proxies did not reach the desired state.
         """
         self._require_links(effect.links)
         return await self._change(lambda: self._effects.update({name: effect}))
 
     async def reset(self) -> TimeBounds:
-        """End all faults. Raises `MeshError` if they are not over."""
+        """End all faults. Raises `MeshError` if that fails."""
         return await self._change(self._effects.clear)
 
     async def _change(self, edit: Callable[[], object]) -> TimeBounds:
@@ -178,7 +178,7 @@ class ProxyMesh:
     async def _round(
         self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
     ) -> tuple[TimeBounds, dict[Link, LinkState]]:
-        """Make the next changes to all proxies at once.
+        """Apply the next round of changes to all proxies concurrently.
 
         Returns the interval in which they took effect, and the links' new states.
         """
@@ -216,7 +216,7 @@ class ProxyMesh:
         """The state of each link, read from the server.
 
         Raises:
-            MeshError: it cannot be asked, or proxies are missing.
+            MeshError: the server cannot be queried, or proxies are missing.
         """
         async with self._one_at_a_time:
             return await self._read()
@@ -224,11 +224,11 @@ class ProxyMesh:
     async def count_bytes_by_link(self) -> dict[str, int]:
         """For each link, the bytes of replies that reached its source since the start.
 
-        If this count stops growing, the link carries no answers, however much is sent into it.
-        Where the system does not report open connections, only closed connections are counted.
+        If this count stops growing, the link is delivering no replies, however much is sent into
+        it. Where the system does not report open connections, only closed connections are counted.
 
         Raises:
-            MeshError: the server cannot be asked.
+            MeshError: the server cannot be queried.
         """
         ended = await self._api.sent_bytes()
         ports = {link: spec.listen.port for link, spec in self._specs.items()}

@@ -24,7 +24,7 @@ from dynamo.core.ids import Address, NodeId
 ECHO_FRAME: Final = b"8 bytes."
 
 ANSWER_S_MAX: Final = 0.3
-"""After this long a request counts as unanswered. Without a fault, an answer takes 1 ms."""
+"""The timeout after which a request counts as unanswered. Without a fault, a reply takes 1 ms."""
 
 RETRY_TIMEOUTS_S: Final = (3.0, 6.0)
 """The timeouts of a probe's two retries. Retrying is safe: a busy machine can delay an expected
@@ -33,7 +33,7 @@ event, but cannot make bytes pass a cut link."""
 PROBES_S_MAX: Final = 45.0
 
 _OPEN_S_MAX: Final = 5.0
-"""The timeout for an answer that must come, even on a busy machine."""
+"""The timeout for a reply that must arrive, even on a busy machine."""
 
 _LISTEN_S: Final = 0.05
 _TORN_BYTES: Final = 6
@@ -51,13 +51,13 @@ class ProbeAnswer(enum.StrEnum):
     """Nothing arrived before the timeout."""
 
     CLOSED = "closed"
-    """The connection ended before the answer."""
+    """The connection was closed before the reply."""
 
     RESET = "reset"
     """The connection was reset."""
 
     TORN = "torn"
-    """A part of the answer came, then the end."""
+    """Part of the reply arrived, and then the connection was closed."""
 
     REFUSED = "refused"
     """No connection was made."""
@@ -69,15 +69,15 @@ _RESET, _TORN, _REFUSED = ProbeAnswer.RESET, ProbeAnswer.TORN, ProbeAnswer.REFUS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeResult:
-    """What one fault looked like. The defaults are those of a link that drops all bytes.
+    """The observed effect of one fault. The defaults describe a link that drops all bytes.
 
     Attributes:
         busy: the result of a request on a connection that was opened before the fault.
         idle: what arrived on such a connection that sent no request.
         connecting: the result of opening a new connection.
         fresh: the result of a request on that new connection.
-        done: requests carried out by the server while the fault lasted.
-        done_later: requests of that time that it carried out once the fault was over.
+        done: the number of requests that the server executed during the fault.
+        done_later: the number of requests sent during the fault that it executed afterwards.
         healed: the result of a request on the old connection, once the fault was over.
     """
 
@@ -98,7 +98,7 @@ class ProbeResult:
 
 
 class LinkFaultProbe(NamedTuple):
-    """One way to break a link, and what must be seen then.
+    """A link fault and its expected effect.
 
     With `may_reset`, a request may see a reset where an orderly close is expected.
     """
@@ -111,9 +111,9 @@ class LinkFaultProbe(NamedTuple):
     def matches(self, seen: ProbeResult) -> bool:
         """Whether the observation is the expected one.
 
-        Linux resets a connection that is closed with unread bytes. So a server that closes on a
-        timer resets a request that arrives at that very moment. That is rare, but happens in one of
-        three tries if the server was held up in between.
+        Linux resets a connection that is closed with unread data. A server that closes on a timer
+        therefore resets a request that arrives at that very moment. This is rare, but happens in
+        one of three attempts if the server was delayed in between.
         """
         if self.may_reset:
             seen = replace(
@@ -122,7 +122,7 @@ class LinkFaultProbe(NamedTuple):
         return seen == self.expected
 
     def shows_leak(self, seen: ProbeResult) -> bool:
-        """Whether bytes passed that must not. Such a result is not retried."""
+        """Whether bytes got through that should have been blocked. Such a result is not retried."""
         expected = self.expected
         answers = (
             (seen.busy, expected.busy),
@@ -151,7 +151,7 @@ def _reset_as_closed(answer: ProbeAnswer) -> ProbeAnswer:
 
 
 class SlowdownProbe(NamedTuple):
-    """A toxic, and the least time that an exchange of `size_bytes` must take under it."""
+    """A toxic, and the minimum time that an exchange of `size_bytes` must take under it."""
 
     name: str
     toxic: Toxic
@@ -230,9 +230,9 @@ PRIMITIVES: Final = (
 
 _SLOWDOWNS: Final = (
     SlowdownProbe("latency", links.latency(_UP, 60), len(ECHO_FRAME), 60, "60 ms on requests"),
-    # Less than 200 ms, since the last piece goes out before its time is up.
+    # Less than 200 ms, because the last chunk is sent before its time slot ends.
     SlowdownProbe("bandwidth", links.bandwidth(_UP, 100), 20_000, 160, "20000 bytes at 100 kB/s"),
-    # Slices may be joined again on their way, so only the 14 pauses between them can be seen.
+    # Slices may be coalesced in transit, so only the 14 pauses between them are observable.
     SlowdownProbe(
         "slices", links.slicer(_UP, 64, delay_us=10_000), 1000, 140, "1000 bytes in slices of 64"
     ),
@@ -262,14 +262,14 @@ class ProbeConnection:
             self._writer.write(ECHO_FRAME)
             await self._writer.drain()
         except ConnectionError:
-            return _CLOSED  # it had ended before this request, whether by a reset or not
+            return _CLOSED  # it was closed or reset before this request
         answer = await self.receive(len(ECHO_FRAME) * self._unanswered, timeout_s)
         if answer is _OK:
             self._unanswered = 0
         return answer
 
     async def send(self, content: bytes) -> None:
-        """Send without waiting for an answer."""
+        """Send without waiting for a reply."""
         self._writer.write(content)
         await self._writer.drain()
 
@@ -291,7 +291,7 @@ class ProbeConnection:
 
 
 class EchoServer:
-    """A server that sends back what it gets, behind a mesh of one link.
+    """An echo server behind a mesh with a single link.
 
     Attributes:
         done: how many whole frames it has received.
@@ -330,12 +330,12 @@ class EchoServer:
         return connection
 
     async def set_link_fault(self, effect: LinkEffect) -> None:
-        """Make this the link's only fault. Raises `MeshError` if it does not come about."""
+        """Make this the link's only fault. Raises `MeshError` if it does not take effect."""
         await self._mesh.apply("probe", effect)
 
 
 async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) -> ProbeResult:
-    """Apply a fault and observe it, waiting `timeout_s` for each answer."""
+    """Apply a fault and observe it, waiting `timeout_s` for each reply."""
     busy, idle = await echo.connect(), await echo.connect()
     for connection in (busy, idle):
         if (answer := await connection.request_echo(_OPEN_S_MAX)) is not _OK:
@@ -377,7 +377,7 @@ async def _try_new_connection(
 async def run_probes(
     api: ToxiproxyClient, names: Collection[str] = PROBE_NAMES
 ) -> tuple[SelfTestResult, ...]:
-    """Run these probes through the server of `api`, all at once, in about a second.
+    """Run these probes through the server of `api`, concurrently, in about a second.
 
     Raises:
         MeshError: the server or its proxies do not work at all.

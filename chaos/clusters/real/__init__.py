@@ -1,1 +1,1 @@
-"""Nodes as processes of this machine: their start, their disks and their logs."""
+"""Runs nodes as local processes, and manages their startup, disks and logs."""

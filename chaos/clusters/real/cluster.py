@@ -1,4 +1,4 @@
-"""The `Cluster` of real processes, whose links lead through proxies."""
+"""The `Cluster` implementation for real processes, whose links go through proxies."""
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -24,7 +24,7 @@ from dynamo.local.server_process import ProcessState, ServerProcess
 class RealCluster(Cluster):
     """Server processes on this machine. Disk and clock faults work only on this store's nodes."""
 
-    wait_s_max = 30.0  # two seconds is usual
+    wait_s_max = 30.0  # typically takes two seconds
 
     def __init__(
         self,
@@ -143,7 +143,7 @@ class RealCluster(Cluster):
 
 
 def why_impossible_on_real_nodes(fault: Fault, *, tracks_syncs: bool) -> str:
-    """Why real nodes cannot suffer a fault; "" if they can."""
+    """Explain why real nodes do not support a fault; "" if they do."""
     if fault.kind == "power-cut" and not tracks_syncs:
         return (
             "only the nodes of an experiment are started so that their syncs are tracked; use an"

@@ -1,4 +1,4 @@
-"""Finds the keys with siblings and the hidden concurrent writes, for the report of a heal."""
+"""Finds keys with siblings and hidden concurrent writes, for the report after a heal."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -30,7 +30,7 @@ async def describe_conflicts(client: Client) -> str:
 
 
 async def _describe_siblings(client: Client) -> str:
-    """A sentence that names the keys with siblings, and says if not all keys could be read."""
+    """Describe the keys with siblings in one sentence, noting if some keys could not be read."""
     named, count, is_complete = list[str](), 0, False
     with suppress(TimeoutError, DynamoError):
         async with asyncio.timeout(_CONFLICT_SEARCH_S_MAX):

@@ -1,4 +1,4 @@
-"""What the lab does to a node's files from outside: limits, snapshots, watching the store."""
+"""Manipulates a node's files from outside: size limits, snapshots, and watching for writes."""
 
 import asyncio
 import resource
@@ -27,7 +27,7 @@ def data_dir(process: NodeProcess) -> Path:
 
 
 def set_disk_faults(process: NodeProcess, *, is_full: bool, delay_ms: int = 0) -> None:
-    """Break the disk of a running node, or mend it.
+    """Set or clear the disk faults of a running node.
 
     Nodes that the lab starts by default run under `faulty_disk.py`, which applies the faults. For
     nodes started by `--node-command`, a full disk is imitated by a limit on the size of their
@@ -69,7 +69,7 @@ def _snapshot(process: NodeProcess) -> Path:
 
 
 async def wait_for_store_write(process: NodeProcess, within_s: float) -> bool:
-    """Wait until the node writes to the file of its store; False if it did not in time."""
+    """Wait until the node writes to its store file. Returns False on timeout."""
     store = data_dir(process) / "engine" / "data.mdb"
     before_ns = store.stat().st_mtime_ns
     with suppress(TimeoutError):

@@ -1,8 +1,8 @@
 """Runs a node whose disk the lab can break while it runs: `faulty_disk serve --config FILE`.
 
 A node writes its write-ahead log with `os.pwrite`, and its store in LMDB transactions. Both are
-wrapped to check a few bytes that the lab sets in a memory-mapped file. So a healthy disk costs no
-extra system call, and the store itself needs no code for injecting faults.
+wrapped to check a few bytes that the lab sets in a memory-mapped file. A healthy disk therefore
+costs no extra system call, and the store itself needs no code for injecting faults.
 """
 
 import errno
@@ -18,14 +18,14 @@ from typing import Any, Final
 import lmdb
 
 FILE_NAME: Final = "disk-faults"
-"""The file in which the lab sets the disk's faults. It lies beside the node's settings file."""
+"""The file in which the lab sets the disk's faults. It is next to the node's settings file."""
 
 LAYOUT: Final = struct.Struct("<?H")
-"""Whether the disk is full, and how many milliseconds each write takes longer."""
+"""Whether the disk is full, and the extra latency of each write in milliseconds."""
 
 
 class _FaultyEnvironment:
-    """An LMDB environment that asks `has_space` before each transaction that writes."""
+    """An LMDB environment that calls `has_space` before each write transaction."""
 
     def __init__(self, environment: lmdb.Environment, has_space: Callable[[], bool]) -> None:
         self._environment, self._has_space = environment, has_space
@@ -46,7 +46,7 @@ class _FaultyEnvironment:
 
 
 def run_node(arguments: list[str]) -> None:
-    """Run the command `dynamo` with these arguments, on a disk that is sound at first."""
+    """Run the `dynamo` command with these arguments, on a disk that is initially healthy."""
     from dynamo.cli import main
 
     path = Path(arguments[arguments.index("--config") + 1]).with_name(FILE_NAME)

@@ -3,7 +3,7 @@
 Imports take four fifths of a node's startup time. `multiprocessing` has such a server too, but only
 one for the whole program, and its children import the program's main module.
 
-A request is a line of JSON with the path of a log and the arguments of `dynamo`. The answer is a
+A request is a line of JSON with the path of a log and the arguments of `dynamo`. The reply is a
 line with the process id. When that node exits, another line gives its process id and exit status.
 At the end of its input, the server kills all nodes.
 """

@@ -1,4 +1,4 @@
-"""What the logs of the nodes say about crashes."""
+"""Searches the nodes' logs for evidence of crashes."""
 
 import json
 from collections.abc import Collection, Iterator

@@ -4,23 +4,24 @@
     ...  # a process runs by this command, and is killed
     lost = roll_back_unsynced_writes(data_dir, copies)
 
-`power_cut.c` is loaded into the process. It keeps a copy of what is on the disk for each file that
-the process writes, and explains why the copies are right. Processes may share a directory of
-copies, and a restarted process goes on using it.
+`power_cut.c` is preloaded into the process. For each file that the process writes, it keeps a copy
+of the durable content; that source file explains why the copies are correct. Processes may share a
+directory of copies, and a restarted process continues to use it.
 
-Everything that was not synced is lost. A real power cut may spare any part of it. Not rolled back:
+Everything that was not synced is lost, whereas a real power cut may spare any part of it. The
+following are not rolled back:
 
-* Directories. A file that was never synced is there, and empty. Renamed and deleted files stay so
-  even if their directory was not synced.
-* Files that are mapped to be written (MAP_SHARED), as LMDB's lock file is. A store that writes its
-  data through such a map seems to lose nothing.
-* What a program writes through C's `fopen`, or without the C library, as Go does.
+* Directories. A file that was never synced still exists, but is empty. Renames and deletions
+  persist even if their directory was not synced.
+* Files with a writable shared mapping (MAP_SHARED), such as LMDB's lock file. A store that writes
+  its data through such a mapping appears to lose nothing.
+* Writes made through C's `fopen`, or without the C library, as in Go.
 
 A process must not
 
-* write a file with `splice`, `io_uring` or `libaio`, or together with another process: what it then
-  syncs may seem lost;
-* close descriptors that it did not open, as some daemons do at their start.
+* write a file with `splice`, `io_uring` or `libaio`, or share it with another writing process,
+  because data that it then syncs may appear to be lost;
+* close descriptors that it did not open, as some daemons do at startup.
 """
 
 import hashlib
@@ -38,7 +39,7 @@ from chaos.errors import PowerError
 
 _SOURCE: Final = Path(__file__).with_suffix(".c")
 _OPTIONS: Final = ("-shared", "-fPIC", "-O2", "-pthread", "-U_FORTIFY_SOURCE")
-_BUILD_S_MAX: Final = 60.0  # 0.2 s is usual
+_BUILD_S_MAX: Final = 60.0  # typically takes 0.2 s
 
 _COPY: Final = re.compile(r"\d+-\d+")  # device and inode number of the file
 _UNFINISHED: Final = re.compile(r"\d+-\d+\.new")  # the process was killed while copying
@@ -55,7 +56,7 @@ def command_with_sync_tracking(
         copies: the directory for the copies, made if it is missing.
 
     Raises:
-        PowerError: this machine cannot do it.
+        PowerError: this machine does not support sync tracking.
     """
     preloaded = build_preload_library(cache_directory())
     copies.mkdir(parents=True, exist_ok=True)
@@ -72,7 +73,7 @@ def build_preload_library(directory: Path) -> Path:
     """Compile `power_cut.c` into `directory` unless that is done, and return the library's path.
 
     Raises:
-        PowerError: it cannot be built, or not be loaded from there.
+        PowerError: the library cannot be built, or cannot be loaded from that directory.
     """
     if sys.platform != "linux":
         raise PowerError("the power of a node can be cut on Linux only")
@@ -118,17 +119,18 @@ def _compile(target: Path) -> Path:
 def roll_back_unsynced_writes(data_dir: Path, copies: Path) -> list[Path]:
     """Reset the files of a dead process to their last synced content.
 
-    Calling it again changes nothing. The copies stay, for the next start of the process.
+    This function is idempotent. The copies are kept for the next start of the process.
 
     Args:
         data_dir: the directory that was watched, or the part of it that belongs to the process.
         copies: the directory with the copies.
 
     Returns:
-        The files that lost something.
+        The files that lost data.
 
     Raises:
-        PowerError: `copies` holds something else, or nothing of this process. Nothing is changed.
+        PowerError: `copies` contains unrelated files, or no copy of this process's files. Nothing
+            is changed.
     """
     copy_of = _numbered(copies)
     files = [path for path in data_dir.rglob("*") if path.is_file() and not path.is_symlink()]

@@ -85,7 +85,7 @@ async def start_proxied_cluster(
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
-        ServerMissing, MeshError: their proxies cannot.
+        ServerMissing, MeshError: the proxies cannot start.
     """
     if nodes and nodes > NODES_MAX:
         raise SettingError(f"at most {NODES_MAX} nodes can be split; `dynamo up` runs more")
@@ -148,7 +148,7 @@ async def reset_cluster(local: LocalCluster) -> None:
 
 
 def _copy_nodes(source: Path, target: Path) -> None:
-    """Replace the node data in `target` by that in `source`. Nodes in both keep their logs."""
+    """Replace the node data in `target` with that in `source`. Nodes in both keep their logs."""
     (target / HISTORY).unlink(missing_ok=True)
     for home in target.glob("n[0-9]*"):
         shutil.rmtree(home / DATA if (source / home.name).exists() else home)

@@ -1,1 +1,1 @@
-"""The built-in relay: a server with Toxiproxy's HTTP API that needs nothing but Python."""
+"""The built-in relay: a pure Python server that implements Toxiproxy's HTTP API."""

@@ -46,7 +46,7 @@ class Toxics:
 
 
 class RelayedConnection:
-    """A client's connection, and the one to the upstream server that belongs to it."""
+    """A client connection and its corresponding upstream connection."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, toxics: Toxics
@@ -79,7 +79,7 @@ class RelayedConnection:
             self.close()
 
     def close(self) -> None:
-        """Close both sockets at once. No further byte passes."""
+        """Close both sockets immediately. No further bytes are relayed."""
         for writer in self._writers:
             writer.transport.abort()
 
@@ -101,14 +101,14 @@ class RelayedConnection:
 
 
 class _Chunk(NamedTuple):
-    """Bytes as they were read. `b""` is the end of the stream, and None its failure."""
+    """A chunk of bytes as it was read. `b""` marks the end of the stream, and None a failure."""
 
     content: bytes | None
     read_at_s: float
 
 
 class _Pipe:
-    """One direction of a connection. It reads ahead, so that a latency does not limit its rate."""
+    """One direction of a connection. It reads ahead, so that latency does not limit throughput."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class _Pipe:
         self._limited_bytes = 0
 
     async def receive(self) -> None:
-        """Queue all that the source sends, and how it ends."""
+        """Queue everything that the source sends, followed by an end or failure marker."""
         try:
             while content := await self._source.read(_CHUNK_BYTES_MAX):
                 await self._chunks.put(_Chunk(content, time.monotonic()))
@@ -134,7 +134,7 @@ class _Pipe:
     async def deliver(self) -> None:
         """Pass on the queued chunks, until the source has ended or the target is gone.
 
-        The other direction goes on in both cases, since a reply may still be on its way.
+        In both cases the other direction stays open, because a reply may still be in flight.
 
         Raises:
             ConnectionAbortedError: the source failed, or a toxic ends the connection.

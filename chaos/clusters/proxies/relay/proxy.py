@@ -42,7 +42,7 @@ class Proxy:
         await self._close_connections()
 
     def set_toxic(self, name: str, toxic: Toxic) -> None:
-        """Add or replace a toxic, also for the connections that are open."""
+        """Add or replace a toxic. It also applies to connections that are already open."""
         self._toxics.by_name[name] = toxic
         self._toxics.announce_change()
 

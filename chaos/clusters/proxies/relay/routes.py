@@ -42,7 +42,7 @@ class Relay:
         )
 
     async def put_proxy(self, wanted: ProxyJson) -> None:
-        """Make a proxy. One of the same name is replaced only if its addresses differ.
+        """Create a proxy. An existing one with that name is replaced only if its addresses differ.
 
         Raises:
             OSError: its port is taken.

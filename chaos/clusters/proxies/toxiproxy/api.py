@@ -1,8 +1,8 @@
-"""An asynchronous client of Toxiproxy, with a deadline and a checked answer for every call.
+"""An asynchronous Toxiproxy client that gives every call a deadline and checks its response.
 
-It wraps `toxiproxy-python`, which by itself has no timeout, takes a 500 for success, caches stale
-state, cannot change a toxic, and uses the environment's HTTP proxy. That library keeps the server's
-address in a class, so each `ToxiproxyClient` makes its own subclass.
+It wraps `toxiproxy-python`, which has no timeout, treats a 500 as success, caches stale state,
+cannot update a toxic, and uses the environment's HTTP proxy. That library stores the server's
+address in a class attribute, so each `ToxiproxyClient` creates its own subclass.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ _T = TypeVar("_T")
 class ToxiproxyClient:
     """A client of the proxy server at `address`. Closing it leaves the server running.
 
-    Every method raises `MeshError` if the server is unreachable, too slow, or refuses.
+    Every method raises `MeshError` if the server is unreachable, too slow, or rejects the request.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class ToxiproxyClient:
         self.close()
 
     def close(self) -> None:
-        """Take no more calls; those under way end by their deadline."""
+        """Stop accepting calls. Calls that are in flight end by their deadline."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     async def version(self) -> str:
@@ -76,7 +76,8 @@ class ToxiproxyClient:
     async def create_proxies(self, specs: Collection[ProxySpec]) -> None:
         """Create proxies in one call. Afterwards either all of them exist, or none.
 
-        An existing proxy of the same name is replaced only if it differs. Else it keeps its toxics.
+        An existing proxy with the same name is replaced only if it differs. Otherwise it keeps its
+        toxics.
         """
         for spec in specs:
             _require_name(spec.name)
@@ -89,7 +90,7 @@ class ToxiproxyClient:
             raise
 
     async def delete_proxies(self, names: Iterable[str]) -> None:
-        """Remove proxies, with all their connections; those that are gone already are no error."""
+        """Remove proxies and close their connections. Proxies that no longer exist are ignored."""
         async with first_error_task_group() as group:
             for name in sorted(names):
                 group.create_task(self._remove(name))
@@ -115,7 +116,7 @@ class ToxiproxyClient:
     async def sent_bytes(self) -> dict[str, int]:
         """For each proxy, the bytes of replies on connections that have ended, since it started.
 
-        {} if the server was not started with `-proxy-metrics`.
+        Returns {} if the server was not started with `-proxy-metrics`.
         """
         try:
             text = (await self._call("GET", "/metrics")).decode()
@@ -134,7 +135,7 @@ class ToxiproxyClient:
         )
         loop = asyncio.get_running_loop()
         try:
-            # The library's own timeout starts anew with each byte that trickles in.
+            # The library's own timeout restarts with each byte that trickles in.
             async with asyncio.timeout(self._call_s_max):
                 response = await loop.run_in_executor(self._threads, call)
         except NotFound as error:
@@ -151,7 +152,7 @@ class ToxiproxyClient:
 
 
 class _NotFound(MeshError):
-    """The server answered with status 404."""
+    """The server responded with status 404."""
 
 
 @asynccontextmanager

@@ -1,9 +1,9 @@
 """Finds a Toxiproxy server on this machine, or installs one.
 
-The search order is `$TOXIPROXY_BIN`, each directory of PATH, the cache, and a running server at
-`$TOXIPROXY_URL` or the default address. A place whose server does not work is named with its
-reason, and the next is tried. Each installation works in its own directory and renames the result,
-so several may run at once.
+The search order is `$TOXIPROXY_BIN`, each directory in PATH, the cache, and a running server at
+`$TOXIPROXY_URL` or the default address. If a candidate does not work, the reason is reported and
+the next one is tried. Each installation uses its own directory and renames the result into place,
+so several may run concurrently.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from chaos.errors import LabError, MeshError, ServerMissing, SettingError
 from dynamo.core.ids import Address
 
 LinePrinter = Callable[[str], None]
-"""Takes progress messages."""
+"""A callback for progress messages."""
 
 DEFAULT_URL: Final = "http://127.0.0.1:8474"
 
@@ -113,7 +113,7 @@ def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[To
 
 
 async def _check(found: ToxiproxyLocation) -> None:
-    """Raise unless the server is new enough, starts, and answers."""
+    """Raise unless the server is new enough, starts, and responds."""
     if found.running is not None:
         async with ToxiproxyClient(found.running, call_s_max=_RUNNING_S_MAX) as api:
             await api.version()
@@ -136,10 +136,11 @@ async def find_or_install(
     environment: Mapping[str, str] = os.environ,
     installers: Sequence[Installer] | None = None,
 ) -> ToxiproxyLocation:
-    """Find a server, or install one by the first of `installers` that works.
+    """Find a server, or install one with the first of `installers` that succeeds.
 
     Raises:
-        ServerMissing: every place and installer failed; the text says why, and what to do.
+        ServerMissing: every location and installer failed. The message gives the reasons and a
+            remedy.
     """
     failures: list[str] = []
 
@@ -171,7 +172,7 @@ async def find_or_install(
 
 
 async def _install(say: LinePrinter, installer: Installer, destination: Path) -> None:
-    """Get a server with this installer, see that it runs, and put it in its place."""
+    """Run this installer, check that the server works, and move it to `destination`."""
     say(f"trying {installer.name}")
     progress = asyncio.create_task(_report_progress(say))
     try:
@@ -199,7 +200,7 @@ async def _report_progress(say: LinePrinter) -> None:
 async def open_server(
     found: ToxiproxyLocation, directory: Path
 ) -> AsyncIterator[tuple[ToxiproxyClient, str]]:
-    """Start the server that was found, logging into `directory`, or connect to it if it runs.
+    """Start the server that was found, with logs in `directory`, or connect to a running one.
 
     Yields a client and the server's version. Raises `MeshError` if it does not start.
     """

@@ -1,4 +1,4 @@
-"""Proxies and toxics as Toxiproxy's HTTP API writes them in JSON."""
+"""The JSON representation of proxies and toxics in Toxiproxy's HTTP API."""
 
 from typing import NamedTuple, Self
 
@@ -9,7 +9,7 @@ from dynamo.core.ids import Address
 
 
 class ProxySpec(NamedTuple):
-    """A proxy to be made."""
+    """The specification of a proxy to create."""
 
     name: str
     listen: Address

@@ -88,8 +88,8 @@ class ProxyServer:
                     stdin=asyncio.subprocess.PIPE,
                     stdout=log,
                     stderr=asyncio.subprocess.STDOUT,
-                    env=os.environ | {"LOG_LEVEL": "error"},  # else a line for each connection
-                    start_new_session=True,  # Ctrl-C on a terminal is for us, not for it
+                    env=os.environ | {"LOG_LEVEL": "error"},  # otherwise it logs every connection
+                    start_new_session=True,  # Ctrl-C on a terminal must reach only the parent
                 )
         except OSError as error:
             raise MeshError(f"cannot start {self._name}: {error}") from error

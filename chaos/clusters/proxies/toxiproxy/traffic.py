@@ -1,8 +1,8 @@
 """Counts the bytes that each link has carried, on both ended and open connections.
 
-Toxiproxy counts a connection's bytes when it ends, and nodes keep theirs for hours. Only the kernel
-knows the bytes of open connections. Linux reports them to any user on a netlink socket
-(`sock_diag(7)`, what `ss --info` shows). Elsewhere there is only Toxiproxy's count.
+Toxiproxy counts a connection's bytes when it ends, and nodes keep their connections open for hours.
+Only the kernel knows the bytes of open connections. Linux reports them to any user on a netlink
+socket (`sock_diag(7)`, what `ss --info` shows). Elsewhere there is only Toxiproxy's count.
 """
 
 import socket
@@ -21,7 +21,7 @@ _OPEN: Final = (1 << 1) | (1 << 8)  # ESTABLISHED, CLOSE_WAIT
 
 _HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, number, port
 _QUERY: Final = struct.Struct("=BBBBI48x")  # family, protocol, extensions, padding, states
-_PORTS: Final = struct.Struct("!HH")  # of a socket: its own, its peer's
+_PORTS: Final = struct.Struct("!HH")  # a socket's local port and peer port
 _PORTS_AT: Final = _HEADER.size + 4
 _ATTRIBUTES_AT: Final = _HEADER.size + 72
 _ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
@@ -54,9 +54,9 @@ class ByteCounter:
     def update(
         self, opened: Iterable[ConnectionTraffic], ended: Mapping[int, int]
     ) -> dict[int, int]:
-        """The bytes that each port has sent so far, which never decrease.
+        """Return the total bytes that each port has sent so far. The totals never decrease.
 
-        `ended` has Toxiproxy's count for the ended connections of every port.
+        `ended` contains Toxiproxy's byte count for each port's closed connections.
         """
         now = {(one.port, one.peer_port): one.sent_bytes for one in opened}
         for (port, peer_port), sent_bytes in self._open.items():
@@ -66,14 +66,14 @@ class ByteCounter:
         totals = {port: max(count, self._seen_ended[port]) for port, count in ended.items()}
         for (port, _), sent_bytes in now.items():
             totals[port] += sent_bytes
-        # A connection that ends just now may be missing in both counts, or be in both.
+        # A connection that is closing right now may be in neither count, or in both.
         for port, total in totals.items():
             self._totals[port] = max(total, self._totals.get(port, 0))
         return dict(self._totals)
 
 
 def read_connection_traffic(ports: Collection[int]) -> tuple[ConnectionTraffic, ...]:
-    """Connections that came in on these ports of this machine; () if the system cannot tell."""
+    """The connections accepted on these local ports; () if the system does not report them."""
     if sys.platform != "linux":
         return ()
     with (
