@@ -61,8 +61,12 @@ class SharedClientState:
         request = ClientRequest(
             method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options]
         )
+        is_first = True
         async for chunk in self.connections.stream(request, timeout_s):
-            for name in listing.feed(chunk):
+            if is_first:
+                warn_of_server_warnings(chunk.headers)
+                is_first = False
+            for name in listing.feed(chunk.body):
                 yield name
         if not listing.finished:
             raise BadAnswer("a listing ended early", definite=True)

@@ -91,14 +91,14 @@ class BlockingConnections:
         with asyncio.Runner(loop_factory=new_fork_safe_loop) as runner:
             return runner.run(self._run_without_worker(work))
 
-    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
-        async def opened(transport: Transport) -> AsyncIterator[bytes]:
+    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
+        async def opened(transport: Transport) -> AsyncIterator[HttpAnswer]:
             return transport.stream(request, timeout_s)
 
         process = self._process_state()
         worker, opening = process.start(opened, timeout_s, is_read=True)
         chunks = opening.result()
-        while chunk := process.resume(worker, lambda _: anext(chunks, b""), timeout_s).result():
+        while chunk := process.resume(worker, lambda _: anext(chunks, None), timeout_s).result():
             yield chunk
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:

@@ -39,7 +39,7 @@ class Connections(Protocol):
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         """See `Transport.exchange`."""
 
-    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
+    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
         """See `Transport.stream`."""
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
@@ -85,7 +85,7 @@ class LoopConnections:
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         return await self._loop_transport().transport.exchange(request, timeout_s)
 
-    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
+    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
         return self._loop_transport().transport.stream(request, timeout_s)
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:

@@ -138,8 +138,8 @@ class Transport:
         )
         return decode_routing_table(parse_json_object(answer))
 
-    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
-        """The chunks of the first body with status 200 from any endpoint.
+    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
+        """The first answer with status 200 from any endpoint, once for each chunk of its body.
 
         Raises:
             Refused: the server rejected the request.
@@ -159,6 +159,7 @@ class Transport:
                     return response, attempt
 
         response, attempt = await self._failover.send_with_failover(request, deadline_s, opened)
+        headers = _headers_of(response)
         try:
             while True:
                 with _translate_errors(request, attempt):
@@ -166,7 +167,7 @@ class Transport:
                         chunk = await response.content.readany()
                 if not chunk:
                     return
-                yield chunk
+                yield HttpAnswer(status=response.status, headers=headers, body=chunk)
         finally:
             response.close()
 
@@ -266,6 +267,14 @@ def _translate_errors(request: ClientRequest, attempt: EndpointAttempt) -> Itera
         raise Lost(f"the connection to {url} ended: {error}", definite=definite) from error
 
 
+def _headers_of(response: aiohttp.ClientResponse) -> dict[str, str]:
+    headers: dict[str, str] = {}
+    for name, text in response.headers.items():
+        name = name.lower()
+        headers[name] = f"{headers[name]}, {text}" if name in headers else text
+    return headers
+
+
 async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> HttpAnswer:
     """Read the whole answer.
 
@@ -278,10 +287,7 @@ async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> Htt
             body += chunk
             if len(body) > _ANSWER_BYTES_MAX:
                 raise BadAnswer(f"an answer of over {_ANSWER_BYTES_MAX} bytes", definite=read)
-    headers: dict[str, str] = {}
-    for name, text in response.headers.items():
-        name = name.lower()
-        headers[name] = f"{headers[name]}, {text}" if name in headers else text
+    headers = _headers_of(response)
     # Proxies such as nginx resend every method but POST, and replace the node's `Server` header.
     is_resendable = request.method != "POST" and not request.may_be_repeated
     answer = HttpAnswer(

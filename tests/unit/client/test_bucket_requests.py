@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo import Client, Session, UsageWarning
+from dynamo import Client, Session, SyncClient, UsageWarning
 from dynamo.client import buckets
 from dynamo.client.errors import Refused, Unsupported
 from dynamo.client.network import transport
@@ -153,3 +153,31 @@ async def test_an_update_that_drops_an_expiry_unasked_warns_once():
         await client.bucket("b").update("k", lambda _: b"")
     assert [warning.filename for warning in warned] == [__file__]
     assert "ttl_s" not in one.requests[-1].query
+
+
+WARNED_LISTING = says(
+    200,
+    b'{"keys":["a"],"buckets":["a"]}{"keys":[],"buckets":[]}',
+    X_Dynamo_Warning="ignored-header: X-Example has no effect",
+)
+
+
+async def test_listings_and_queries_issue_the_server_s_warning_once():
+    page = says(200, b'{"keys":["a"]}', X_Dynamo_Warning="ignored-header: X-Example has no effect")
+    async with node(page, WARNED_LISTING) as one, Client(one.url) as client:
+        bucket = client.bucket("b")
+        for names in (bucket.query("f_bin", "x"), bucket.list_keys(), client.list_buckets()):
+            with pytest.warns(UsageWarning, match="X-Example") as warned:
+                assert [name async for name in names] == ["a"]
+            assert [warning.filename for warning in warned] == [__file__]
+
+
+async def test_blocking_listing_issues_the_server_s_warning_at_the_caller():
+    def list_keys(url):
+        with SyncClient(url) as client:
+            return list(client.bucket("b").list_keys())
+
+    async with node(WARNED_LISTING) as one:
+        with pytest.warns(UsageWarning, match="X-Example") as warned:
+            assert await asyncio.to_thread(list_keys, one.url) == ["a"]
+    assert [warning.filename for warning in warned] == [__file__]
