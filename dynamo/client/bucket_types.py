@@ -101,18 +101,19 @@ class BucketTypeSetup:
         is_active = status.get("active") is True
         if differences:
             self._is_rejected = is_active
-            remedy = (
-                "change it with update_bucket_type"
-                if is_active
-                else "replace the inactive type with create_bucket_type"
-            )
+            if not is_active:
+                remedy = "or replace the inactive type with create_bucket_type"
+            elif fixed := [name for name in _FIXED_DEFAULTS if name in differences]:
+                remedy = f"because {' and '.join(fixed)} cannot be changed after activation"
+            else:
+                remedy = "or change it with update_bucket_type"
             shown = "; ".join(
                 f"{name} is {has!r:.80}, not {wanted!r:.80}"
                 for name, (has, wanted) in differences.items()
             )
             raise BucketTypeConflict(
                 f"bucket type {self._name!r} already exists with different properties: {shown}."
-                f" Use another name, or {remedy}",
+                f" Use another name, {remedy}",
                 differences,
             )
         return is_active

@@ -84,6 +84,9 @@ def test_existing_type_is_compared_on_requested_and_fixed_properties():
         with pytest.raises(BucketTypeConflict) as conflict:
             await ensure("n2", {"n_val": 3})
         assert conflict.value.differences == {"consistent": (True, False), "n_val": (2, 3)}
+        assert "update_bucket_type" not in str(conflict.value)
+        with pytest.raises(BucketTypeConflict, match="update_bucket_type"):
+            await ensure("n2", {"consistent": True, "n_val": 3})
 
     run(program)
 
