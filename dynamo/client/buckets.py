@@ -95,6 +95,9 @@ class BucketClient(SingleKeyRequests[T]):
     ) -> list[bool]:
         """Delete keys, each optionally paired with a context. Return `delete`'s result for each.
 
+        A context of None, which a read of a missing key can return, also deletes a value that was
+        written after the read. Skip such keys: `[(key, found.context) for ... if found]`.
+
         Raises:
             BulkError: Some keys failed. The error contains the results of the others.
         """
@@ -175,9 +178,8 @@ class BucketClient(SingleKeyRequests[T]):
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
-        before = seen.value
-        inheritance = Inheritance(seen.siblings, before, self._codec)
-        changed = change(before)
+        inheritance = Inheritance(seen)
+        changed = change(inheritance.current)
         if changed is None:
             if not (seen or seen.reached_primary):
                 warn_of_stand_ins("update() found no value, but there may be one")

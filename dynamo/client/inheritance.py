@@ -1,14 +1,14 @@
 """Builds the value that `update` writes, preserving whatever the caller did not change."""
 
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from email.message import Message
 from typing import Generic
 
-from dynamo.client.codecs import NO_CODEC, Codec, ModelCodec, T, encode_with, is_built_in
-from dynamo.client.unknown_fields import with_unknown_fields
+from dynamo.client.codecs import NO_CODEC, ModelCodec, T, encode_with, is_built_in
+from dynamo.client.unknown_fields import UnknownFields
 from dynamo.client.usage_warnings import warn_at_caller
+from dynamo.client.values import Found
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -21,11 +21,15 @@ _GZIP_MAGIC = b"\x1f\x8b"
 class Inheritance(Generic[T]):
     """What an updated value inherits from the siblings that it replaces.
 
-    Create it before calling the application's function, which may modify `current` in place.
+    Attributes:
+        current: The value to pass to the application's function, which may modify it in place.
     """
 
-    def __init__(self, siblings: Sequence[Value], current: T | None, codec: Codec[T]) -> None:
-        live = (sibling for sibling in siblings if not sibling.deleted)
+    def __init__(self, found: Found[T]) -> None:
+        codec = found.codec
+        self._unknown = UnknownFields(codec) if isinstance(codec, ModelCodec) else None
+        self.current = current = found.value if self._unknown is None else self._unknown.read(found)
+        live = (sibling for sibling in found.siblings if not sibling.deleted)
         self._siblings = sorted(live, key=lambda sibling: sibling.modified_at_ms)
         self._codec = codec
         # Without a codec, `current` is a sibling or the resolver's result.
@@ -48,8 +52,8 @@ class Inheritance(Generic[T]):
         value = encode_with(changed, self._codec)
         if isinstance(changed, Value) or not self._siblings:
             return value
-        if isinstance(self._codec, ModelCodec):
-            value = with_unknown_fields(value, self._siblings, self._codec)
+        if self._unknown is not None:
+            value = self._unknown.add_to(value, changed)
         sources = self._siblings if self._resolved is None else [*self._siblings, self._resolved]
         meta = {name.lower(): text for source in sources for name, text in source.meta}
         indexes = tuple(entry for sibling in self._siblings for entry in sibling.indexes)

@@ -50,7 +50,10 @@ class ModelFormat:
         assignment would store a value that no reader can decode.
         """
         if not isinstance(instance, self.model):
-            raise TypeError(f"expected {self.model.__name__}, got {type(instance).__name__}")
+            reason = f"expected {self.model.__name__}, got {type(instance).__name__}"
+            if isinstance(instance, bytes):
+                reason += "; to bypass the codec, pass Value(body=...)"
+            raise TypeError(reason)
         if not _uses_pydantic(self.model):
             value = Value(body=msgspec.json.encode(instance), content_type="application/json")
             if b"null" in value.body:
@@ -87,7 +90,10 @@ class ModelFormat:
     def _warn_of_altered_fields(self, written: object, read: object) -> None:
         """Warn about lossy serializers, such as that of `SecretStr`, which writes asterisks."""
         dump = _validator(self.model).dump_python
-        before, after = dump(written, round_trip=True), dump(read, round_trip=True)
+        try:
+            before, after = dump(written, round_trip=True), dump(read, round_trip=True)
+        except TypeError:  # pydantic cannot dump a set of objects, because dicts are not hashable
+            return
         if isinstance(before, dict) and isinstance(after, dict):
             for name in before:
                 if before[name] != after.get(name):

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo import JSON, TEXT, Client, Codec, UsageWarning, Value
-from dynamo.client.codecs import NO_CODEC, decode_with
+from dynamo import JSON, TEXT, Client, Codec, Found, UsageWarning, Value
+from dynamo.client.codecs import NO_CODEC
 from dynamo.client.inheritance import Inheritance
 from tests.unit.client.scripted import STORED, node, says
 
@@ -22,7 +22,8 @@ DESCRIBED = Value(
 
 
 def updated(codec, changed, *siblings):
-    return Inheritance(siblings, decode_with(siblings[0], codec), codec).encode(changed)
+    found = Found(siblings=siblings, context=None, codec=codec, resolve=lambda values: values[0])
+    return Inheritance(found).encode(changed)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Dataclasses, msgspec structs and pydantic models as codecs."""
 
+import itertools
 import json
 import pickle
 from dataclasses import dataclass, field
@@ -8,7 +9,7 @@ import msgspec
 import pydantic
 import pytest
 
-from dynamo import BadRequest, Client, Undecodable, UsageWarning, Value
+from dynamo import BadRequest, Client, Found, Undecodable, UsageWarning, Value
 from dynamo.client.codecs import codec_for, decode_with, encode_with
 from dynamo.client.inheritance import Inheritance
 from tests.unit.client.scripted import STORED, node, says, shows
@@ -43,11 +44,11 @@ for_each_library = pytest.mark.parametrize("model", [DataclassOrder, StructOrder
 
 def updated(model, change, *documents):
     """The document that `update` writes, if `change` modifies the first sibling in place."""
-    codec, siblings = codec_for(model), [Value(body=json.dumps(one).encode()) for one in documents]
-    instance = decode_with(siblings[0], codec)
-    inheritance = Inheritance(siblings, instance, codec)
-    change(instance)
-    return json.loads(inheritance.encode(instance).body)
+    siblings = tuple(Value(body=json.dumps(one).encode()) for one in documents)
+    found = Found(siblings=siblings, context=None, codec=codec_for(model), resolve=lambda xs: xs[0])
+    inheritance = Inheritance(found)
+    change(inheritance.current)
+    return json.loads(inheritance.encode(inheritance.current).body)
 
 
 @for_each_library
@@ -128,14 +129,14 @@ async def test_update_preserves_undeclared_fields_exactly(model):
 def test_nested_undeclared_fields_follow_their_objects(model):
     def change(order):
         order.lines[:] = [Line(3), Line(2), Line(1)]
-        order.extras = {"kept": Line(9)}
+        order.extras = {"kept": Line(1), "new": Line(9)}
 
     first, second = {"price": 1, "tax": 5}, {"price": 2, "tax": 6}
     stored = {"item": "a", "lines": [first, second], "extras": {"kept": first, "gone": second}}
     assert updated(model, change, stored) == {
         "item": "a",
         "lines": [{"price": 3}, second, first],
-        "extras": {"kept": {"price": 9, "tax": 5}},
+        "extras": {"kept": first, "new": {"price": 9}},
     }
     assert updated(model, lambda order: order.lines.pop(0), stored)["lines"] == [second]
 
@@ -146,6 +147,9 @@ def test_update_fails_if_it_modifies_a_list_item_with_undeclared_fields():
 
     with pytest.raises(BadRequest, match=r"lines\[0\].tax"):
         updated(StructOrder, change, {"item": "a", "lines": [{"price": 1, "tax": 5}]})
+    with_twins = {"item": "a", "lines": [{"price": 1, "tax": 5}] * 2}
+    with pytest.raises(BadRequest, match="modified"):
+        updated(StructOrder, change, with_twins, with_twins)
 
 
 def test_undeclared_fields_of_siblings_are_merged_unless_they_conflict():
@@ -198,3 +202,99 @@ def test_stored_computed_field_is_recomputed():
     stored = {"count": 1, "total": 10, "note": "gift"}
     written = updated(Basket, lambda basket: setattr(basket, "count", 2), stored)
     assert written == {"count": 2, "total": 20, "note": "gift"}
+
+
+@for_each_library
+def test_bytes_are_rejected_with_the_remedy(model):
+    with pytest.raises(BadRequest, match=r"Value\(body="):
+        encode_with(b'{"item": "a"}', codec_for(model))
+
+
+@for_each_library
+def test_update_fails_if_it_replaces_a_nested_object_with_undeclared_fields(model):
+    stored = {"item": "a", "extras": {"gift": {"price": 1, "tax": 5}}}
+    with pytest.raises(BadRequest, match=r"extras\.gift\.tax"):
+        updated(model, lambda order: order.extras.update(gift=Line(9)), stored)
+
+
+@dataclass
+class DataclassCustomer:
+    name: str
+
+
+class StructCustomer(msgspec.Struct, rename={"name": "fullName"}):
+    name: str
+
+
+class StructInvoice(msgspec.Struct, rename="camel"):
+    billed_to: StructCustomer
+
+
+class PydanticInvoice(pydantic.BaseModel):
+    billed_to: DataclassCustomer = pydantic.Field(alias="billedTo")
+
+
+@dataclass
+class DataclassInvoice:
+    billed_to: DataclassCustomer
+
+
+@pytest.mark.parametrize(
+    ("model", "outer", "inner"),
+    [
+        (DataclassInvoice, "billed_to", "name"),
+        (StructInvoice, "billedTo", "fullName"),
+        (PydanticInvoice, "billedTo", "name"),
+    ],
+)
+def test_nested_object_modified_in_place_keeps_undeclared_fields(model, outer, inner):
+    stored = {outer: {inner: "Ann", "vip": True}}
+    written = updated(model, lambda invoice: setattr(invoice.billed_to, "name", "Anne"), stored)
+    assert written == {outer: {inner: "Anne", "vip": True}}
+
+
+@pytest.mark.parametrize("base", [msgspec.Struct, pydantic.BaseModel])
+def test_duplicates_in_a_stored_set_are_not_undeclared_fields(base):
+    class Post(base):
+        tags: set[str]
+        lines: frozenset[Line]
+
+    line = {"price": 1, "tax": 5}
+    stored = {"tags": ["a", "a"], "lines": [line, line]}
+    assert updated(Post, id, stored) == {"tags": ["a"], "lines": [line]}
+    with pytest.raises(BadRequest, match="lines"):
+        updated(Post, id, {"tags": [], "lines": [{"price": 1}, line]})
+
+
+def test_update_fails_if_the_class_ignores_trailing_list_items():
+    class Point(msgspec.Struct, array_like=True):
+        x: int
+
+    with pytest.raises(BadRequest, match="ignores"):
+        updated(Point, id, [1, 1])
+
+
+@pytest.mark.parametrize("siblings", [1, 2])
+def test_generated_default_does_not_make_a_list_item_look_modified(siblings):
+    @dataclass
+    class Item:
+        serial: int = field(default_factory=itertools.count().__next__)
+
+    @dataclass
+    class Box:
+        items: list[Item]
+
+    [item] = updated(Box, id, *[{"items": [{"tax": 5}]}] * siblings)["items"]
+    assert item.keys() == {"serial", "tax"}
+
+
+@pytest.mark.parametrize(("name", "stored"), [("token", "old"), ("token", ""), ("apiKey", "old")])
+def test_stored_excluded_field_is_kept_but_cannot_be_changed(name, stored):
+    class Account(pydantic.BaseModel):
+        token: str = pydantic.Field(
+            "", exclude=True, validation_alias=pydantic.AliasChoices("token", "apiKey")
+        )
+
+    assert updated(Account, id, {name: stored}) == {name: stored}
+    with pytest.raises(BadRequest, match=f"'{name}'.*exclude"):
+        updated(Account, lambda account: setattr(account, "token", "new"), {name: stored})
