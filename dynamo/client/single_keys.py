@@ -81,6 +81,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         Args:
             key: The key to write.
             value: An object for the bucket's codec, or a `Value`, which is stored as it is.
+                Bytes do not bypass the codec.
             content_type: Overrides the codec's content type.
             context: The context of a read, whose values this write replaces. Without one, the write
                 is concurrent with the stored value. In a consistent bucket, the context is also a
@@ -133,8 +134,10 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
     ) -> bool:
         """Delete the values that `context` covers or, without a context, all current values.
 
-        `if_match` is a condition, as for `put`. So is `context` in a consistent bucket, but a key
-        that was never written has no context, so prefer `if_match`.
+        `if_match` is a condition, as for `put`. So is `context` in a consistent bucket.
+
+        `found.context` can be None for a missing key, and `context=None` also deletes a value that
+        was written after the read. Use `delete(key, if_match=found)` to prevent that.
 
         Returns:
             False if there was no value, or if the context belongs to another key.

@@ -70,6 +70,8 @@ class Found(Generic[T]):
         siblings: The stored siblings, including tombstones. There is normally one, and none if the
             key was never written or only a tombstone remains.
         context: The causal context of these siblings, or None if the key was never written.
+            It can also be None if the key was deleted or has expired. A delete with `context=None`
+            removes even a value written after this read, so pass `if_match=found` instead.
         etag: The version to pass as `if_match`. For a missing key it is empty, and requires that
             the key is still missing. Bulk reads return an empty ETag that `if_match` rejects.
         reached_primary: False if only stand-ins responded. They store only what was written while

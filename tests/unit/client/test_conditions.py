@@ -204,6 +204,7 @@ async def test_an_outcome_that_stays_unknown_is_no_loss(script):
     [
         pytest.param([holds(1), hangs_up, ORDINARY, STORED], id="an ordinary bucket"),
         pytest.param([holds(1), hangs_up, NO_QUORUM, STORED], id="an unknown kind of bucket"),
+        pytest.param([holds(1), hangs_up, says(403), STORED], id="no grant to read properties"),
         pytest.param([MISSING, hangs_up, CONSISTENT, STORED], id="a new key"),
     ],
 )
