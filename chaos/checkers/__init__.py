@@ -1,1 +1,1 @@
-"""Checkers: what a recording proves about the store, as pure functions of it."""
+"""Checkers: pure functions that determine what a recording proves about the store."""

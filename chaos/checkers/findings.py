@@ -1,7 +1,8 @@
-"""What is concluded from a recording: measurements, tables, and what to draw.
+"""The results derived from a recording: measurements, tables and chart data.
 
-All of it follows from the recording alone, so a report can be made again from a run's files. Names
-of numbers end in their unit (`outcomes.Numbers`), and `report/` makes labels and sentences of them.
+All results follow from the recording alone, so a report can be regenerated from a run's files. The
+name of a number ends in its unit (`outcomes.Numbers`), and `report/` turns these names into labels
+and sentences.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,11 +19,11 @@ EXTRA_FAILURES_MAX = 2
 
 
 class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
-    """A measured number, beside its prediction if there is one.
+    """A measured number, with its prediction if there is one.
 
     Attributes:
         tolerance: the largest allowed difference; None if the prediction is not checked.
-        group: tells apart a trial's measurements of the same name, e.g. by their quorum mode.
+        group: distinguishes a trial's measurements of the same name, e.g. by their quorum mode.
     """
 
     name: str
@@ -40,7 +41,7 @@ class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
 
 
 class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
-    """The percentage of requests answered during a fault, in one mode and on one side of a split.
+    """The percentage of requests served during a fault, for one mode and side of the partition.
 
     Attributes:
         action: `read` or `write`.
@@ -105,7 +106,7 @@ class RequestDiagram(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAM
     """Requests to draw as bars, with a lane for each client.
 
     Attributes:
-        description: how to read it, step by step.
+        description: a step-by-step explanation of the diagram.
         operations: indexes into the trial's history.
         highlight: the indexes of the operations that prove the point.
     """
@@ -133,15 +134,16 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         fault: the fault's name; "none" for the trial without a fault.
-        unavailable: percent of requests without an answer; None if the mode was only run with set
+        unavailable: the percentage of failed requests; None if the mode was only run with set
             additions, which measure lost writes.
-        stale: percent of reads that missed an acknowledged write; None when `unavailable` is.
-        lost: percent of acknowledged writes that were lost.
+        stale: the percentage of reads that missed an acknowledged write; None when `unavailable`
+            is.
+        lost: the percentage of acknowledged writes that were lost.
         requests: the sample size of `unavailable`; these requests went to `keys` different keys.
         additions: the sample size of `lost`: the number of acknowledged set additions or
             increments.
         unavailable_interval: the confidence interval of `unavailable`. Each of the three intervals
-            is None if the store guarantees 0 % and 0 % was measured.
+            is None if the store guarantees 0% and 0% was measured.
     """
 
     mode: str
@@ -158,12 +160,12 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class JobCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of the jobs of a queue.
+    """The outcomes of a queue's jobs.
 
     Attributes:
-        pushed: jobs whose push was acknowledged.
-        lost: those of them that no worker got.
-        run_twice: jobs that several workers got.
+        pushed: the number of jobs whose push was acknowledged.
+        lost: the number of those jobs that no worker received.
+        run_twice: the number of jobs that several workers received.
         unknown_pops: pops with an unknown outcome. Each may have taken a job.
         is_drained: the last pop found the queue empty.
     """
@@ -182,9 +184,9 @@ class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
         near_outage_s: the longest time without an acknowledged write, for the clients that are on
             the primary's side of a cut.
         far_outage_s: the same for the other clients.
-        lost: of the acknowledged `writes`, those that are gone in the end.
-        stale: of the answered `reads`, those that missed an acknowledged write.
-        locks_shared: of the `locks` that were taken, those that several clients got.
+        lost: how many of the acknowledged `writes` are missing at the end.
+        stale: how many of the successful `reads` missed an acknowledged write.
+        locks_shared: how many of the acquired `locks` were granted to several clients.
         set_ms: the median latency of a write before the fault.
         jobs: None if the store has no lists.
         setup: a description of how the store is deployed and configured.
@@ -209,7 +211,7 @@ class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """A table for the report, with a `description` of what its numbers show.
 
     Attributes:
-        records: for each row, its values by the name of the column.
+        records: each row's values, by column name.
         pair_template: the format string for a cell that is a pair of numbers.
     """
 
@@ -220,7 +222,7 @@ class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
 
 
 class Observation(msgspec.Struct, frozen=True):
-    """Named values, and the template of the sentence that `report/sentences.py` makes of them."""
+    """Named values, and the sentence template that `report/sentences.py` fills with them."""
 
     template: str
     values: Mapping[str, object] = {}

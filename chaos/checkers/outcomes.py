@@ -1,4 +1,4 @@
-"""Rules, their outcomes, and the verdict that these give together.
+"""Rules (invariants), their outcomes, and the overall result of a run.
 
 An outcome is only data. `report/sentences.py` puts it into words.
 """
@@ -23,7 +23,7 @@ class Verdict(enum.StrEnum):
     PASS = "pass"
     FAIL = "fail"
     INVALID = "invalid"
-    """Faults or load were not as planned, so nothing may be concluded."""
+    """The faults or the load deviated from the plan, so no conclusion can be drawn."""
 
 
 def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
@@ -33,17 +33,17 @@ def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
 
 
 class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"description": "said"}):
-    """One case in which a rule is broken. The report adds the key's history and the faults.
+    """One violation of a rule. The report adds the key's history and the faults.
 
     Attributes:
-        description: what is wrong, as a whole clause.
+        description: what is wrong, as a complete clause.
         operations: indexes of the requests that show it.
-        place: bucket and key; those of the last request if not given.
-        node: the node on which it was found, if no answer to a client shows it.
-        read: the read that shows the breach. It is the operation and not its index, because
-            `Trial.last_reads` are numbered separately from the other operations.
+        place: the bucket and key; by default those of the last request.
+        node: the node on which it was found, if no response to a client reveals it.
+        read: the read that reveals the violation. This is the operation rather than its index,
+            because `Trial.last_reads` are numbered separately from the other operations.
         at_s: when it was found, if neither a recorded request nor the final state shows it.
-        kind: tells apart the ways in which one rule can be broken.
+        kind: distinguishes the ways in which one rule can be violated.
     """
 
     description: str
@@ -59,15 +59,15 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
     """The result of one rule in one trial.
 
     Attributes:
-        rule: its name, e.g. `no acknowledged write is lost`.
-        trial: its name; "" for the run as a whole.
+        rule: the rule's name, e.g. `no acknowledged write is lost`.
+        trial: the trial's name; "" for the run as a whole.
         checked: how many cases were checked; `subject` is their noun, such as `read`.
-        breaches: the cases that break the rule, the clearest first. A rule that compares one of its
-            `numbers` with a limit fails without any.
+        breaches: the violations, clearest first. A rule that compares one of its `numbers` with a
+            limit can fail without any.
         unknown: why something could not be checked.
         remark: further information, in words.
         evidence: indexes of a few operations that show it.
-        is_safety: a breach counts even if faults or load were not as planned.
+        is_safety: a violation counts even if the faults or the load deviated from the plan.
     """
 
     rule: str
@@ -105,9 +105,9 @@ class Rule(NamedTuple):
         unknown: Iterable[str] | str = "",
         remark: str = "",
     ) -> RuleOutcome:
-        """Make the rule's outcome: FAIL if there is a breach or `holds` is false, else PASS.
+        """Build the rule's outcome: FAIL if there is a violation or `holds` is false, else PASS.
 
-        If anything is `unknown`, the outcome is INVALID, unless a safety rule is broken.
+        If anything is `unknown`, the outcome is INVALID, unless a safety rule is violated.
         """
         found = tuple(breaches)
         reasons = tuple(filter(None, [unknown] if isinstance(unknown, str) else unknown))
@@ -135,8 +135,8 @@ class Rule(NamedTuple):
 def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
     """The outcomes that make a run FAIL or INVALID, safety rules first. Empty if it passes.
 
-    A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
-    outcome, only a safety rule can FAIL.
+    A busy machine or a malfunctioning lab invalidates predictions and latencies. In a trial with an
+    INVALID outcome, therefore, only a safety rule can FAIL.
     """
     outcomes = sorted(rules, key=lambda one: not one.is_safety)
     invalid = [one for one in outcomes if one.verdict is Verdict.INVALID]

@@ -1,7 +1,7 @@
-"""Writes without a context: each is concurrent with all others, and must stay beside them.
+"""Writes without a context. Each is concurrent with all others, and must be kept as a sibling.
 
-The store limits the number of siblings. So the clients on each side of a split resolve them now and
-then: one reads a key, and writes it with that context.
+The store limits the number of siblings, so the clients on each side of a network partition resolve
+them periodically: one client reads a key, and writes it with that context.
 """
 
 from random import Random
@@ -13,8 +13,9 @@ from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Workload
 
 UNSETTLED_MAX: Final = 8
-"""Each side of a split resolves a key's siblings after this many writes without a context, so
-three sides make under 30 siblings."""
+"""Each side of a network partition resolves a key's siblings after this many writes without a
+context, so three sides create fewer than 30 siblings.
+"""
 
 
 class BlindWrites(Workload):

@@ -1,7 +1,8 @@
-"""Some thousand small writes before the first fault, to find a store that loses one in 500.
+"""A few thousand small writes before the first fault, to catch a store that loses one in 500.
 
-The final read of every key is the most expensive part. So a few hundred keys each take many writes
-without a context. All of these must remain as siblings, so one read of a replica checks them all.
+The final read of every key is the most expensive part, so a few hundred keys each receive many
+writes without a context. All of these writes must remain as siblings, and one read of a replica
+checks them all.
 """
 
 from collections.abc import Mapping

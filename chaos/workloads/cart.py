@@ -1,7 +1,7 @@
 """Shopping carts, the example of the Dynamo paper: clients add and remove items.
 
-Siblings are merged by union where they are read (Dynamo 4.4): nothing that was added is lost, and
-what was removed in one sibling returns from another.
+Siblings are merged by union on read (Dynamo 4.4). Added items are never lost, but an item that was
+removed in one sibling can reappear from another.
 """
 
 from itertools import count
@@ -14,7 +14,7 @@ from chaos.workloads.elements import decode_elements, encode_elements
 from chaos.workloads.workload import Workload
 
 ITEMS_MAX: Final = 20
-"""From a cart with this many items, clients only remove."""
+"""Once a cart has this many items, clients only remove items from it."""
 
 
 class ShoppingCarts(Workload):

@@ -1,8 +1,8 @@
-"""Claims: clients take a name for themselves if nobody has it, and give names back.
+"""Clients claim names that are free, and release them again.
 
-A claim is a write with If-None-Match. It is refused if somebody has the name, and a
-refused claim must never be seen. The condition is no lock: claims that race may all be
-acknowledged, and are siblings then.
+A claim is a write with If-None-Match. It is rejected if the name is taken, and a rejected claim
+must never be observed. The condition is not a lock: racing claims may all be acknowledged, and then
+become siblings.
 """
 
 from random import Random

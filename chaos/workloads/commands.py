@@ -1,4 +1,4 @@
-"""Redis commands whose replies show their order (`recordings/commands.py`)."""
+"""Redis commands whose replies reveal their order (`recordings/commands.py`)."""
 
 from collections.abc import Mapping, Sequence
 from itertools import count

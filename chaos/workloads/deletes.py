@@ -1,6 +1,7 @@
-"""Keys that are written, deleted and written again, always with the context of what was shown.
+"""Keys that are written, deleted and rewritten, always with the context of a preceding read.
 
-What was deleted must not come back, and what was written after a delete must not go with it.
+Deleted values must not be resurrected, and a delete must not remove a value that was written after
+it.
 """
 
 from random import Random
@@ -11,7 +12,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 
 _DELETE_FRACTION: Final = 0.6
-"""The share of the steps that delete the value which they have read; the others replace it."""
+"""The fraction of steps that delete the value that they have read. The other steps replace it."""
 
 
 class Deletes(Workload):

@@ -1,7 +1,7 @@
-"""Finds the lost and returned elements of sets and carts, from history and final state. Pure.
+"""Finds lost and resurrected elements in sets and carts, from the history and final state. Pure.
 
-A value's payload lists its elements. Concurrent values are one set: their union (Dynamo 4.4, where
-the cart is the example). What a write added or removed follows from what it was based on.
+A value's payload lists its elements. Concurrent values are merged by union, as in the shopping cart
+of Dynamo 4.4. What a write added or removed is derived from the read that it was based on.
 """
 
 from collections.abc import Iterable, Iterator
@@ -41,8 +41,8 @@ class SetChange:
 
     Attributes:
         write: the operation.
-        added: what was not shown to it and is written.
-        removed: what was shown to it and is not written.
+        added: the elements that were written but had not been read.
+        removed: the elements that were read but not written.
     """
 
     write: Operation
@@ -69,7 +69,7 @@ def find_element_changes(operations: Iterable[Operation]) -> Iterator[SetChange]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LostElement:
-    """An element whose write was acknowledged and which is not there.
+    """An element whose write was acknowledged, but which is missing at the end.
 
     Attributes:
         element: the element.
@@ -87,12 +87,12 @@ class LostElement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetOutcome:
-    """What became of a set to which elements were only ever added.
+    """The outcome of an add-only set.
 
     Attributes:
         sent: elements whose write was sent.
         acknowledged: those that were acknowledged.
-        survivors: what is there in the end.
+        survivors: the elements that are present at the end.
         losses: details of each `lost` element, in the order in which they were written.
     """
 
@@ -113,7 +113,7 @@ class SetOutcome:
 
     @property
     def lost_percent(self) -> float:
-        """Lost elements, in percent of those acknowledged."""
+        """The lost elements, as a percentage of the acknowledged ones."""
         return 100 * len(self.lost) / len(self.acknowledged) if self.acknowledged else 0.0
 
 
@@ -165,11 +165,12 @@ class CartOutcome:
     """Which items of a cart were added, removed, lost, or came back after their removal.
 
     Attributes:
-        added: items whose adding was acknowledged.
+        added: items whose addition was acknowledged.
         removed: items whose removal was acknowledged.
-        lost: added, never asked to be removed, and not there.
-        returned: removed, and there all the same. Where carts are merged by union they may be: a
-            concurrent cart still had them (Dynamo 4.4: "deleted items can resurface").
+        lost: items that are missing, although they were added and no removal may have taken effect.
+        returned: items that are present despite their removal. This is allowed when carts are
+            merged by union, because a concurrent cart still contained them (Dynamo 4.4: "deleted
+            items can resurface").
     """
 
     added: frozenset[str]

@@ -62,7 +62,7 @@ class ExpiringValues(_KeyAfterKey):
     Half of the values get a longer TTL by a touch, and are also read after their original expiry.
     Some are followed by an index query, before the expired value can be collected.
 
-    An expiry is recorded as a delete, although no request is sent. So the rules for deletes check
+    An expiry is recorded as a delete, although no request is sent, so that the delete rules check
     it: no value that it covers may be read or listed afterwards, or be held in the end.
     """
 

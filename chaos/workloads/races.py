@@ -1,8 +1,8 @@
-"""Races: one write of a key, and readers who ask for it again and again while it is under way.
+"""Races between one write to a key and readers that poll the key while the write is in flight.
 
-Each race has a key of its own, written once before. The writer asks one of its primaries, always
-the same node, and the readers ask the others: who sees the new value, and who, after that, still
-the old one?
+Each race uses its own key, which has been written once before. The writer always uses the same
+node, one of the key's primaries, and the readers use the other primaries. The history shows which
+readers see the new value, and whether any reader still sees the old value after that.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ READS_AFTER: Final = 2
 """Reads that each reader makes after the write has returned."""
 
 READS_MAX: Final = 20
-"""The most reads of one reader in a race, in case the write hangs."""
+"""The maximum reads per reader in a race, in case the write hangs."""
 
 
 class ReadWriteRaces(Workload):
@@ -78,7 +78,7 @@ class ReadWriteRaces(Workload):
     async def _read_until(
         self, written: asyncio.Event, reader: LabClient, key: str, nodes: Iterator[str]
     ) -> None:
-        """Read, over and over, from one node after the other, until a little after the write."""
+        """Read repeatedly, cycling through the nodes, until shortly after the write returns."""
         after = 0
         for _ in range(READS_MAX):
             after += written.is_set()

@@ -1,4 +1,4 @@
-"""What applications do through the Redis protocol: sessions, counters, locks and leases."""
+"""Typical application uses of the Redis protocol: sessions, counters, locks and leases."""
 
 import asyncio
 from random import Random
@@ -26,7 +26,7 @@ _POLL_S: Final = 0.1
 """Clients ask for a lease at multiples of this interval, so that their requests race."""
 
 _LOCKS_PER_S: Final = 4
-"""All clients compete for the same lock, and turn to a new one this many times a second."""
+"""All clients compete for the same lock, and switch to a new lock this many times per second."""
 
 _LOCK: Final = (
     "return redis.call('EXISTS', KEYS[1]) == 0 and redis.call('SET', KEYS[1], unpack(ARGV))"
@@ -42,7 +42,7 @@ class RedisUseCases(Workload):
 
     `sessions`: SET or GET. `counters`: INCR or GET. `locks`: SET NX. `leases`: SET NX PX.
 
-    Half of the increments and of the attempts to lock are scripts, as libraries send them.
+    Half of the increments and lock attempts are sent as scripts, as libraries do.
     """
 
     def __init__(

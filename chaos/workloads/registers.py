@@ -1,7 +1,7 @@
-"""Registers: reads and writes of many keys, a request each.
+"""Registers: single-request reads and writes of many keys.
 
-A write is based on what its client was last shown of the key, by a read or by its own last write;
-so reads and writes are independent requests, and the availability of each can be measured alone.
+A write uses the context from its client's last read or write of the key. Reads and writes are
+therefore independent requests, and their availability can be measured separately.
 """
 
 from collections import Counter
@@ -24,10 +24,10 @@ Each of them may have become a sibling, and the store allows 100.
 
 
 class Registers(Workload):
-    """Reads and writes in a fixed mix, of keys that are drawn uniformly.
+    """A fixed mix of reads and writes, on keys chosen uniformly at random.
 
-    Other workloads that overwrite their keys build on it. A client's concurrent copies (its lanes)
-    share what it was shown: they are one program that does several things at a time.
+    Other workloads that overwrite their keys build on this one. A client's concurrent copies (its
+    lanes) share their contexts, because they model one program that issues concurrent requests.
     """
 
     def __init__(

@@ -21,7 +21,7 @@ _LANES: Final = 4
 _TRIES: Final = 4
 
 Change = Callable[[LabClient, str], Awaitable[Reply | None]]
-"""What a client does to a key; None if there was nothing to do."""
+"""An operation on a key. It returns None if there was nothing to do."""
 
 
 class KeyGroup(enum.StrEnum):
@@ -53,7 +53,7 @@ class ScriptedDeletes(Workload):
         await self._get(client, rng.choice(self.keys), rng, intended_s)
 
     async def delete(self, client: LabClient, keys: Collection[str], rng: Random) -> None:
-        """Delete what a read shows of these keys.
+        """Read each key, and delete the values that the read returned.
 
         Raises:
             ClusterError: a key cannot be deleted.
@@ -68,7 +68,7 @@ class ScriptedDeletes(Workload):
         await self._each(client, keys, of)
 
     async def write(self, client: LabClient, keys: Collection[str], rng: Random) -> None:
-        """Write these keys, in place of what a read shows of them, if it shows anything.
+        """Read each key, and overwrite any values that the read returned.
 
         Raises:
             ClusterError: a key cannot be written.

@@ -1,6 +1,6 @@
-"""Clients add to the same sets in rounds, and a script says who writes which set.
+"""Clients add to the same sets in rounds, and a script assigns the sets to the clients.
 
-So the order of any two writes of a set is known.
+The order of any two writes to a set is therefore known.
 """
 
 from collections import deque
@@ -15,8 +15,8 @@ from chaos.workloads.set_add import SetAdd
 class ScriptedSetAdds(SetAdd):
     """Each client adds an element to each of the sets that `begin_round` has assigned to it.
 
-    Each client has one step in flight at a time, and each round has a load of its own. So a write
-    begins only after all writes of earlier rounds have their answers.
+    Each client has one step in flight at a time, and each round has a load of its own. A write
+    therefore begins only after all writes from earlier rounds have returned.
     """
 
     def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:
@@ -25,11 +25,11 @@ class ScriptedSetAdds(SetAdd):
 
     @property
     def is_round_over(self) -> bool:
-        """Whether nobody has a set left to write in this round."""
+        """Whether every client has written all of its sets in this round."""
         return not any(self._turns.values())
 
     def begin_round(self, turns: Mapping[str, Sequence[str]]) -> None:
-        """Say which keys each client is to write in the next round, in what order."""
+        """Set the keys that each client writes in the next round, in order."""
         self._turns = {client: deque(keys) for client, keys in turns.items()}
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:

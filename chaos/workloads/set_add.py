@@ -1,8 +1,8 @@
-"""Additions to a set: read it, add an element of one's own to the union of what is there, write.
+"""Set additions: read the set, add a unique element to the union of its siblings, and write it.
 
-The protocol of Kyle Kingsbury's "Call me maybe: Riak" (2013): an acknowledged element that is not
-there in the end is a lost update, whoever is to blame. With a lock around each addition nobody
-races with anybody, so what is lost even then is not lost to races.
+This is the protocol from Kyle Kingsbury's "Call me maybe: Riak" (2013). An acknowledged element
+that is missing at the end is a lost update, whatever the cause. A lock around each addition rules
+out races between clients, so any element that is still lost was not lost to a race.
 """
 
 import asyncio

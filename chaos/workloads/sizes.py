@@ -1,4 +1,4 @@
-"""Random sizes of values, for workloads that do not measure the cost of size."""
+"""Random value sizes, for workloads that do not measure the effect of size."""
 
 from random import Random
 from typing import Final
@@ -11,10 +11,10 @@ _SCALE_BYTES: Final = 800
 
 
 def draw_filler_bytes(rng: Random) -> int:
-    """Draw the number of padding bytes for a value.
+    """Choose the number of padding bytes for a value at random.
 
-    Four of five have none. One in 20 is longer than 16 KiB, one in 250 than 200 KiB; the average is
-    4.5 KB.
+    Four in five values have no padding. One in 20 is longer than 16 KiB, and one in 250 is longer
+    than 200 KiB. The average is 4.5 KB.
     """
     size = int(_SCALE_BYTES * rng.paretovariate(1.0))
     return 0 if size < _FILLED_BYTES_MIN else min(size, _FILLED_BYTES_MAX)

@@ -1,7 +1,7 @@
 """Reads at fixed delays after each acknowledged write, to measure staleness.
 
-Each write is read once at each delay, by that delay's reader and through a random other node. So
-the reads at one delay are independent samples of the chance that a read shows the write.
+Each write is read once at each delay, by that delay's reader and through a random other node. The
+reads at one delay are therefore independent samples of the chance that a read shows the write.
 """
 
 import asyncio
@@ -15,14 +15,14 @@ from chaos.workloads.registers import Registers
 
 
 class TimedReads(Registers):
-    """Writes key after key, and has each write read once at each of the readers' delays.
+    """Writes each key in turn, and reads every write once at each of the readers' delays.
 
-    A key has one writer, who asks the same primary every time; so its versions have one order.
-    Steps may overlap: a key is skipped until the reads of its last write have ended.
+    Each key has one writer, which always uses the same primary, so the key's versions are totally
+    ordered. Steps may overlap: a key is skipped until the reads of its last write have finished.
     """
 
     def __init__(self, mode: ConsistencyMode, *, readers: Mapping[str, float], keys: int) -> None:
-        """`readers` has each reading client's delay after the acknowledgement."""
+        """`readers` maps each reading client to its delay after the acknowledgement."""
         super().__init__(mode, keys=keys, name="looks")
         self._lags_s = sorted(readers.items(), key=lambda reader: reader[1])
         self._readers: list[tuple[LabClient, float]] = []

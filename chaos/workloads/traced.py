@@ -1,6 +1,6 @@
-"""Traced requests: reads and writes whose receipt tells how long each replica took.
+"""Traced reads and writes, whose receipts report how long each replica took.
 
-They measure the delays of a network as requests meet them, beside whatever else is going on.
+They measure network delays as real requests experience them, concurrently with any other load.
 """
 
 from collections.abc import Mapping

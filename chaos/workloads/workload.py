@@ -1,7 +1,7 @@
 """The base of all workloads: clients repeat a step (one or a few requests) on its own keys.
 
-Several workloads, and one workload in several modes, run side by side in one cluster; so each has
-a bucket of its own, named after both.
+Several workloads, or one workload in several modes, run concurrently in one cluster. Each therefore
+has its own bucket, named after the workload and the mode.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import Key, encode_key
 
 PRELOAD: Final = "preload"
-"""The note of operations that put objects in place before anything is broken."""
+"""The note on operations that load the initial data, before any fault is injected."""
 
 
 _PRELOADS_AT_ONCE: Final = 20

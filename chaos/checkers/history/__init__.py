@@ -1,1 +1,1 @@
-"""Checks histories of any store: files that log what clients asked and were told."""
+"""Checks operation histories from any store: files that log clients' requests and responses."""

@@ -1,7 +1,7 @@
 """Parses a history file into JSON objects, each with the position where it begins.
 
-The manual asks for one object a line. A JSON array, objects over several lines, a byte-order mark,
-UTF-16 (which PowerShell writes) and gzip can be told without doubt, so they are read as well.
+The documented format is one object per line. JSON arrays, multi-line objects, a byte-order mark,
+UTF-16 (which PowerShell writes) and gzip can be recognised unambiguously, so they are accepted too.
 """
 
 import gzip
@@ -16,7 +16,9 @@ from typing import Final, NamedTuple
 from chaos.errors import RecordingError
 
 BYTES_MAX: Final = 100_000_000
-"""The largest file, after decompression. Reading it takes three times as much memory."""
+"""The maximum file size after decompression. Reading a file takes three times its size in
+memory.
+"""
 
 _GZIP: Final = b"\x1f\x8b"
 _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
@@ -43,10 +45,10 @@ DECODER: Final = json.JSONDecoder(parse_float=_parse_number)
 
 
 def parse_entries(content: bytes) -> Iterator[JsonEntry]:
-    """The objects in a file.
+    """Yield the JSON objects in a file.
 
     Raises:
-        RecordingError: the file is too large, or something in it is no JSON object.
+        RecordingError: the file is too large, or contains something other than JSON objects.
     """
     text = _text(content)
     line, in_line, counted_to = 1, 0, 0

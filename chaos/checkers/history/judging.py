@@ -1,7 +1,7 @@
-"""Judges a history by the rules that need only what clients saw.
+"""Checks a history against the rules that depend only on what clients observed.
 
-A rule is broken only if no store that keeps it could have given these answers. The caller chooses
-which rules the store must keep; `LEVELS` names the usual choices.
+A rule is reported as violated only if no store that satisfies it could have produced these
+responses. The caller chooses which rules the store must satisfy; `LEVELS` names the common choices.
 """
 
 import enum
@@ -42,8 +42,9 @@ LEVELS: Final[Mapping[str, frozenset[HistoryRule]]] = {
     "regular": frozenset({HistoryRule.WRITTEN, HistoryRule.FRESH}),
     "linearizable": frozenset({HistoryRule.ORDERED}),
 }
-"""The rules that decide the verdict, for each consistency level. A rule that others imply is left
-out: if no read misses an acknowledged write, none is lost."""
+"""The rules that decide the result for each consistency level. A rule that is implied by others is
+omitted: if no read misses an acknowledged write, no such write is lost.
+"""
 
 
 _BLIND: Final = (
@@ -87,7 +88,7 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
 
 
 def verdict_for_level(judged: HistoryRuleOutcomes, level: str) -> Verdict:
-    """The verdict on a store that promises one of `LEVELS`."""
+    """The result for a store that guarantees the given one of `LEVELS`."""
     return worst_verdict(one.verdict for one in judged.rules if one.rule in LEVELS[level])
 
 

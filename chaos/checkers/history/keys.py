@@ -16,9 +16,9 @@ class KeyHistory(NamedTuple):
     Attributes:
         operations: all except writes that certainly failed and the `ambiguous` reads. They include
             the artificial reads in `History.contexts`.
-        reads: the answered reads among them that clients really made.
-        ambiguous: reads of a value that was written to the key several times, so that nobody knows
-            from which of these writes it is.
+        reads: the successful reads among them that clients actually made.
+        ambiguous: reads of a value that was written to the key several times, so that the write
+            they observed is unknown.
     """
 
     operations: list[Operation]

@@ -1,7 +1,7 @@
-"""Which keys of a history are linearizable.
+"""Checks which keys of a history are linearizable.
 
-For a key with a known stale read, the operations on two values are enough to prove that it is not.
-So only the other keys need the long search through all orders.
+If a key has a known stale read, the operations on two values are enough to prove that it is not
+linearizable. Only the remaining keys need the expensive search through all orders.
 """
 
 from collections.abc import Iterable
@@ -17,12 +17,12 @@ from chaos.checkers.recordings.recording import Action, Operation
 from chaos.checkers.support.objects import group_by_key
 
 GIVEN_UP_MAX: Final = 10
-"""After this many searches were given up, about 3 s each, no further full search is started."""
+"""After this many abandoned searches (about 3 s each), no further full search is started."""
 
 
 @dataclass(slots=True, kw_only=True)
 class LinearizabilityResults:
-    """The number of keys, those that are not linearizable, and those whose search was given up."""
+    """The number of keys, the non-linearizable keys, and the keys whose search was abandoned."""
 
     keys: int
     refuted: list[Breach] = field(default_factory=list)
@@ -32,8 +32,8 @@ class LinearizabilityResults:
 def check_keys_linearizable(history: History, suspects: Iterable[Breach]) -> LinearizabilityResults:
     """Check each key of a history for linearizability.
 
-    `suspects` are breaches of other rules, such as stale reads. The operations on their values are
-    checked first, because these often prove quickly that the key is not linearizable.
+    `suspects` are violations of other rules, such as stale reads. The operations on their values
+    are checked first, because these often prove quickly that the key is not linearizable.
     """
     keys = group_by_key(history.operations)
     proofs: dict[str, tuple[int, ...]] = {}

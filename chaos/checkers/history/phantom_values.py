@@ -1,4 +1,4 @@
-"""Reads of a value that nobody wrote, whose write failed, or that was written only later."""
+"""Finds reads of a value that was never written, failed to be written, or was written later."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ from chaos.checkers.support.missed_writes import is_answered_read
 
 
 def find_phantom_values(history: History) -> Iterator[Breach]:
-    """Yield a breach for each value that a read showed and that no write can have stored."""
+    """Yield a violation for each value that a read returned but no write can have stored."""
     first: dict[tuple[str, str | None], Operation] = {}
     failed: dict[tuple[str, str | None], Operation] = {}
     for operation in history.operations:

@@ -24,7 +24,7 @@ from chaos.errors import RecordingError
 OPERATIONS_MAX: Final = 200_000
 
 OF_A_KEY_MAX: Final = 10_000
-"""The most operations on one key. Each read is compared with each write, which is quadratic."""
+"""The maximum operations on one key. Each read is compared with each write, which is quadratic."""
 
 ONE_VALUE: Final = ConsistencyMode(r=1, w=1, n=1, sloppy=False, conflicts=Conflicts.LWW)
 """The mode for any store that keeps one value for a key. Only its `conflicts` field matters."""
@@ -41,11 +41,11 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """What clients did.
+    """A parsed history of client operations.
 
     Attributes:
-        operations: in the order of the file; the index of the first is 1.
-        positions: where each is found in the file: `line 7`.
+        operations: the operations in file order, indexed from 1.
+        positions: each operation's position in the file, such as `line 7`.
         contexts: for each write with a `saw` field, an artificial read of those values, on which
             the write is based. Empty if the store keeps only one value for a key.
         keeps_siblings: reads have the field `values`, so the store keeps concurrent values.
@@ -70,11 +70,11 @@ class History:
 
 
 def read_history(content: bytes) -> History:
-    """The history in a file.
+    """Parse the history in a file.
 
     Raises:
-        RecordingError: it is no valid history; the text says where, what was needed and what was
-            found.
+        RecordingError: the history is invalid. The message gives the position, and the expected and
+            actual input.
     """
     reader = _Reader(SpellingNormalizer(islice(parse_entries(content), OPERATIONS_MAX)))
     for entry in parse_entries(content):

@@ -23,9 +23,11 @@ class StaleAndLostResults:
         stale: those of them that missed such a write.
         versions_max: the most acknowledged writes that one stale read missed.
         behind_s_max: the longest time from an acknowledgement to a read that missed that write.
-        looked_for: how many acknowledged writes were followed by a read of their key.
-        lost: those that the last read of their key missed, `SETTLED_S` after all writes to it.
-        unsettled: those that it missed sooner than that, when they may still have been in flight.
+        looked_for: the number of acknowledged writes that were followed by a read of their key.
+        lost: the writes that their key's last read missed, at least `SETTLED_S` after all writes to
+            that key.
+        unsettled: the writes that the last read missed sooner, when they may still have been in
+            flight.
     """
 
     def __init__(self, history: History) -> None:

@@ -1,4 +1,4 @@
-"""Clients that were shown less than they had written or seen before."""
+"""Finds reads that missed a write which the same client had made or seen earlier."""
 
 from collections.abc import Iterable
 
@@ -15,7 +15,7 @@ class SessionResults:
 
     Attributes:
         reads: for each guarantee, the reads whose client had used the key before.
-        broken: those that violated it.
+        broken: for each guarantee, the reads that violated it.
     """
 
     def __init__(self, history: History) -> None:

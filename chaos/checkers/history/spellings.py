@@ -1,7 +1,8 @@
 """Normalizes the clients, keys, ids and values of a history file, so that 7 and "7" are equal.
 
-Stores that hold only strings return 7 as "7". So a string counts as the number, list or object that
-it spells, if the file has that in the same field. Other strings differ, such as "1.1" and "1.10".
+Stores that hold only strings return 7 as "7". A string is therefore treated as the number, list or
+object that it spells, if that value also occurs in the same field of the file. All other strings
+remain distinct, such as "1.1" and "1.10".
 """
 
 import json

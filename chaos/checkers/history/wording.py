@@ -9,18 +9,18 @@ _LETTERS_MAX: Final = 24
 
 
 def describe_read(history: History, read: int) -> str:
-    """What a read says: `line 6 shows 'x1'`."""
+    """Describe a read's result, such as `line 6 shows 'x1'`."""
     texts = history.operation(read).shown or ()
     return f"{history.position(read)} shows {' and '.join(map(quote, texts)) or 'nothing'}"
 
 
 def describe_write(history: History, write: int) -> str:
-    """What a write stored: `'x2' (line 3)`."""
+    """Describe what a write stored, such as `'x2' (line 3)`."""
     operation = history.operation(write)
     value = "a deletion" if operation.action is Action.DELETE else quote(operation.written or "")
     return f"{value} ({history.position(write)})"
 
 
 def quote(text: str) -> str:
-    """A value or key, cut where it is too long."""
+    """Quote a value or key, truncating it if it is too long."""
     return repr(text if len(text) <= _LETTERS_MAX else f"{text[: _LETTERS_MAX - 1]}…")

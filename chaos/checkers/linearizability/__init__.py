@@ -1,1 +1,1 @@
-"""Is there one order of the operations that explains what the clients saw?"""
+"""Linearizability checking: searches for an order of operations that explains all results."""

@@ -12,7 +12,7 @@ from chaos.checkers.recordings.values import parse_value_name
 
 
 class NonLinearizablePredicate:
-    """Tells whether calls are not linearizable. Once its search budget is spent, it says False."""
+    """Tests whether calls are non-linearizable. Returns False once its search budget is spent."""
 
     def __init__(self, initial: State, steps: int) -> None:
         self._initial = initial
@@ -63,7 +63,7 @@ def _shortest_prefix(
 
 
 def _known_at(calls: Iterable[RegisterCall], at_s: float) -> list[RegisterCall]:
-    """The calls as known at `at_s`: writes still under way may take effect later, or never."""
+    """The calls as known at `at_s`: writes in flight may take effect later, or never."""
     return register.drop_unread_unknown_writes(
         [
             call if call.until_s <= at_s else call._replace(until_s=math.inf)
@@ -102,7 +102,7 @@ def _without_single(
     return calls
 
 
-# ---- why, in words
+# ---- explanations
 
 
 def explain_counterexample(calls: Sequence[RegisterCall], initial: State) -> str:
@@ -212,7 +212,7 @@ def _both_at_once(first: _Zone, second: _Zone) -> str:
 
 
 def _known(zone: _Zone) -> str:
-    """Say in words by when the register had held the zone's value."""
+    """Describe the time by which the register had held the zone's value."""
     value = _name(zone.state)
     if zone.known is None:
         return f"At first there was {value}"
@@ -222,7 +222,7 @@ def _known(zone: _Zone) -> str:
 
 
 def _told(call: RegisterCall) -> str:
-    """One call in words."""
+    """Describe one call."""
     value, began = _name(call.state), _at(call.from_s)
     if not call.is_write:
         return f"{call.client} asked at {began} and was shown {value} by {_at(call.until_s)}"
@@ -233,7 +233,7 @@ def _told(call: RegisterCall) -> str:
 
 
 def _name(state: State) -> str:
-    """Names a value by its client and the number of that client's write: `c1#7`."""
+    """Name a value by its client and that client's write number, such as `c1#7`."""
     return " and ".join(map(_text_name, state)) if state else "nothing"
 
 

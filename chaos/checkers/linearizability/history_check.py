@@ -1,11 +1,11 @@
-"""Linearizability of a register: is there one order of the operations that explains what was seen?
+"""Checks that a register is linearizable: some order of its operations explains every result.
 
 It uses the search in `order_search.py`, with three shortcuts that a register allows:
 
-* a read of the current value is placed at once, because it changes nothing;
+* a read of the current value is placed immediately, because it changes nothing;
 * a value is not overwritten while a read of it is unplaced, unless it is written again later;
-* if no read can be next, a write whose value no unplaced read returns is placed at once: some write
-  must come next, and any other write would overwrite the same value.
+* if no read can be next, a write whose value no unplaced read returns is placed immediately: some
+  write must come next, and any other write would overwrite the same value.
 
 The search includes successful reads, successful writes, and writes whose outcome is unknown, which
 may take effect at any time from their invocation on, or never. A deletion is a write of nothing.
@@ -28,7 +28,7 @@ from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.objects import group_by_key
 
 STEPS_MAX: Final = 500_000
-"""The limit on the steps of one search for an order. That many take about 3 s and 100 MB."""
+"""The maximum steps in one search for an order. This many take about 3 s and 100 MB."""
 
 SHRINKING_SHARE: Final = 4
 """Shrinking a counterexample may take this many times the steps of one search, in total."""
@@ -36,7 +36,7 @@ SHRINKING_SHARE: Final = 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Linearizable:
-    """`order` has the indexes of the operations, in an order that explains every read."""
+    """The result for a linearizable history. `order` lists operation indexes in a valid order."""
 
     order: tuple[int, ...]
 
@@ -48,7 +48,7 @@ class NotLinearizable:
     Attributes:
         operations: their indexes, sorted by invocation. The proof is minimal: without any one read
             or value, they are linearizable.
-        longest_order: the indexes of the largest subset of them that has an order, in that order.
+        longest_order: the indexes of the largest linearizable subset of these operations, in order.
         description: why there is no order, step by step.
     """
 
@@ -59,7 +59,7 @@ class NotLinearizable:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchGivenUp:
-    """The search was given up after so many steps."""
+    """The search was abandoned after this many steps."""
 
     steps: int
 
@@ -94,7 +94,7 @@ def check_each_key_linearizable(
 ) -> dict[tuple[str, str], Result]:
     """Check each key separately, as an initially empty register. Results are by bucket and key.
 
-    Registers are linearizable together if each of them is (Herlihy and Wing, 3.1).
+    A set of registers is linearizable if each register is (Herlihy and Wing, 3.1).
     """
     objects = group_by_key(operations)
     return {place: check_linearizable(own, steps_max=steps_max) for place, own in objects.items()}

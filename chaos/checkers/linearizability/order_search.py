@@ -69,7 +69,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
     def possible_moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
         """The moves to try from `state`, best first.
 
-        `ready` has the numbers of the calls that may take effect next, oldest first.
+        `ready` contains the numbers of the calls that may take effect next, oldest first.
         """
 
     def run(self, steps_max: int) -> SearchResult[_Call] | None:

@@ -14,13 +14,14 @@ from chaos.checkers.linearizability.order_search import SearchResult as SearchRe
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 
 State = tuple[str, ...]
-"""What a register holds: a value or nothing. What a read shows is compared with it as it is, so a
-read that shows several values at once agrees with no state at all."""
+"""A register's content: one value or nothing. A read's result is compared with it directly, so a
+read that returns several values matches no state.
+"""
 
 NOTHING: Final[State] = ()
 
 
-# ---- what counts
+# ---- selecting operations
 
 
 class RegisterCall(NamedTuple):

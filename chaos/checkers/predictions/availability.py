@@ -1,18 +1,18 @@
-"""Predicts exactly which requests can be answered under a fault, from each key's preference list.
+"""Predicts exactly which requests can succeed under a fault, from each key's preference list.
 
 The prediction holds once every node's failure detector has noticed the fault. Before that, it
 is an upper bound, which hedging usually reaches. It assumes that the store behaves as follows:
 
-* The node that receives a read coordinates it (Dynamo 6.4). It asks the primaries that it reaches.
-  A sloppy read replaces each unreachable primary by the next reachable stand-in. R successful
-  answers are enough. "Not found" is such an answer, but from a stand-in it counts only once no
-  primary's answer is pending.
+* The node that receives a read coordinates it (Dynamo 6.4), and queries the primaries that it can
+  reach. A sloppy read replaces each unreachable primary with the next reachable stand-in. R
+  successful replies are enough. "Not found" is a successful reply, but from a stand-in it counts
+  only once no primary's reply is pending.
 * A primary coordinates a write. Any other node forwards the write to the primaries that it reaches,
   one after the other, until one of them reaches a quorum. A primary never forwards a write. A node
   that reaches no primary coordinates the write itself, which can succeed only with a sloppy quorum.
 * W counts the distinct nodes that the coordinator reaches, including itself, and at most N nodes
-  are asked. So two nodes cannot meet W=3, even with a sloppy quorum.
-* PR and PW count only the primaries among the nodes that answer.
+  are asked. Two nodes therefore cannot meet W=3, even with a sloppy quorum.
+* PR and PW count only the primaries among the nodes that reply.
 * A deletion with a context is a write.
 
 `reaches(a, b)` is true only if both a request from `a` to `b` and its reply arrive.
@@ -30,7 +30,7 @@ from chaos.faults.links import CutKind, Direction, unanswered_pairs
 Reaches = Callable[[str, str], bool]
 """Takes a coordinator and a node, and tells whether both a request and its reply get through.
 
-A node that does not reach itself does not serve at all.
+A node that cannot reach itself is not serving at all.
 """
 
 READ: Final = "read"
@@ -51,7 +51,7 @@ def predicted_answered_percent(
     action: str,
     reaches: Reaches,
 ) -> float | None:
-    """The percentage of requests that can be answered; None if there are none.
+    """The percentage of requests that can succeed; None if there are none.
 
     `asked` counts each request (`count_requests_by_target`); those without a placement are left
     out. `action` is `READ` or `WRITE`.
@@ -72,7 +72,7 @@ def predicted_answered_percent(
 def can_be_answered(
     placement: Placement, mode: ConsistencyMode, action: str, node: str, reaches: Reaches
 ) -> bool:
-    """Whether a request to `node` for a key with this placement can be answered."""
+    """Whether a request to `node` for a key with this placement can succeed."""
     if not reaches(node, node):
         return False
 
@@ -99,7 +99,7 @@ def _slots(
     return primaries + stand_ins[: len(placement.primaries) - len(primaries)]
 
 
-# ---- who reaches whom
+# ---- reachability
 
 
 def reachability_with_cuts(cut: Collection[tuple[str, str]]) -> Reaches:
@@ -114,7 +114,7 @@ def reachability_without_nodes(nodes: Collection[str]) -> Reaches:
 
 
 def reachability_in_trial(trial: Trial) -> Reaches:
-    """Who reached whom in a trial whose faults were all in force together."""
+    """The `Reaches` of a trial whose faults were all active at the same time."""
     down, cut = set[str](), set[tuple[str, str]]()
     for fault in trial.head.faults:
         if fault.kind in ("kill", "pause"):
@@ -126,7 +126,7 @@ def reachability_in_trial(trial: Trial) -> Reaches:
     return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
 
 
-# ---- what was asked
+# ---- requests
 
 
 def count_requests_by_target(

@@ -1,20 +1,21 @@
-"""How often a read shows the last write: probabilistically bounded staleness.
+"""Predicts how often a read returns the latest write (probabilistically bounded staleness).
 
 After Bailis, Venkataraman, Franklin, Hellerstein and Stoica, "Probabilistically Bounded Staleness
 for Practical Partial Quorums" (VLDB 2012). This is a Monte Carlo simulation of their WARS model,
 from measured delays:
 
-    W  until a write can be read at a replica         R  until a read has come to a replica
-    A  from there until the coordinator has its ack   S  from there until the answer is back
+    W  until a write can be read at a replica         R  until a read reaches a replica
+    A  from there until the coordinator has its ack   S  from there until the reply is back
 
-A read t after the acknowledgement is consistent if one of those that answer it in time had the
-write when the read arrived. This store differs from the model as follows:
+A read at time t after the acknowledgement is consistent if one of the replicas that reply in time
+had the write when the read arrived. This store differs from the model as follows:
 
-* A replica shows and acknowledges what is durable there: W includes the commit, A does not.
-* A read asks the R replicas that have been quickest lately, where the model asks all and takes the
-  first R answers. These are the same replicas if links differ by more than they jitter.
-* The write's coordinator answers its client, and the read may go to another coordinator. These two
-  hops add to the time since the write's quorum was met: `to_client_s` and `from_client_s`.
+* A replica returns and acknowledges only durable data, so W includes the commit and A does not.
+* A read queries the R replicas that have recently been fastest, whereas the model queries all
+  replicas and takes the first R replies. These are the same replicas if the links' latencies differ
+  by more than their jitter.
+* The write's coordinator responds to its client, and the read may go to another coordinator. These
+  two hops add to the time since the write's quorum was met: `to_client_s` and `from_client_s`.
 
 The model ignores read repair by earlier reads, and correlated delays, such as those of a busy
 machine or of a connection that delivers in order. Delays must be measured under the load for which
@@ -98,6 +99,6 @@ def _drawn(samples: Sequence[Seconds], rng: np.random.Generator, trials: int) ->
 
 
 def _earliest(needed_s: Seconds, answers: NDArray[np.bool_]) -> Seconds:
-    """For each simulated write, the least `needed_s` among the replicas that answer the read."""
+    """For each simulated write, the least `needed_s` among the replicas that reply to the read."""
     earliest_s: Seconds = np.where(answers, needed_s, np.inf).min(axis=0)
     return earliest_s

@@ -1,8 +1,8 @@
 """How Redis commands on integer keys are recorded. An operation's `note` names its command.
 
-Each assignment writes its own multiple of `STRIDE`, so a number tells which assignment and how many
-increments have made it. `shown` is the reply: the new number after an increment, and otherwise the
-one that the command has found.
+Each assignment writes a distinct multiple of `STRIDE`, so a number identifies both the assignment
+and how many increments followed it. `shown` is the reply: the new number after an increment, and
+otherwise the number that the command found.
 """
 
 import enum

@@ -1,8 +1,9 @@
 """Consistency modes: the quorums of a request, and what its bucket does with conflicts.
 
-CAP is not one choice of a system. N is set when the data is laid out; R, W and whether stand-ins
-count come with each request; whether conflicts are kept or settled by clocks belongs to the bucket.
-A mode is one such choice, so several can be measured side by side under the very same fault.
+A system does not make a single CAP trade-off. N is set when the data is laid out; R, W and whether
+stand-ins count are chosen per request; and the bucket determines whether conflicts are kept or
+resolved by timestamp. A mode is one combination of these choices, so several modes can be measured
+side by side under the same fault.
 """
 
 import enum
@@ -12,13 +13,13 @@ import msgspec
 
 
 class Conflicts(enum.StrEnum):
-    """What becomes of concurrent writes; the value is the name of the bucket type."""
+    """How concurrent writes are resolved. The value is the name of the bucket type."""
 
     SIBLINGS = "siblings"
-    """All are kept until a client settles them."""
+    """All are kept until a client resolves them."""
 
     LWW = "lww"
-    """The write with the latest timestamp, by the nodes' clocks, stays. The others are dropped."""
+    """The write with the latest timestamp, by the nodes' clocks, is kept. The rest are dropped."""
 
     CONSISTENT = "consistent"
     """There are no conflicts: a write must name the current value, and the key is linearizable."""
@@ -54,15 +55,15 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     """The consistency settings of a client's requests: quorums and conflict resolution.
 
     Attributes:
-        r: how many replicas must answer a read.
+        r: how many replicas must reply to a read.
         w: how many replicas must store a write.
         sloppy: whether stand-ins take the place of replicas that cannot be reached.
         conflicts: how concurrent writes are resolved.
         n: the number of replicas of a key. Fewer than three requires `Conflicts.SIBLINGS`.
-        token: a client sends the session token of its last answer. Requires `Conflicts.SIBLINGS`.
+        token: a client sends the session token of its last response. Requires `Conflicts.SIBLINGS`.
         linearizable: the database has the property `linearizable_reads`. Only for Redis databases
             whose updates are linearizable.
-        pr: how many primaries must answer a read, even a sloppy one. Not for Redis databases.
+        pr: how many primaries must reply to a read, even a sloppy one. Not for Redis databases.
         pw: how many primaries must store a write, even a sloppy one. Not for Redis databases.
     """
 

@@ -1,17 +1,18 @@
-"""The recording of a run: plain data, from which verdicts and reports can be computed again.
+"""The recording of a run: plain data from which results and reports can be recomputed.
 
-A *run* is one experiment (or a matrix, or a soak) with one seed; it has one or more *trials*, each
-with a cluster of its own. All instants are seconds since the trial began, by one monotonic clock.
-In files a trial is called `take`, so that older recordings open and programs keep reading them.
+A *run* is one experiment, matrix or soak test with one seed. It consists of one or more *trials*,
+each with its own cluster. All times are seconds since the start of the trial, on a single monotonic
+clock. In files a trial is called a `take`, so that older recordings still load and existing
+programs can still read them.
 
     RUN/run.json                 RunMetadata
     RUN/TRIAL/take.json          TrialMetadata: named events, faults, placements, probes
-    RUN/TRIAL/history.jsonl      Operation, a line each, in the order in which they returned
-    RUN/TRIAL/samples.jsonl      ClusterSample, a line each
-    RUN/TRIAL/final.jsonl        ReplicaState, a line each: what every node held in the end
-    RUN/TRIAL/reads.jsonl        Operation, a line each: what every node then showed of every key
-    RUN/TRIAL/lists.jsonl        KeyList, a line each
-    RUN/TRIAL/copies.jsonl       CopyCount, a line each
+    RUN/TRIAL/history.jsonl      Operation, one per line, in the order in which they returned
+    RUN/TRIAL/samples.jsonl      ClusterSample, one per line
+    RUN/TRIAL/final.jsonl        ReplicaState, one per line: the final state of every node
+    RUN/TRIAL/reads.jsonl        Operation, one per line: final reads of every key on every node
+    RUN/TRIAL/lists.jsonl        KeyList, one per line
+    RUN/TRIAL/copies.jsonl       KeyHolders, one per line
     RUN/TRIAL/nodes/n1/...       logs and settings of the nodes
 """
 
@@ -31,7 +32,7 @@ LATE = "sent late, at most, s"
 
 
 CONDITION_FAILED = 412
-"""The HTTP status of a conditional write that was refused because its condition did not hold."""
+"""The HTTP status of a conditional write that was rejected because its condition did not hold."""
 
 
 class Outcome(enum.StrEnum):
@@ -39,10 +40,10 @@ class Outcome(enum.StrEnum):
 
     OK = "ok"
     FAIL = "fail"
-    """Certainly not applied, now or ever."""
+    """Definitely not applied, and never will be."""
 
     INFO = "info"
-    """Unknown: it may have been applied, or may be yet."""
+    """Unknown: it may have been applied, or may still be applied later."""
 
 
 class Action(enum.StrEnum):
@@ -58,10 +59,10 @@ class StoreKind(enum.StrEnum):
 
     CLUSTER = "cluster"
     REGIONS = "regions"
-    """Clusters that are linked. The names of their nodes begin with the region's: `eu.n1`."""
+    """Linked clusters. Each node's name is prefixed with its region, as in `eu.n1`."""
 
     REDIS = "redis"
-    """Redis or Valkey: a primary, its replicas, and a Sentinel beside each."""
+    """Redis or Valkey: a primary, its replicas, and a Sentinel for each."""
 
 
 def region_of(node: str) -> str:
@@ -75,28 +76,30 @@ def qualified_node_name(region: str, node_id: str) -> str:
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One request of one client, and what came of it.
+    """One client request and its outcome.
 
     Attributes:
         index: unique in the trial; operations are numbered as they are invoked.
-        workload: what it is part of, e.g. `set-add`.
+        workload: the workload that it belongs to, e.g. `set-add`.
         mode: the name of its `ConsistencyMode`.
-        client: who asked; a client has one operation at a time within a bucket.
-        side: the client's side of the network split: `A`, `B`, ... or `roaming` (asks all nodes).
-        node: who was asked.
+        client: the client that sent it. A client has one operation in flight per bucket.
+        side: the client's side of the network partition: `A`, `B`, ... or `roaming` (uses all
+            nodes).
+        node: the node that it was sent to.
         bucket: the bucket of the requested object.
         key: its key.
-        intended_s: when it should have begun; latency counts from here (open loop).
+        intended_s: when it was scheduled to be sent. Latency is measured from this time (open
+            loop).
         invoked_s: when it was sent.
         returned_s: when its outcome was known.
-        status: HTTP status; None if none came.
-        error: in words, if the outcome is not `ok`.
+        status: the HTTP status; None if no response arrived.
+        error: the error message, if the outcome is not `ok`.
         acks: replicas known to hold a write that failed or is unknown.
         written: the text that a PUT stored; for a DELETE, a unique label that equals no value.
         based_on: index of the operation whose context was sent along; None for a blind write.
         shown: the values that a successful request returned; a PUT or DELETE may return the values
-            after it. `()` if the key had none, and None if the answer does not tell.
-        shown_deleted: the answer's context covers a delete, because the key had a tombstone.
+            after it. `()` if the key had none, and None if the response does not include them.
+        shown_deleted: the response's context covers a delete, because the key had a tombstone.
         note: an experiment's own remark, e.g. `preload`, `final`, `lag_ms=5`.
     """
 
@@ -145,7 +148,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_answered(self) -> bool:
-        """Whether it succeeded, or was rightly refused because its condition did not hold."""
+        """Whether it succeeded, or was correctly rejected because its condition did not hold."""
         return self.outcome is Outcome.OK or self.status == CONDITION_FAILED
 
     @property
@@ -155,7 +158,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class KeyList(msgspec.Struct, frozen=True, kw_only=True):
-    """A complete list of a bucket's keys, as `node` sent it; `is_query` if an index gave it."""
+    """A complete listing of a bucket's keys from `node`. `is_query` if it came from an index."""
 
     node: str
     bucket: str
@@ -171,7 +174,7 @@ class KeyHolders(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         holders: nodes with a copy.
         hinted: nodes with a hint.
-        silent: nodes that did not answer, and so may have either.
+        silent: nodes that did not respond, and so may have either.
     """
 
     bucket: str
@@ -203,8 +206,8 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
             `full`, `slow-disk`.
         description: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
         targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or directions `n1->n2 (requests)`.
-        began: when it came about.
-        ended: when it was over; None if it lasted to the end.
+        began: when it took effect.
+        ended: when it ended; None if it lasted until the end of the trial.
     """
 
     kind: str
@@ -230,7 +233,7 @@ class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
     """The state of all nodes at one moment, read directly and not through the proxies.
 
     Attributes:
-        nodes: for each node that answered, its metrics by their `/stats` names, and `up`: how many
+        nodes: for each node that responded, its metrics by their `/stats` names, and `up`: how many
             members it considers up, itself included.
         states: what each node's process is doing: `serving`, `paused`, `stopped`, `died`.
         watched: how many keys have their replicas compared.
@@ -251,7 +254,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         primaries: its N primaries, in order.
-        stand_ins: who takes a primary's place, in order.
+        stand_ins: the fallback nodes that replace unavailable primaries, in order.
     """
 
     bucket: str
@@ -266,7 +269,7 @@ class StoredSibling(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     Attributes:
         text: the stored text; "" for a tombstone.
         deleted: it is a tombstone.
-        modified_at_ms: what the coordinator's clock said.
+        modified_at_ms: the timestamp assigned by the coordinator.
     """
 
     text: str
@@ -275,12 +278,13 @@ class StoredSibling(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
-    """What one node itself held of one object in the end, read without a quorum.
+    """One node's final state of one object, read directly without a quorum.
 
     Attributes:
         primary: whether the node is one of the object's primaries.
-        digest: of values and context; equal digests mean equal states. None if it holds nothing.
-        hinted_for: nodes for whom it still keeps a hint of this object.
+        digest: a hash of the values and context, so equal digests mean equal states. None if the
+            node holds nothing.
+        hinted_for: the nodes for which it still holds a hint for this object.
     """
 
     node: str
@@ -310,12 +314,12 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         title: what distinguishes it from the run's other trials, in words.
         cut: how links were cut: `refuse`, `drop`, `stall`; "" if none was.
-        repeated: why an attempt before this one was discarded; "" if there was none.
+        repeated: why an earlier attempt was discarded; "" if there was none.
         converged_after_s: from `healed` (or `quiet`, if later) until all watched replicas were
             equal and no hint was left, without a read; None if that was not seen.
         convergence_s_max: how long that may take.
-        cut_short: why the script did not get to its end; "" if it did.
-        problems: lines of the nodes' logs that report a crash, and nodes that exited by themselves.
+        cut_short: why the script stopped early; "" if it finished.
+        problems: log lines that report a crash, and nodes that exited unexpectedly.
         hints: sums over all nodes: stored, delivered, superseded, expired, held.
         settings: the nodes' settings that differ from the store's defaults.
         figures: further numbers that the lab or the experiment measured, by name.
@@ -352,9 +356,10 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         operations: in the order of `index`.
-        last_reads: final reads of every key through every node, after the faults. They are no part
+        last_reads: final reads of every key through every node, after the faults. They are not part
             of the load, and have indexes of their own; older recordings have none.
-        copies: which nodes stored the write-once keys, after the acknowledgement and during a move.
+        copies: which nodes stored the write-once keys, after the acknowledgement and during a
+            rebalance.
     """
 
     head: TrialMetadata
@@ -377,9 +382,9 @@ class RunMetadata(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "
         experiment: its name, e.g. `half-split`.
         command: the shell command that repeats the run.
         started_at: date and time of day, ISO 8601.
-        versions: of the store, the lab's tools and Python.
+        versions: the versions of the store, the lab's tools and Python.
         trials: names of its trials, in order.
-        format: rises when an older recording can no longer be read.
+        format: incremented when older recordings can no longer be read.
         simulated: it ran in the simulation, and not on real processes.
     """
 
@@ -426,7 +431,7 @@ def read_run(directory: Path) -> RunMetadata:
     """Read a run's metadata from `run.json`.
 
     Raises:
-        RecordingError: there is none, or it is broken.
+        RecordingError: the file is missing or corrupt.
     """
     return _decoded(directory / "run.json", RunMetadata)
 
@@ -435,7 +440,7 @@ def load_recording(directory: Path) -> Recording:
     """Read a run.
 
     Raises:
-        RecordingError: there is none, or a file is broken.
+        RecordingError: a file is missing or corrupt.
     """
     run = read_run(directory)
     return Recording(run=run, trials=tuple(_trial(directory / name) for name in run.trials))
@@ -466,7 +471,7 @@ def _lines(values: Iterable[object]) -> bytes:
 
 
 def write_file(path: Path, content: bytes) -> None:
-    """Write a file, and its directory if there is none. Raises `RecordingError` if that fails."""
+    """Write a file, creating its directory if necessary. Raises `RecordingError` on failure."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(content)

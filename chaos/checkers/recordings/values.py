@@ -1,10 +1,11 @@
 """Self-describing values: each names its key, its writer and the number of the write.
 
-So a reader can check that a value is intact and belongs to its key, and which write stored it.
+A reader can therefore check that a value is intact and belongs to its key, and can tell which write
+stored it.
 
 A value's *name* is these fields and a checksum. A long value is its name followed by filler bytes,
-which are derived from the name. So recordings keep only the name, which `verified_value_name`
-returns only if every byte is as it was written.
+which are derived from the name. Recordings therefore keep only the name, which
+`verified_value_name` returns only if every byte is as it was written.
 """
 
 import zlib
@@ -32,8 +33,8 @@ class TaggedValue:
     """A value that the lab writes. `str()` gives its name: its fields and a checksum, no filler.
 
     Attributes:
-        key: where it was written.
-        client: by whom.
+        key: the key that it was written to.
+        client: the client that wrote it.
         number: which of the client's writes it is.
         payload: the workload's content, e.g. the elements of a set; it contains no `SEPARATOR`.
         filler_bytes: how much filler follows the name.

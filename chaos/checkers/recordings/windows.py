@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from chaos.checkers.recordings.recording import Operation, Trial
 
 TAIL_S: Final = 0.3
-"""Requests sent this shortly before a fault ends are not counted: they may be answered after it."""
+"""Requests sent this close to the end of a fault are not counted: they may complete after it."""
 
 
 class Window(NamedTuple):

@@ -1,1 +1,1 @@
-"""One file for each rule that a recording must satisfy; `standard.py` has those of every trial."""
+"""The rules that a recording must satisfy, one per file. `standard.py` applies to every trial."""

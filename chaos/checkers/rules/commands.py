@@ -55,7 +55,7 @@ class UnexplainedReply(NamedTuple):
 def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     """Check that the commands on each key are linearizable.
 
-    Only keys of `modes` are checked; by default, those of the modes that promise linearizability.
+    Only keys of `modes` are checked; by default, those of the modes that guarantee linearizability.
     """
     keys = commands_by_key(
         trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable]
@@ -171,7 +171,7 @@ def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operatio
 
 
 def _effect(one: Operation, held: int) -> tuple[int, int]:
-    """The key's value before and after an answered command."""
+    """The key's value before and after a command that received a reply."""
     text = " ".join(one.shown or ())
     shown = int(text) if text.isdecimal() else _NO_NUMBER if text else _NOTHING
     if one.note in INCREMENTS:

@@ -1,10 +1,11 @@
 """The keys of a consistent bucket are linearizable compare-and-set registers.
 
-Each write names the value that it replaces, or only creates, and no two values are equal. So:
+Each write either names the value that it replaces or is create-only, and all values are distinct.
+Therefore:
 
 1. The reads and writes have an order, in which an acknowledged write also reads what it replaces.
 2. Of the writes that replace one value, at most one takes effect.
-3. A write is refused for its condition only once another may have replaced that value.
+3. A write fails its condition only after another write may have replaced that value.
 """
 
 from collections import defaultdict

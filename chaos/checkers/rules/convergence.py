@@ -1,7 +1,7 @@
-"""Once faults and load are over, replicas become equal within a time limit.
+"""Checks that replicas converge within a time limit once the faults and the load have ended.
 
-No client may read in that time, or read repair would do the work of hints and anti-entropy. In the
-end no hint is left, and only the primaries of a key hold it.
+No client may read during that time, or read repair would do the work of hints and anti-entropy. At
+the end, no hints may remain, and only a key's primaries may hold it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,7 +18,7 @@ RULE: Final = Rule("replicas converge once the load has stopped", "key")
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Check that the replicas of every key were equal in the end, and became so in time."""
+    """Check that every key's replicas converged, and did so within the time limit."""
     placed, states = objects.placements_by_key(trial), objects.states_by_key(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
     asked = {operation.bucket_and_key for operation in trial.operations}

@@ -1,6 +1,6 @@
-"""Rules on the number of nodes that store a key. They use the `KeyHolders`s of write-once keys.
+"""Checks how many nodes store a key, using the `KeyHolders` records of write-once keys.
 
-A node that does not answer, or has lost a disk, counts as having the key, to avoid false alarms.
+A node that does not respond, or has lost a disk, counts as having the key, to avoid false alarms.
 """
 
 from typing import Final

@@ -1,6 +1,7 @@
 """Situations that a run must reach at least once, or it proves nothing about them.
 
-FoundationDB and Antithesis assert "sometimes" beside "always" for the same reason.
+FoundationDB and Antithesis have "sometimes" assertions as well as "always" assertions for the same
+reason.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -1,7 +1,7 @@
-"""In the end a counter or set has every acknowledged update once, and none that failed.
+"""Checks that counters and sets include every acknowledged update once, and no failed update.
 
-An update with an unknown outcome may be there or not. So a counter lies between the number of
-acknowledged increments, and that plus the unknown ones.
+An update with an unknown outcome may or may not be included. A counter must therefore lie between
+the number of acknowledged increments, and that number plus the unknown ones.
 """
 
 from collections.abc import Iterator, Sequence

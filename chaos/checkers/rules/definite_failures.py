@@ -1,8 +1,8 @@
-"""A write that was reported as certainly failed is never seen.
+"""Checks that a write that was reported as a definite failure is never observed.
 
-Its client may rely on that, and retry another way. So no read may show the write, no disk may hold
-it, and its error may not report a replica that stored it. Increments cannot be told apart, so the
-rules for counters check their number instead.
+The client may rely on that report and retry in a different way. Therefore no read may return the
+write, no disk may hold it, and its error may not report a replica that stored it. Increments are
+indistinguishable from each other, so the counter rules check their total instead.
 """
 
 from collections import defaultdict
@@ -17,10 +17,10 @@ RULE: Final = Rule("a refused write is never seen", "refused write", is_safety=T
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for refused writes in answers, and in what the replicas held in the end.
+    """Look for rejected writes in responses and in the replicas' final states.
 
-    A value that another request also wrote proves nothing. Tombstones do not name their delete, so
-    a refused delete is detected only if no other delete of its key may have taken effect.
+    A value that another request also wrote proves nothing. Tombstones do not identify their delete,
+    so a rejected delete is detected only if no other delete of its key may have taken effect.
     """
     failed = _failed(trial)
     writes = sum(o.is_write and o.outcome is Outcome.FAIL for o in trial.operations)

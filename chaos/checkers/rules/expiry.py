@@ -1,6 +1,6 @@
-"""Values and leases live as long as their TTL says. Requests after a disk was lost are left out.
+"""Checks that values and leases live as long as their TTL. Ignores requests after a disk loss.
 
-A TTL starts at an unknown instant between the sending of its request and the answer.
+A TTL starts at an unknown instant between the sending of its request and the response.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,7 +26,7 @@ _LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # allows for rounding, but not for 
 def check_ttls(trial: Trial) -> RuleOutcome:
     """Check that reads and touches find a value before its expiry, and reads find none after it.
 
-    A refused touch must not extend the TTL, so the workload then reads after the original expiry.
+    A rejected touch must not extend the TTL, so the workload then reads after the original expiry.
     """
     answered = [
         op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK
@@ -92,9 +92,9 @@ def check_leases(trial: Trial) -> RuleOutcome:
 
 
 def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:
-    """Yield a breach if k clients won a lease of one key in less time than k - 1 leases last.
+    """Yield a violation if k clients won a lease of one key in less time than k - 1 leases last.
 
-    That time runs from the first of their requests to the last of their answers.
+    That time runs from the first of their requests to the last of their replies.
     """
     in_turn = sorted(winners, key=attrgetter("returned_s"))
     for first in winners:

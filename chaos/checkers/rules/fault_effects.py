@@ -1,10 +1,11 @@
 """The lab's checks on itself: every fault had an effect, and every tool passed its probe.
 
-A cut that cuts nothing lets every store pass. So the nodes' metrics and the requests during a fault
-are compared with fault-free ("calm") times, and must show a sign that is typical of its kind.
+A cut that blocks nothing would let every store pass. The nodes' metrics and the requests during a
+fault are therefore compared with fault-free ("calm") periods, and must show a symptom (a *sign*)
+that is typical of that kind of fault.
 
-One sign may count for several overlapping faults. For a fault of a process, clock or disk, the sign
-must be at the affected node.
+One sign may count for several overlapping faults. For a process, clock or disk fault, the sign must
+appear on the affected node.
 """
 
 import math
@@ -68,7 +69,7 @@ _MENDING: Final = (
 
 
 class _Scene:
-    """A trial, and the requests sent while no fault was in force (`calm`), as a baseline.
+    """A trial, and the requests sent while no fault was active (`calm`), as a baseline.
 
     A fault that lasts for the whole trial counts as part of the baseline.
     """
@@ -83,7 +84,7 @@ class _Scene:
         self.lives: Sequence[ProcessSamples] = processes.samples_by_process(trial.samples)
 
     def is_calm(self, from_s: float, until_s: float) -> bool:
-        """Whether no fault was in force in that time, or shortly before."""
+        """Whether no fault was active during that time, or shortly before."""
         later = bisect_left(self._broken, until_s, key=lambda span: span.from_s)
         return not later or self._broken[later - 1].until_s + LAG_S < from_s
 
@@ -99,7 +100,7 @@ class _Scene:
 
 @dataclass(frozen=True, kw_only=True)
 class _Window:
-    """One fault, with the samples and requests of its time."""
+    """One fault, with the samples and requests from the time when it was active."""
 
     scene: _Scene
     fault: RecordedFault
@@ -128,7 +129,9 @@ class _Window:
 
     @property
     def ends(self) -> frozenset[str]:
-        """The nodes and clients that the fault hit, or that are at an end of a link that it hit."""
+        """The nodes and clients that the fault affected, or that are at an end of an affected
+        link.
+        """
         return frozenset(end for target in self.fault.targets for end in _ends(target))
 
     @property
@@ -448,7 +451,7 @@ _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),
     "reset": (_failed_more, _disconnected, _in_trouble, _probed),
     "kill": (_started_anew, _ended, _taken_for_down),
-    # The lab's own record of a pause proves nothing; nodes or clients must have noticed it.
+    # The lab's own record of a pause proves nothing: nodes or clients must have noticed it.
     "pause": (_taken_for_down, _failed_more, _in_trouble, _hedged_more, _kept_waiting),
     "wipe": (_refilled, _new_disk_known),
     "full": (_refused,),

@@ -1,4 +1,4 @@
-"""Nothing crashed: no node exited by itself, hung at its start, logged an error or failed a job."""
+"""Checks that no node exited unexpectedly, hung at startup, logged an error or failed a job."""
 
 from collections.abc import Iterator
 from typing import Final

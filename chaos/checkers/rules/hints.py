@@ -1,4 +1,4 @@
-"""Every stored hint is delivered, merged into a later one, or expired. None is held in the end."""
+"""Checks that every stored hint was delivered, superseded or expired, and that none remains."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
-"""Every value that is read or stored was written to that key before.
+"""Checks that every value that is read or stored was previously written to that key.
 
-Values name their key and carry a checksum (`recordings/values.py`). So a torn body, a mix of
-siblings or a value of another key is detected.
+Values contain their key and a checksum (`recordings/values.py`), which exposes a torn body, a
+mixture of siblings, or a value from a different key.
 """
 
 from collections import defaultdict
@@ -17,7 +17,7 @@ from chaos.checkers.support.objects import Place
 RULE: Final = Rule("every value that is read was written to its key", "value", is_safety=True)
 
 _Flaw = tuple[str, str]
-"""The kind of a breach, and what was seen."""
+"""The kind of violation, and what was observed."""
 
 
 class _Written:
@@ -55,7 +55,7 @@ class _Written:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Check every value in an answer, and every value that a replica held in the end."""
+    """Check every value in a response, and every value in a replica's final state."""
     written = _Written(trial)
     shown = sum(len(operation.shown or ()) for operation in trial.operations)
     held = sum(not value.deleted for state in trial.final for value in state.values)

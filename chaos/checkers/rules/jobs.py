@@ -1,4 +1,4 @@
-"""What became of the jobs of a queue. A worker runs a job if its pop was acknowledged."""
+"""Checks the outcomes of a queue's jobs. A worker runs a job if its pop was acknowledged."""
 
 from collections import Counter
 from typing import Final
@@ -35,7 +35,7 @@ def count_jobs(trial: Trial) -> JobCounts | None:
 def check(trial: Trial, jobs: JobCounts, *, is_promised: bool) -> RuleOutcome:
     """Check that the queue was filled and emptied, so that the job counts are valid.
 
-    If the store promises it (`is_promised`), also check that no job ran twice, and that no more
+    If the store guarantees it (`is_promised`), also check that no job ran twice, and that no more
     jobs were lost than pops had an unknown outcome.
     """
     numbers = {"lost": jobs.lost, "run_twice": jobs.run_twice, "unknown_pops": jobs.unknown_pops}

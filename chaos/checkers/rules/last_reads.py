@@ -1,4 +1,4 @@
-"""In the end, a read through any node shows what the key's primaries hold."""
+"""Checks that a final read through any node returns what the key's primaries hold."""
 
 from typing import Final
 

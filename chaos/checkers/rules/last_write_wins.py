@@ -1,8 +1,9 @@
-"""Last write wins: counts the updates that it loses, and checks what it still promises.
+"""Counts the updates that last-write-wins loses, and checks the guarantees that it still gives.
 
-Of concurrent writes one stays and the others are dropped. That is counted, and no failure. But a
-read shows at most one value, which a client wrote; a written key is not empty; and no node holds an
-acknowledged write with a later timestamp than the one that is shown.
+One of several concurrent writes is kept, and the rest are dropped. These losses are counted, but
+are not failures. The remaining guarantees are that a read returns at most one value, which a client
+wrote; that a written key is not empty; and that no node holds an acknowledged write with a later
+timestamp than the returned value.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,7 @@
-"""No acknowledged write is lost: in the end it is stored, or a write that replaced it is.
+"""Checks that every acknowledged write, or a write that replaced it, is stored at the end.
 
-A delete's tombstone may have been collected. So a delete is lost only if it left no tombstone and
-the value that it deleted is still stored.
+A delete's tombstone may have been collected, so a delete counts as lost only if it left no
+tombstone and the value that it deleted is still stored.
 """
 
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ _HOW_LOST: Final = {
 def check(trial: Trial) -> RuleOutcome:
     """Look for lost writes in the final state of each key of the buckets that keep siblings.
 
-    Keys with undelivered hints are left to the rule of convergence.
+    Keys with undelivered hints are left to the convergence rule.
     """
     objects = key_histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if not one.final.is_hinted and not one.final.why_incomplete]

@@ -1,8 +1,8 @@
 """Checks that strict quorum reads with R + W > N miss no write acknowledged before they began.
 
 Every read quorum then shares a node with every write quorum (Dynamo 4.5), and the same holds with
-PR + PW > N. Two cases are left out, because a correct store fails in them too: reads after a node
-has returned without its disk, and last-write-wins modes while a clock is wrong.
+PR + PW > N. Two cases are excluded, because even a correct store fails them: reads after a node has
+returned without its disk, and last-write-wins modes while a clock is wrong.
 """
 
 from typing import Final

@@ -1,6 +1,7 @@
-"""A table of stale reads and broken session guarantees, by mode.
+"""Tabulates stale reads and session guarantee violations by mode.
 
-This is no rule: weak quorums promise neither. It shows what a choice of R and W costs readers.
+This is not a rule, because weak quorums guarantee neither fresh reads nor session consistency. The
+table shows how a choice of R and W affects readers.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""What Redis clients are promised: no stale read, no lost write or increment, never two winners.
+"""Checks the Redis guarantees: no stale reads, lost writes or increments, or double lock winners.
 
 The final reads of each key are checked like other reads, so a lost write appears as a stale read.
 The reply to an INCR counts as a read too. After a disk was lost, only the final reads are checked.
@@ -50,7 +50,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
-    """What is wrong with a read, given the writes of its key that may have had an effect."""
+    """Yield a read's violations, given the writes to its key that may have taken effect."""
     begun = [one for one in writes if one.invoked_s <= read.returned_s]
     done = [one for one in begun if one.outcome is Outcome.OK and one.returned_s < read.invoked_s]
     shown, where = read.shown or (), f"{key_path(read.bucket_and_key)} at {read.node}"

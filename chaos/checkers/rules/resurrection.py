@@ -1,8 +1,8 @@
-"""A value that was deleted or replaced is gone in the end.
+"""Checks that a deleted or replaced value is absent from the final state.
 
-The rule for siblings checks this for acknowledged writes. This rule also counts reads: a client
-that read "deleted", or a later value, has seen the earlier one gone, even if the request that
-removed it had an unknown outcome.
+The sibling rule checks this for acknowledged writes. This rule also uses reads as evidence: a
+client that read "deleted", or a later value, has observed that the earlier value is gone, even if
+the request that removed it had an unknown outcome.
 """
 
 from collections.abc import Iterator

@@ -1,9 +1,10 @@
 """Session guarantees: read your writes, and monotonic reads (Terry et al., 1994).
 
-The lab's clients ask any node. Violations are counted, and fail a run only in a mode with tokens.
+The lab's clients send requests to any node. Violations are counted, but fail a run only in a mode
+that uses session tokens.
 
-* Read your writes: a read shows the acknowledged writes of its own client.
-* Monotonic reads: it shows what its client has read before.
+* Read your writes: a read reflects its own client's acknowledged writes.
+* Monotonic reads: a read reflects everything that its client has read before.
 
 A write that replaced the expected one counts too. With last write wins, it is also a
 violation to read a value again after a newer one.
@@ -52,7 +53,7 @@ class SessionViolations:
     violations: tuple[Violation, ...]
 
     def percent(self, mode: str, guarantee: Guarantee) -> float:
-        """How many percent of a mode's reads violated a guarantee; 0 if there were none."""
+        """The percentage of a mode's reads that violated a guarantee; 0 if there were no reads."""
         found = sum(v.mode == mode and v.guarantee is guarantee for v in self.violations)
         return 100 * found / self.reads[mode] if self.reads.get(mode) else 0.0
 
@@ -136,7 +137,7 @@ def _violation(guarantee: Guarantee, read: Operation, missed: Sequence[Operation
 
 
 class _Past:
-    """What one client was shown of one object so far."""
+    """The values of one object that one client has observed so far."""
 
     def __init__(self, rule: MissedWriteFinder, writers: Mapping[str, Operation]) -> None:
         self._rule = rule

@@ -1,11 +1,11 @@
-"""In the end, the siblings of a key are exactly the writes that no other write replaced.
+"""Checks that a key's final siblings are exactly the writes that no other write replaced.
 
-No current write is missing, and no replaced, refused or invented one is kept. A write with an
-unknown outcome counts if it is stored.
+No current write may be missing, and no replaced, rejected or fabricated write may remain. A write
+with an unknown outcome counts if it is stored.
 
-A tombstone does not tell which delete made it, and may have been collected. So the rule demands
-only that a key has no more tombstones than deletes, and, if it has a tombstone, that the writes
-which every one of its deletes replaced are gone.
+A tombstone does not identify the delete that created it, and may have been collected. The rule
+therefore requires only that a key has no more tombstones than deletes and, if it has a tombstone,
+that the writes which all of its deletes replaced are gone.
 """
 
 from collections.abc import Iterator

@@ -26,7 +26,8 @@ class ReadStaleness(NamedTuple):
     Attributes:
         operation: its index.
         at_s: when it was sent.
-        newest_write: index of the write that was acknowledged last before; None if none was.
+        newest_write: the index of the last write acknowledged before the read; None if there was
+            none.
         since_newest_s: the time from that acknowledgement to the read; 0 if there was none.
         missed: indexes of the acknowledged writes that it missed, oldest acknowledgement first.
         behind_s: the time from the first of their acknowledgements to the read; 0 if none.
@@ -57,7 +58,7 @@ def check_reads_for_staleness(
 ) -> tuple[ReadStaleness, ...]:
     """Check each successful read for missed writes. The results are in the order of sending.
 
-    With `alike`, keys with siblings are judged like last-write-wins keys, so that the results of
+    With `alike`, keys with siblings are checked like last-write-wins keys, so that the results of
     all modes are comparable.
     """
     found: list[ReadStaleness] = []
@@ -105,7 +106,7 @@ def reads_in_window(
     return tuple(read_check for read_check in seen if from_s <= read_check.at_s < until_s)
 
 
-# ---- how many, by how much, how long
+# ---- summaries
 
 
 class MedianAndMax(NamedTuple):
@@ -132,7 +133,7 @@ class StalenessSummary:
 
     @property
     def percent(self) -> float:
-        """How many percent of the reads were stale; 0 if there were none."""
+        """The percentage of reads that were stale; 0 if there were no reads."""
         return 100 * self.stale / self.reads if self.reads else 0.0
 
 

@@ -1,4 +1,4 @@
-"""The rules that hold for every trial, whatever was broken in it."""
+"""The rules that apply to every trial, regardless of its faults."""
 
 from typing import Final
 
@@ -37,7 +37,7 @@ SIBLING_CHECKS: Final = (lost_writes.check, sibling_sets.check, resurrection.che
 def check_standard_rules(
     trial: Trial, *, hints_may_expire: bool = False
 ) -> tuple[RuleOutcome, ...]:
-    """The outcome of every rule that applies to a trial, each for the keys that it is about.
+    """Check every rule that applies to a trial, each on the keys that it covers.
 
     Raises:
         RecordingError: an operation has a mode that the trial does not know.

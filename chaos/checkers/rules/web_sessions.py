@@ -1,4 +1,4 @@
-"""In the end, each web session that was logged in exists, and each that was logged out is gone."""
+"""Checks that every logged-in web session exists at the end, and every logged-out one is gone."""
 
 from typing import Final
 
@@ -49,7 +49,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def describe_unread_logins(trial: Trial) -> list[str]:
-    """Describe the sessions that cannot be judged, because no final read of them was answered."""
+    """Describe the sessions that cannot be checked, because none of their final reads succeeded."""
     return describe_unread_keys(
         trial, (one.bucket_and_key for one in acknowledged_session_changes(trial, Action.PUT))
     )

@@ -1,1 +1,1 @@
-"""What several checkers share."""
+"""Helpers shared by several checkers."""

@@ -1,8 +1,8 @@
-"""Schedules requests for an open-loop load: their times do not depend on the answers. Pure.
+"""Schedules requests for an open-loop load: their times do not depend on the responses. Pure.
 
-A client that sends its next request when the last one is answered hides an outage: while it waits
-it asks nothing, so a minute without an answer counts as one failure (Tene's "coordinated
-omission"). Here a minute without an answer is a minute's worth of requests.
+A client that waits for each response before sending its next request hides an outage: it sends
+nothing while it waits, so a minute without a response counts as one failure (Tene's "coordinated
+omission"). With an open loop, that minute counts as a minute's worth of requests.
 """
 
 from collections.abc import Iterator

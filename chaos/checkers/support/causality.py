@@ -1,13 +1,14 @@
 """The causal order of writes, which the store has to respect.
 
-x precedes y if y was sent with the context of an answer that showed x or a
-successor of x. The order follows from what clients sent and saw, never from the store's version
-vectors, which are under test.
+x precedes y if y was sent with the context of a response that returned x or a successor of x. The
+order follows from what clients sent and saw, never from the store's version vectors, which are
+under test.
 
-Three things leave doubt: "deleted" does not say by which delete; a DELETE without a context covers
-whatever the server saw; and two requests may write the same value. So there is a *certain* order
-and a *possible* one. To avoid false alarms, a rule requires a write to be gone only if it certainly
-precedes another, and allows it to be gone if it possibly does.
+There are three sources of ambiguity: a "deleted" response does not identify the delete; a DELETE
+without a context covers whatever the server saw; and two requests may write the same value. This
+module therefore computes both a *certain* order and a *possible* order. To avoid false alarms, a
+rule requires a write to be gone only if it certainly precedes another, and allows it to be gone if
+it possibly does.
 """
 
 from bisect import bisect_right
@@ -59,7 +60,7 @@ class Causality:
             accumulate((self._bits[write.index] for write in effective), or_, initial=0)
         )
         self._shown: dict[int, _Known] = {}
-        # A context depends only on answers that returned earlier.
+        # A context depends only on responses that arrived earlier.
         for operation in sorted(by_index.values(), key=attrgetter("returned_s")):
             self._work_out(operation)
 
@@ -165,7 +166,8 @@ class Causality:
         if write.based_on is not None:
             return self._shown.get(write.based_on, _NOTHING)
         if write.action is Action.DELETE:
-            # A DELETE without a context covers what the server read, at some time before answering.
+            # A DELETE without a context covers what the server read, at some time before it
+            # replied.
             read_by_s = write.returned_s if write.outcome is Outcome.OK else _FOREVER
             invoked = self._invoked_until[bisect_right(self._invoked_s, read_by_s)]
             return _Known(0, invoked & ~self._bits[write.index])

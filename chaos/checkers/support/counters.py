@@ -1,4 +1,4 @@
-"""What the nodes counted, summed over nodes and across restarts. Pure."""
+"""Sums the nodes' counters over nodes and across restarts. Pure."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final

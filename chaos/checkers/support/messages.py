@@ -1,4 +1,4 @@
-"""Formats keys and lists of names for the messages about broken rules."""
+"""Formats keys and lists of names for the messages about violations."""
 
 from collections.abc import Sequence
 

@@ -1,14 +1,14 @@
-"""Which writes a read should have shown and did not. Staleness and sessions build on this.
+"""Finds the writes that a read should have returned, for the staleness and session checks.
 
-A read *missed* a write if it shows neither that write nor anything that may have replaced it. In
-doubt nothing is missed, so the counts are never too high.
+A read *missed* a write if it returns neither that write nor anything that may have replaced it.
+Ambiguous cases do not count as missed, so the counts are never too high.
 
 * Siblings: a write is replaced if it may precede a value that is shown (`causality`), or a delete
   that began before the read returned. But a read that shows a value which the write certainly
   replaced has missed it, whatever was deleted. A delete is missed only in this way.
-* Last write wins: a concurrent write may have won. So a write is missed only if every value shown
-  was acknowledged or read before the write began. A write that loses by a wrong clock counts as
-  missed too.
+* Last write wins: a concurrent write may have won, so a write is missed only if every value shown
+  was acknowledged or read before the write began. A write that loses because of clock skew counts
+  as missed too.
 """
 
 import math
@@ -48,7 +48,7 @@ def choose_missed_write_finder(
 
 
 def is_answered_read(operation: Operation) -> bool:
-    """Whether it is a read that was answered."""
+    """Whether the operation is a successful read that returned a result."""
     return (
         operation.action is Action.GET
         and operation.outcome is Outcome.OK

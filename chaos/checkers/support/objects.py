@@ -1,4 +1,4 @@
-"""The history of each key and what was left of it in the end. Most rules start here."""
+"""Each key's history and final state, which most rules start from."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -27,11 +27,11 @@ Place = tuple[str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinalState:
-    """What the primaries of a key held in the end.
+    """The final state of a key on its primaries.
 
     Attributes:
-        values: those of all primaries together.
-        tombstones: the most that one primary held.
+        values: the union of all primaries' values.
+        tombstones: the largest number of tombstones on any one primary.
         why_incomplete: which primaries could not be read, in words; "" if all could.
         is_equal: all primaries held the same state. Holding only tombstones counts as holding
             nothing, because tombstones are being collected.
@@ -51,7 +51,7 @@ class FinalState:
 
     @property
     def texts(self) -> tuple[str, ...]:
-        """The values that are no tombstones."""
+        """The values that are not tombstones."""
         return tuple(dict.fromkeys(value.text for value in self.values if not value.deleted))
 
     @property
@@ -161,7 +161,7 @@ def possibly_applied_writes(trial: Trial) -> dict[Place, list[Operation]]:
 
 
 def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
-    """Which of these keys cannot be judged, because none of their last reads was answered."""
+    """Describe the keys that cannot be checked, because none of their final reads succeeded."""
     answered = {read.bucket_and_key for read in trial.last_reads if read.outcome is Outcome.OK}
     return [f"{key_path(place)} was not read in the end" for place in sorted({*places} - answered)]
 
@@ -173,12 +173,12 @@ def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
 
 
 def describe_unread_replicas(objects: Iterable[KeyRecord]) -> list[str]:
-    """Describe the keys that cannot be judged, because a primary could not be read in the end."""
+    """Describe the keys that cannot be checked, because a primary could not be read in the end."""
     return [one.final.why_incomplete for one in objects if one.final.why_incomplete]
 
 
 def states_by_key(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
-    """What nodes held in the end, by object."""
+    """The nodes' final states, by object."""
     states: dict[Place, list[ReplicaState]] = defaultdict(list)
     for state in trial.final:
         states[state.bucket, state.key].append(state)

@@ -1,4 +1,4 @@
-"""When faults were in force. Pure."""
+"""Computes when faults were active. Pure."""
 
 from collections.abc import Iterable
 from typing import TypeVar
@@ -10,17 +10,17 @@ _Request = TypeVar("_Request", Operation, KeyList)
 
 
 def possible_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
-    """When a fault may have been in force: from before it began until it was over, or `end_s`."""
+    """When a fault may have been active: from before it began until it was over, or `end_s`."""
     return Window(fault.began.from_s, end_s if fault.ended is None else fault.ended.until_s)
 
 
 def certain_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
-    """When a fault was certainly in force."""
+    """When a fault was certainly active."""
     return Window(fault.began.until_s, end_s if fault.ended is None else fault.ended.from_s)
 
 
 def requests_before_disk_loss(trial: Trial, requests: Iterable[_Request]) -> list[_Request]:
-    """The requests that returned before a disk was lost; later ones may rightly miss a write."""
+    """Requests that returned before a disk was lost; later ones may legitimately miss a write."""
     lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
     return [one for one in requests if all(one.returned_s < at_s for at_s in lost_s)]
 

@@ -1,9 +1,9 @@
 """Confidence intervals for a measured percentage, when both keys and requests are random samples.
 
-The requests for one key are correlated: in a split, the key's primaries mostly decide their
-outcome. So each key is one cluster of a cluster sample, and the percentage is a ratio estimate. Its
-variance gives an effective sample size, which is used in Wilson's interval (Korn and Graubard,
-Survey Methodology 24, 1998).
+The requests for one key are correlated: during a network partition, the key's primaries mostly
+decide their outcome. Each key is therefore one cluster of a cluster sample, and the percentage is a
+ratio estimate. Its variance gives an effective sample size, which is used in Wilson's interval
+(Korn and Graubard, Survey Methodology 24, 1998).
 """
 
 from collections import Counter
@@ -27,7 +27,7 @@ class Proportion(NamedTuple):
 def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion:
     """The percentage of true outcomes among (key, outcome) pairs, with its confidence interval.
 
-    With fewer than two keys, the interval is 0 to 100 %.
+    With fewer than two keys, the interval is 0 to 100%.
     """
     totals, hits = Counter[Hashable](), Counter[Hashable]()
     for key, is_hit in outcomes:
@@ -48,7 +48,7 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
         residuals = sum((hits[key] - share * total) ** 2 for key, total in totals.items())
         variance = residuals / count**2 * keys / (keys - 1)
         effective = min(count, share * (1 - share) / variance) if variance else count
-        half_step = 0.5 / effective  # the correction for continuity
+        half_step = 0.5 / effective  # continuity correction
         low = min(low, wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
         high = max(high, wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
     return Proportion(100 * share, (100 * low, 100 * high))

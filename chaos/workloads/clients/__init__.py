@@ -1,1 +1,1 @@
-"""The lab's clients, which record each request and its answer."""
+"""The lab's clients, which record each request and its response."""

@@ -1,6 +1,6 @@
 """Joins the requests that a lab client makes in one event loop iteration into bulk requests.
 
-The client still makes one call for each key, so each is recorded and judged separately.
+The client still makes one call for each key, so each is recorded and checked separately.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
-"""Named clients of the cluster under test, and the history of their requests and answers.
+"""Named clients of the cluster under test, and the history of their requests and responses.
 
-Each request goes to one given node and is never retried elsewhere, so the answer is that node's.
-A write without a clear answer, and any request that never returned, is recorded as unknown.
+Each request goes to one specific node and is never retried elsewhere, so the response always comes
+from that node. A write without a definite response, and any request that never returned, is
+recorded as having an unknown outcome.
 """
 
 import asyncio
@@ -59,7 +60,7 @@ class LabRequestTarget(NamedTuple):
 
 
 class _Answer(NamedTuple):
-    """What a successful request is recorded with."""
+    """The fields that are recorded for a successful request."""
 
     status: int = 204
     shown: tuple[str, ...] | None = None
@@ -72,9 +73,9 @@ class Reply:
     """The result of one request.
 
     Attributes:
-        index: of its operation in the history.
-        shown: the values shown; None if it shows none, or did not succeed.
-        context: the causal context for a following write; None if the answer had none.
+        index: the index of its operation in the history.
+        shown: the returned values; None if the request does not return values, or failed.
+        context: the causal context for a following write; None if the response had none.
     """
 
     index: int
@@ -202,10 +203,10 @@ class LabClient:
         name: its name in the history.
         base: the name of the client whose connections and state it shares. That is its own name,
             unless it is a copy from `copy_for_lane`.
-        side: its side of the experiment's network split.
-        nodes: the nodes that it may ask.
-        timeout_s: how long it waits for an answer.
-        redis: its client of the Redis protocol.
+        side: its side of the experiment's network partition.
+        nodes: the nodes that it may send requests to.
+        timeout_s: how long it waits for a response.
+        redis: its Redis client.
     """
 
     def __init__(
@@ -218,7 +219,7 @@ class LabClient:
         login: CredentialOptions = NO_LOGIN,
         redis: RedisServers | None = None,
     ) -> None:
-        """Opens nothing yet. `urls` are by node, and `login` is for a secure cluster."""
+        """Configure the client. `urls` are by node, and `login` is for a secured cluster."""
         self.name = self.base = name
         self.side = side
         self.nodes = tuple(urls)
@@ -258,7 +259,7 @@ class LabClient:
         return client
 
     def draw_node(self, rng: Random) -> str:
-        """A random node among those that this client may ask."""
+        """Choose at random one of the nodes that this client may send requests to."""
         return rng.choice(self.nodes)
 
     async def get(
@@ -323,7 +324,7 @@ class LabClient:
         note: str = "",
         on_receipt: OnReceipt | None = None,
     ) -> Reply:
-        """Write a self-describing `TaggedValue`, in place of what `based_on` showed.
+        """Write a self-describing `TaggedValue` that replaces the values in `based_on`.
 
         `based_on` is the reply whose context is sent along; without one, or if it has no context,
         the write is blind. `payload` is the workload's content, and `filler_bytes` pads the value.
@@ -375,7 +376,7 @@ class LabClient:
         return await self._record(asked, work)
 
     async def touch(self, target: LabRequestTarget, *, ttl_s: float) -> Reply:
-        """Let a value expire `ttl_s` from now. It is recorded with status 404 if there is none."""
+        """Set a value's TTL to `ttl_s`. Status 404 is recorded if the key has no value."""
         asked, mode = self.history.invoke(self, Action.GET, target, note=TOUCH), target.mode
         how = cast("UpdateOptions", {**_read_options(mode), **_write_options(mode), "ttl_s": ttl_s})
         work = self._bucket(target).touch(target.key, **how)
@@ -431,7 +432,7 @@ class LabClient:
 
     def _failed(self, asked: Operation, error: DynamoError) -> Reply:
         if isinstance(error, BadRequest) and not isinstance(error, Refused):
-            raise error  # the client refused to send it: a bug in the lab
+            raise error  # the client rejected it before sending: a bug in the lab
         outcome = Outcome.FAIL if error.definite else Outcome.INFO
         status = _status(error)
         acks = error.acks if isinstance(error, RequestError | Unavailable) else None
@@ -456,22 +457,22 @@ def _write_options(mode: ConsistencyMode) -> PutOptions:
 
 def _answer_of_values(found: Found) -> _Answer:
     shown = tuple(verified_value_name(one.body, one.content_type, one.meta) for one in found.values)
-    # A context without a value, or beside a tombstone, covers a delete.
+    # A context without a value, or with a tombstone, covers a delete.
     is_deleted = found.context is not None and (not shown or len(found.siblings) > len(shown))
     return _Answer({0: 404, 1: 200}.get(len(found.siblings), 300), shown, found.context, is_deleted)
 
 
 def _answer_of_datatype(found: Fetched[Any]) -> _Answer:
-    """Shows the number of a counter, or the members of a set."""
+    """Record a counter's value, or a set's members."""
     shown = (str(found.value),) if isinstance(found.value, int) else tuple(sorted(found.value))
     return _Answer(200 if found.exists else 404, shown)
 
 
 def _status(error: DynamoError) -> int | None:
-    """The status that an error came with; None if no answer came."""
+    """The HTTP status of an error; None if no response arrived."""
     if isinstance(error, Refused | Unavailable):
         return error.status
-    # Only a deadline that the node reported has the default message; the client's own has another.
+    # Only a timeout reported by the node has the default message; a client-side timeout does not.
     if isinstance(error, DeadlineExceeded):
         return 503 if str(error) == str(DeadlineExceeded()) else None
     if isinstance(error, OutOfSpace):

@@ -1,6 +1,7 @@
-"""A client of the Redis protocol, on redis-py's connections. It is the same for every store.
+"""A Redis client built on redis-py's connections. The same client is used for every store.
 
-A command goes to one given node and is never sent again, so the answer is that node's.
+Each command goes to one specific node and is never resent, so the reply always comes from that
+node.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ Word = str | int
 
 
 class CommandError(Exception):
-    """An error reply, or no reply. `definite`: the command surely had no effect."""
+    """An error reply, or no reply. If `definite`, the command certainly had no effect."""
 
     def __init__(self, text: str, *, definite: bool) -> None:
         super().__init__(text)
@@ -42,14 +43,14 @@ class CommandError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedisServers:
-    """What a client is told about the servers.
+    """A client's configuration for reaching the servers.
 
     Attributes:
-        addresses: where it dials each node.
+        addresses: the address of each node.
         sentinels: the nodes that it asks for the master, in this order.
-        announced: the nodes, by the port under which Sentinels name them.
+        announced: the nodes, by the port that Sentinels announce for them.
         replicas_min: the client follows each write with a WAIT for this many replicas; 0 for none.
-        login: for a secure cluster.
+        login: the credentials for a secured cluster.
     """
 
     addresses: Mapping[str, Address] = field(default_factory=dict)
@@ -83,7 +84,9 @@ class RedisClient:
                 await pool.disconnect()
 
     async def master(self, *, anew: bool = False) -> str:
-        """The node that the Sentinels name. If none answers, the one that they named last."""
+        """The master according to the Sentinels, or the last known master if none of them
+        replies.
+        """
         if anew:
             self._doubt(self._master)
         if self._search is None:
@@ -101,7 +104,9 @@ class RedisClient:
             self._sentinels.append(self._sentinels.pop(0))
 
     async def ask(self, node: str, database: int, *words: Word, is_write: bool = False) -> object:
-        """The reply to a command: a string, a number, None or a list. Raises `CommandError`."""
+        """Send a command and return its reply: a string, number, None or list. Raises
+        `CommandError`.
+        """
         needed = self._servers.replicas_min if is_write else 0
         commands = [words, ("WAIT", needed, _WAIT_MS)] if needed else [words]
         try:
@@ -116,7 +121,7 @@ class RedisClient:
         return reply
 
     def _doubt(self, node: str) -> None:
-        """Have the next command ask the Sentinels again."""
+        """Make the next command query the Sentinels again."""
         if self._search is not None and self._search.done() and self._master in (node, ""):
             self._search = None
 
@@ -136,8 +141,8 @@ class RedisClient:
             text, code = str(error) or "no reply in time", getattr(error, "status_code", None)
             text = f"{code} {text}" if code and not text.startswith(code) else text
             is_refused = isinstance(error, ResponseError) and not _UNKNOWN.match(text)
-            is_refused &= not replies  # a refused WAIT does not undo its write
-            if connection is not None and len(commands) > 1:  # a reply may still be on its way
+            is_refused &= not replies  # a failed WAIT does not undo its write
+            if connection is not None and len(commands) > 1:  # a reply may still be in flight
                 await connection.disconnect(nowait=True)
             raise CommandError(text, definite=connection is None or is_refused) from error
         finally:
