@@ -40,7 +40,7 @@ def find_demo_url(data_dir: Path | None) -> str:
     """The URL of the demo in `data_dir`, or of the only one that runs from the working directory.
 
     Raises:
-        SettingError: none runs, or several do.
+        SettingError: no demo is running, or several are.
     """
     directories = [data_dir] if data_dir else running_clusters()
     found = {url: path.resolve() for path in directories if (url := _url_in(path / _FILE))}

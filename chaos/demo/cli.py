@@ -19,7 +19,7 @@ _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
 _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
 
 _REFUSED_KINDS: Final = ("lose-replies", "power-cut")
-"""Faults that the demo cannot inject. It refuses them with the reason, and its help omits them."""
+"""Faults that the demo cannot inject. It rejects them with the reason, and its help omits them."""
 
 _NOTES: Final[dict[str | FaultScope, str]] = {
     "split": "The nodes that are not named are one more side. A split replaces all earlier cuts. ",

@@ -1,1 +1,1 @@
-"""The experiments, a file each; `catalogue/index.py` lists them."""
+"""The experiments, one per file. `catalogue/index.py` lists them."""

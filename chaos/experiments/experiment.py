@@ -1,7 +1,8 @@
-"""An experiment: a claim, the trials that test it, and what follows from their recording.
+"""An experiment: a hypothesis, the trials that test it, and the conclusions from their recording.
 
-`run_trial` breaks a real cluster and leaves a recording. `conclude` is a pure function of that
-recording, so a report can be made again, and a conclusion can be tested without a cluster.
+`run_trial` injects faults into a real cluster and produces a recording. `conclude` is a pure
+function of that recording, so a report can be regenerated, and a conclusion can be tested without a
+cluster.
 """
 
 from abc import ABC, abstractmethod
@@ -44,7 +45,7 @@ class Experiment(ABC):
         title: the first line of its docstring, unless it is given.
         hypothesis: the claim that it tests.
         faults: what is broken, and for how long.
-        must_hold: what the store promises throughout.
+        must_hold: the guarantees that must hold throughout.
         predicted: the expected measurements, in words.
         meets: situations that must occur in a run, such as siblings or a stored hint; see
             `checkers/rules/coverage.py`.

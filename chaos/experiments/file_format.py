@@ -126,7 +126,7 @@ class MembersTable(Struct, frozen=True):
 
 
 class Limits(Struct, frozen=True):
-    """The expected ranges, in percent, of refused requests, stale reads and lost writes."""
+    """The expected ranges, in percent, of failed requests, stale reads and lost writes."""
 
     refused_min: _Percent = 0
     refused_max: _Percent = 100
@@ -278,7 +278,7 @@ def _mistake_in_load(load: Load, quorum: Quorum) -> str:
     name, allowed = f'the workload "{load.workload}"', WORKLOADS[load.workload]
     if quorum.conflicts not in allowed:
         return f"{name} needs conflicts = {_either(allowed)}"
-    # These requests name no quorum, so they get that of their bucket type.
+    # These requests cannot specify a quorum, so they use their bucket type's.
     has_own_quorum = quorum.conflicts not in ("redis", "consistent")
     has_own_quorum &= not load.workload.endswith("lists")
     if not has_own_quorum and replace(quorum.mode, conflicts=Conflicts.SIBLINGS) != STRICT:

@@ -1,4 +1,4 @@
-"""Builds an experiment from a file. Texts of its report that the file lacks are generated."""
+"""Builds an experiment from a file, generating any report text that the file does not provide."""
 
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -283,7 +283,7 @@ def _tabulate_costs(
 def _measured(
     trial: Trial, window: Window, quorums: Sequence[Quorum]
 ) -> list[dict[str, list[bool]]]:
-    """For each quorum setting, a flag per request: was it refused, a stale read, a lost write?"""
+    """For each quorum setting, flags that mark failed requests, stale reads and lost writes."""
     values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
     reads = reads_in_window(check_reads_for_staleness(values, trial.head.modes), *window)
     lost = lost_writes.find_lost_writes(trial).union(*find_lost_updates(trial).lost_by_key.values())

@@ -1,4 +1,4 @@
-"""Writes all report files of a run, beside its recording.
+"""Writes all of a run's report files, next to its recording.
 
 RUN/report.html     the page; nothing else is needed to read it
 RUN/summary.json    the `RunJudgement`, for programs
@@ -25,7 +25,7 @@ def build_report(
 ) -> Path:
     """Write the report into a run's directory, and return the page's path.
 
-    `notes` has the stale reads and lost writes of each trial, by its name.
+    `notes` contains each trial's stale reads and lost writes, by trial name.
 
     Raises:
         RecordingError: the directory cannot be written to.

@@ -85,7 +85,7 @@ def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
 
 
 def format_percent(percent: float | None) -> str:
-    """Format as a whole percentage, except below 1 %, so that a small cost is not shown as 0."""
+    """Format as a whole percentage, except below 1%, so that a small cost is not shown as 0."""
     return format_number(percent if percent is None or percent < 1 else round(percent), "%")
 
 

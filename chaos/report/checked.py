@@ -17,13 +17,13 @@ _SIGNS: Final = {
     Verdict.FAIL: ("✘", "FAIL", "red"),
     Verdict.INVALID: ("?", "UNDECIDED", "yellow"),
 }
-"""`Verdict.INVALID` is shown as UNDECIDED, since the file is valid but does not tell enough."""
+"""`Verdict.INVALID` is shown as UNDECIDED, since the file is valid but inconclusive."""
 
 
 def show_history_verdict(
     console: Console, name: str, history: History, judged: HistoryRuleOutcomes, level: str
 ) -> None:
-    """Print the verdict on the history file `name`, for the promised consistency `level`."""
+    """Print the verdict on the history file `name`, for the expected consistency `level`."""
     sign, verdict, colour = _SIGNS[verdict_for_level(judged, level)]
     title = Text(f"{sign} {verdict} ", style=f"bold {colour}")
     title.append(make_printable(f"{name}: {_size(history)}"), style="bold")

@@ -1,8 +1,9 @@
 """Describes one violation (breach) of a rule, with its context from the recording.
 
-A rule names the requests, or the key and the node (`Breach`). This adds the key's history, the
-faults in force, and what each node held in the end. Together they point at a part of the store. If
-a missed write is on every replica, the read path is at fault. If it is on none, it was lost.
+A rule identifies the requests, or the key and the node (`Breach`). This module adds the key's
+history, the active faults, and each node's final state. Together they narrow down the faulty part
+of the store: if a missed write is on every replica, the read path is at fault, and if it is on
+none, the write was lost.
 """
 
 import math
@@ -26,7 +27,7 @@ _NEIGHBOURS: Final = 2
 
 _CHANGES_MAX: Final = 8
 _TOGETHER_S: Final = 0.25
-"""Faults that begin or end within this time are told as one event."""
+"""Faults that begin or end within this time are reported as one event."""
 
 _MARKS: Final = {
     "ordered": "the members change, and partitions begin to move",
@@ -76,13 +77,13 @@ def find_counterexamples(recording: Recording, judgement: RunJudgement) -> list[
 
 
 class _Case:
-    """Builds the counterexample for the first of a rule's breaches in a trial.
+    """Builds the counterexample for the first of a rule's violations in a trial.
 
     Attributes:
         named: the requests that the rule names, in the order in which they were sent.
         history: all requests for the key.
-        last: the request that shows the breach; None if the breach has a time of its own, or names
-            no request.
+        last: the request that reveals the violation; None if the violation has its own time, or
+            names no request.
     """
 
     def __init__(self, trial: Trial, breaches: Sequence[Breach]) -> None:
@@ -261,7 +262,7 @@ class _Case:
         return ", ".join(text) if len(self.breaches) > 1 else ""
 
     def _until_fault(self, writes: Sequence[Operation]) -> list[str]:
-        """How long before the next fault these writes were answered, if all are writes."""
+        """How long before the next fault these writes returned, if all are writes."""
         begun_s = sorted(fault.began.from_s for fault in self.trial.head.faults)
         gaps_s = [
             max(0.0, later_s[0] - one.returned_s)

@@ -1,4 +1,4 @@
-"""The judgement for programs: JSON, and JUnit's XML as CI servers read it."""
+"""Exports a run's results for programs, as JSON and as JUnit XML for CI servers."""
 
 from collections.abc import Iterator
 from xml.etree import ElementTree
@@ -31,7 +31,7 @@ def encode_summary(judgement: RunJudgement) -> bytes:
 
 
 def encode_junit(judgement: RunJudgement) -> bytes:
-    """A test case for the verdict, and one for each rule and each comparison with a prediction.
+    """Encode one test case for the result, and one for each rule and checked prediction.
 
     FAIL becomes a failure and INVALID an error. If the whole run is invalid, its failing cases
     are marked as skipped, since nothing may be concluded from them.

@@ -1,4 +1,4 @@
-"""Which charts a run has, and in what order."""
+"""Selects and orders a run's charts."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

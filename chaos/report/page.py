@@ -43,8 +43,9 @@ _LABELS = {
     "keys that replicas held unlike before they were read": "keys that differed before the reads",
     "keys that they hold unlike afterwards": "keys that differed after the reads",
 }
-"""Labels for the numbers in a trial's recording. The recorded names stay as they are, so that older
-recordings can be judged."""
+"""Labels for the numbers in a trial's recording. The recorded names are kept unchanged, so that
+older recordings can still be checked.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +68,7 @@ class _Section:
 
 
 def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery) -> str:
-    """The whole page; all text from outside is escaped."""
+    """Render the whole page. All untrusted text is escaped."""
     found = judgement.findings
     return (
         make_jinja_environment()

@@ -42,7 +42,7 @@ class MovedPercentages(NamedTuple):
 
 
 def compute_moved_percentages(size: int) -> dict[str, MovedPercentages]:
-    """What moves if a cluster of this size gains a node, or loses the one that holds most."""
+    """Compute what moves if a cluster of this size gains a node, or loses its fullest node."""
     *nodes, newcomer = (NodeId(f"n{number}") for number in range(1, size + 2))
     ring = _dealt([()] * PARTITIONS, nodes)
     loads = Counter(node for replicas in ring for node in replicas)

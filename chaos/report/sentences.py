@@ -12,7 +12,9 @@ from chaos.report.words import format_number, label_of, split_unit, unit_of
 from dynamo.core.reports.wording import pluralize
 
 CASES_MAX: Final = 3
-"""How many breaches, or reasons for an unknown outcome, a sentence lists. It counts the rest."""
+"""How many violations, or reasons for an unknown outcome, a sentence lists. The rest are
+counted.
+"""
 
 _SIDES_MAX: Final = 3
 

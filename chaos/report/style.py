@@ -1,7 +1,7 @@
 """The common style of all charts.
 
-The palette is Okabe and Ito's, which is safe for colour blindness, and a word or shape always backs
-a colour. In the SVG some colours become CSS variables, for the dark theme (`svg.py`).
+The palette is Okabe and Ito's, which is safe for colour blindness, and every colour is accompanied
+by a word or shape. In the SVG some colours become CSS variables, for the dark theme (`svg.py`).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -162,7 +162,7 @@ class LegendLine(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TimeAxisPanel:
-    """One of several panels that share the axis of time."""
+    """One of several panels that share a time axis."""
 
     title: str
     height_in: float
@@ -197,7 +197,7 @@ def stack_panels(
 
 
 def make_figure(height_in: float, width_in: float = WIDTH_IN) -> Figure:
-    """An empty figure; there is no global state of pyplot behind it."""
+    """Create an empty figure, without using pyplot's global state."""
     return Figure(figsize=(width_in, height_in), facecolor=PAPER)
 
 
@@ -209,7 +209,7 @@ def add_panel(
     left_in: float = LEFT_IN,
     width_in: float | None = None,
 ) -> Axes:
-    """Axes at a place in inches, counted from the top left corner."""
+    """Add axes at a position in inches, measured from the top left corner."""
     across_in, down_in = (float(side) for side in figure.get_size_inches())
     width_in = across_in - left_in - RIGHT_IN if width_in is None else width_in
     bottom_in = down_in - top_in - height_in
@@ -231,7 +231,7 @@ def write_text(
 
 
 def add_legend(axes: Axes, lines: Sequence[LegendLine]) -> None:
-    """A legend right of the axes."""
+    """Add a legend to the right of the axes."""
     for number, line in enumerate(lines):
         for text, colour, left_pt in ((line.sign, line.colour, 8), (line.text, line.ink, 19)):
             offset_pt = (left_pt if line.sign else 8, -_KEY_LINE_PT * number)

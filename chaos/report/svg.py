@@ -77,7 +77,7 @@ def render_png(chart: Chart, verdict: Verdict | None = None, *, simulated: bool 
 @contextmanager
 def _quietly() -> Iterator[None]:
     with chart_style(), warnings.catch_warnings():
-        # A key or an error may hold any letter; one that the font lacks is drawn as a box.
+        # A key or an error may contain any character. Those that the font lacks are drawn as boxes.
         warnings.filterwarnings("ignore", message="Glyph .* missing from")
         yield
 

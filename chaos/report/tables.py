@@ -7,7 +7,7 @@ from chaos.report.words import format_number, split_unit
 
 
 class TextTable(NamedTuple):
-    """A table as it is shown."""
+    """A table formatted for display."""
 
     title: str
     description: str

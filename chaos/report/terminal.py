@@ -44,7 +44,7 @@ _CellFormat = Callable[[Availability], Text]
 def show_judgement(
     console: Console, recording: Recording, judgement: RunJudgement, page: Path | None
 ) -> None:
-    """Print the verdict and what it rests on."""
+    """Print the result and the evidence for it."""
     body = Group(*_body(recording, judgement))
     title = _verdict(judgement)
     if console.is_terminal:
@@ -248,5 +248,5 @@ def _sparklines(trial: Trial) -> Table:
 def _block(share: float | None) -> str:
     if share is None:
         return " "
-    # Rounded down, so that only 100 % gets a full block.
+    # Rounded down, so that only 100% gets a full block.
     return _BLOCKS[int(share / 100 * (len(_BLOCKS) - 1))]

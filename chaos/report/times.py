@@ -61,14 +61,14 @@ def requests_under_load(trial: Trial) -> tuple[Operation, ...]:
 
 
 def fault_spans(trial: Trial) -> tuple[Window, ...]:
-    """When any fault was in force; overlapping ones are merged."""
+    """The periods in which any fault was active, with overlapping periods merged."""
     end_s = trial_end_s(trial)
     return tuple(merge_windows(possible_fault_span(fault, end_s) for fault in trial.head.faults))
 
 
 @dataclass(frozen=True, slots=True)
 class AvailabilityWindows:
-    """The windows in which answers are counted, and how captions name them."""
+    """The windows in which responses are counted, and how captions name them."""
 
     description: str
     spans: tuple[Window, ...]
@@ -113,7 +113,7 @@ def requests_of_side(operations: Iterable[Operation], side: str) -> tuple[Operat
 def percent_answered(
     operations: Iterable[Operation], span: Window | AvailabilityWindows | None = None
 ) -> float | None:
-    """The percentage that were answered, of those sent in a span; None if there are none."""
+    """The percentage of the requests sent in a span that were served; None if there are none."""
     answered = [one.is_answered for one in operations if not span or span.contains(one.invoked_s)]
     return percent(sum(answered), len(answered))
 

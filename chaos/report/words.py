@@ -43,12 +43,12 @@ def make_printable(text: str) -> str:
 
 
 def shorten(text: str, letters_max: int) -> str:
-    """The text, cut where it is too long."""
+    """Truncate the text if it is too long."""
     return text if len(text) <= letters_max else text[: letters_max - 1] + "…"
 
 
 def format_number(value: float | None, unit: str = "") -> str:
-    """A number with as many digits as matter, and its unit."""
+    """Format a number with an appropriate number of digits, and its unit."""
     if value is None or not isfinite(value):
         return NOTHING
     digits = 0 if value == int(value) or abs(value) >= 1000 else 1 if abs(value) >= 1 else 2

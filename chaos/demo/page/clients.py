@@ -34,7 +34,7 @@ BUCKET_TYPES: Final = {"consistent": CONSISTENT_TYPE, "strict": "default", "slop
 def choose_keys(kind: str) -> list[str]:
     """The keys of one kind of client, one in each partition of the demo's ring.
 
-    So one side of a split can serve the same fraction of these keys as of all keys.
+    One side of a partition can therefore serve the same fraction of these keys as of all keys.
     """
     ring, keys = Ring(KEYS_PER_KIND), dict[int, str]()
     names = (f"{kind}-{index}" for index in itertools.count())
@@ -135,7 +135,7 @@ class LoadClients:
 def _draw_requests(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Endless (key, action) pairs. Each pass reads and writes every key once, in random order.
 
-    So the measured percentages settle sooner than with independent draws.
+    The measured percentages therefore settle sooner than with independent random choices.
     """
     requests, rng = list(itertools.product(keys, (READ, WRITE))), Random()
     while True:

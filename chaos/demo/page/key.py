@@ -30,7 +30,7 @@ class KeyName(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     consistent: bool = False
 
     def open_bucket(self, client: Client) -> BucketClient:
-        """The key's bucket, as this client reaches it."""
+        """Return this client's handle for the key's bucket."""
         return client.bucket(
             self.bucket, bucket_type=CONSISTENT_TYPE if self.consistent else "default"
         )
@@ -49,7 +49,7 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
 
     @property
     def command(self) -> str:
-        """The same request as a line for the shell."""
+        """The same request as a shell command."""
         names = [self.bucket, self.key, *([self.value] if self.action == "put" else [])]
         options = ["--node", self.node]
         if self.strict:

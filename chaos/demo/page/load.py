@@ -1,4 +1,4 @@
-"""Runs a consistent, a strict and a sloppy client on each side of a split, and predicts refusals.
+"""Runs consistent, strict and sloppy clients on each side of a partition, and predicts failures.
 
 The page shows `since_change`, the totals from the moment a fault began or ended. The prediction is
 exact only after the nodes have detected the change, so `total` counts that period separately.

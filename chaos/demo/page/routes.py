@@ -141,7 +141,7 @@ class _Page:
 
     def _reply_with(self, answer: CommandResult) -> web.Response:
         # Note any new `dynamo demo` command first, or the next poll would show it in place of this
-        # newer answer.
+        # newer result.
         self._note_last_command()
         self._last = replace(answer, values=())
         return _json(answer)

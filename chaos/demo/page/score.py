@@ -1,4 +1,4 @@
-"""Counts the refusals and stale reads of the page's clients, in bounded memory."""
+"""Counts the failed requests and stale reads of the page's clients, in bounded memory."""
 
 import math
 from collections import Counter, defaultdict
@@ -16,8 +16,8 @@ class KeyHistory:
     """The latest operations on one key, in which the lab's checker finds stale reads.
 
     Old operations are dropped. A dropped operation that ended after a write was sent might have
-    shown that this write was replaced. So a read counts as stale only if it missed a write that was
-    sent after every dropped operation had ended.
+    shown that this write was replaced. A read therefore counts as stale only if it missed a write
+    that was sent after every dropped operation had ended.
     """
 
     def __init__(self) -> None:
@@ -48,10 +48,10 @@ class RequestCounts(NamedTuple):
     """The outcome of one request. `Scoreboard` adds up each field over many requests.
 
     Attributes:
-        refused: the request got an error, or no answer in time.
-        predicted: the availability model predicted that the request would be refused.
-        reads: the request was a read, and was answered.
-        predictable: no disk or link was so bad that the model does not apply.
+        refused: the request returned an error or timed out.
+        predicted: the availability model predicted that the request would fail.
+        reads: the request was a successful read.
+        predictable: no disk or link was so degraded that the model does not apply.
     """
 
     refused: bool
@@ -65,7 +65,7 @@ class RequestCounts(NamedTuple):
 class Scoreboard:
     """Counts the results of one kind of client.
 
-    The counts are kept per node, because the sides of a network split change over time.
+    The counts are kept per node, because the sides of a network partition change over time.
     """
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ from dynamo.core.reports.members import KeyLocation
 from dynamo.errors import DynamoError
 
 _ANSWER_S_MAX: Final = 3.0
-_WAIT_S_MAX: Final = 0.3  # how long a refresh waits; the next refresh shows later answers
+_WAIT_S_MAX: Final = 0.3  # how long a refresh waits; the next refresh shows later responses
 
 
 class SiblingView(Struct, frozen=True):
@@ -47,7 +47,7 @@ class ReplicaView(Struct, frozen=True):
 
 
 class NodeReport(Struct, frozen=True):
-    """One node's answers to a poll. `hints` counts its hints for all keys, by target node."""
+    """One node's responses to a poll. `hints` counts its hints for all keys, by target node."""
 
     copies: Sequence[ReplicaView]
     hints: Mapping[str, int]
@@ -55,7 +55,7 @@ class NodeReport(Struct, frozen=True):
 
 
 class NodePoller:
-    """Polls the nodes for the page, and keeps their latest answers.
+    """Polls the nodes for the page, and keeps their latest responses.
 
     Attributes:
         key: the watched key, which all open pages share.
@@ -82,7 +82,7 @@ class NodePoller:
 
     @property
     def reports(self) -> dict[str, NodeReport]:
-        """The latest report of each serving node that has answered within `_ANSWER_S_MAX`."""
+        """The latest report of each serving node that has responded within `_ANSWER_S_MAX`."""
         serving, fresh_from_s = (
             self._cluster.current_state().serving_nodes,
             time.monotonic() - _ANSWER_S_MAX,
@@ -111,7 +111,7 @@ class NodePoller:
             self.key, self.place, self._reports = key, place, {}
 
     async def refresh(self) -> None:
-        """Poll each serving node that has no poll in flight, and wait briefly for the answers."""
+        """Poll each serving node that has no poll in flight, and wait briefly for the responses."""
         self._polls_in_flight = {
             node: task for node, task in self._polls_in_flight.items() if not task.done()
         }

@@ -1,1 +1,1 @@
-"""What several experiments measure."""
+"""Measurements shared by several experiments."""

@@ -1,4 +1,4 @@
-"""What became of additions to sets. Pure."""
+"""Measures which additions to sets survived. Pure."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -24,7 +24,7 @@ def describe_mode(mode: ConsistencyMode) -> str:
 
 
 def final_values(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[str]:
-    """The values that readers of a key may be shown in the end."""
+    """The values that a final read of a key may return."""
     if conflicts is Conflicts.SIBLINGS:
         return values_on_primaries(trial.final, *place)
     states = [state for state in trial.final if (state.bucket, state.key) == place]
@@ -34,7 +34,7 @@ def final_values(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[
 
 
 def outcomes_of_sets(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
-    """What became of each set of a mode; all keys of the trial must be sets."""
+    """The outcome of each set in a mode. All keys in the trial must be sets."""
     objects = group_by_key(op for op in trial.operations if op.mode == mode.name)
     return [
         outcome_of_set(own, final_values(trial, place, mode.conflicts))

@@ -30,7 +30,7 @@ ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
 
 
 def longest_outage_s(answered: Iterable[Operation], window: Window) -> float:
-    """The longest gap between two answers to these requests, or between one and a window's edge."""
+    """The longest gap between two responses, or between a response and the window's edge."""
     instants_s = sorted([*window, *(one.returned_s for one in answered)])
     return max(later - earlier for earlier, later in pairwise(instants_s))
 
@@ -43,7 +43,7 @@ def latency_quantile_ms(operations: Iterable[Operation], share: float) -> float 
 def unanswered_breaches(
     requests: Sequence[Operation], answered_percent_min: float = 100
 ) -> list[Breach]:
-    """A breach for each unanswered request; none if `answered_percent_min` is reached."""
+    """A violation for each failed request; none if `answered_percent_min` is reached."""
     if (percent_answered(requests) or 0.0) >= answered_percent_min:
         return []
     failed = (op for op in requests if not op.is_answered)
@@ -81,7 +81,8 @@ def check_predicted_availability(
     trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S
 ) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
-    # Leave out consistent buckets: the prediction assumes that the asked node coordinates a read.
+    # Leave out consistent buckets: the prediction assumes that the receiving node coordinates a
+    # read.
     trials = [
         select_by_conflict_mode(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials
     ]
@@ -101,8 +102,8 @@ def measure_availability(
 
     Args:
         trials: each has one fault, or several that begin and end together.
-        reaches: who reached whom; follows from the faults if not given.
-        tail_s: requests sent this shortly before the end of the fault are not counted.
+        reaches: which nodes could reach each other; by default derived from the faults.
+        tail_s: requests sent this close to the end of the fault are not counted.
     """
     return tuple(
         row

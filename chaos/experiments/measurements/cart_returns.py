@@ -1,7 +1,8 @@
-"""Finds the cart from which a removed item came back. Pure.
+"""Finds the concurrent write that explains why a removed item reappeared in a cart. Pure.
 
-Concurrent carts are merged by union, so an item removed from one returns if the other has it
-(Dynamo 4.4: "deleted items can resurface"). An item that returns from no such cart is a bug.
+Concurrent carts are merged by union, so an item that was removed from one reappears if the other
+contains it (Dynamo 4.4: "deleted items can resurface"). An item that reappears without such a cart
+indicates a bug.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -13,7 +14,7 @@ from chaos.workloads.elements import decode_elements, find_element_changes
 
 
 class ReturnedItem(NamedTuple):
-    """An item whose removal was acknowledged, and that is there in the end.
+    """An item whose removal was acknowledged, but which is present at the end.
 
     Attributes:
         removal: the write that removed it. If there are several, the first that has no concurrent

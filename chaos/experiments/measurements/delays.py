@@ -1,7 +1,7 @@
 """Measures the delays between nodes from traced requests, for the staleness model.
 
-A receipt gives each replica's round trip. Only requests are delayed, so the way back is half of an
-undelayed round trip, and the rest is the way there.
+A receipt gives each replica's round-trip time. Only requests are delayed, so the return path takes
+half of an undelayed round trip, and the outbound path takes the rest.
 """
 
 from collections import defaultdict
@@ -19,7 +19,7 @@ Pair = tuple[str, str]
 """Coordinator and replica."""
 
 _FEWEST: Final = 5
-"""The fewest samples with which a link counts as measured."""
+"""The minimum number of samples for a link to count as measured."""
 
 
 class MeasuredDelays(NamedTuple):
@@ -27,7 +27,7 @@ class MeasuredDelays(NamedTuple):
 
     Attributes:
         write_arrival_s: W, until a write is durable at a replica, by coordinator and replica.
-        read_arrival_s: R, until a read has come to a replica.
+        read_arrival_s: R, until a read reaches a replica.
         return_s: A and S, from a replica back to the coordinator.
         to_client_s: from the coordinator of a write back to its client.
         from_client_s: from the client of a read to its coordinator.

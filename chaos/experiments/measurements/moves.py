@@ -1,4 +1,4 @@
-"""What clients saw in each phase of a trial, also while the members changed. Pure."""
+"""Measures what clients observed in each phase of a trial, including membership changes. Pure."""
 
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
@@ -37,7 +37,7 @@ def split_into_phases(trial: Trial) -> dict[str, Window]:
 
 
 def _faulty(trial: Trial) -> Window:
-    """From when the lab began to make the first fault until it had undone the last."""
+    """The window from the start of the first fault's injection until the last fault had ended."""
     spans = [possible_fault_span(fault, trial.head.duration_s) for fault in trial.head.faults]
     return Window(min(span.from_s for span in spans), max(span.until_s for span in spans))
 

@@ -4,7 +4,7 @@ from chaos.experiments.trial.context import TrialContext
 
 
 async def read_gauge(stage: TrialContext, figure: str) -> dict[str, int]:
-    """Read a metric such as `hints_held` from each serving node that answers."""
+    """Read a metric such as `hints_held` from each serving node that responds."""
     figures = await stage.observer.read_stats(stage.serving_nodes)
     return {node: int(seen[figure]) for node, seen in figures.items()}
 

@@ -1,4 +1,4 @@
-"""Measurements that experiments with network splits share. Pure."""
+"""Measurements shared by experiments with network partitions. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
@@ -34,7 +34,7 @@ _ReadsByTrial = Mapping[str, Sequence[ReadStaleness]]
 
 
 def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
-    """The percentage of requests that each node answered, beside the prediction."""
+    """The percentage of requests that each node served, with the prediction."""
     window, reaches = steady_fault_window(trial), reachability_in_trial(trial)
     asked = [op for op in requests_in(trial, window) if op.action in ACTIONS[action]]
 

@@ -1,4 +1,4 @@
-"""What became of deleted keys, by what clients read and nodes held. Pure."""
+"""Checks the outcome of deletes, from what clients read and what nodes held. Pure."""
 
 from typing import Final
 
@@ -12,7 +12,7 @@ from chaos.workloads.scripted_deletes import FINAL_READ
 from chaos.workloads.workload import PRELOAD
 
 FORGOTTEN_S_MAX: Final = 60.0
-"""How long tombstones may take to be collected after the last fault; a third of it is usual."""
+"""The time limit for collecting tombstones after the last fault. A third of this is typical."""
 
 FORGOTTEN: Final = "forgotten"
 """The name of the trial event at which no node held a tombstone any more."""
@@ -41,7 +41,7 @@ def check_deletes(trial: Trial) -> tuple[RuleOutcome, ...]:
 
 
 def deleted_keys(trial: Trial) -> set[Place]:
-    """The objects that somebody deleted."""
+    """The objects that a client has deleted."""
     return {operation.bucket_and_key for operation in trial.operations if _is_deletion(operation)}
 
 

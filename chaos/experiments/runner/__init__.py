@@ -1,1 +1,1 @@
-"""Runs experiments and judges them."""
+"""Runs experiments and checks their results."""

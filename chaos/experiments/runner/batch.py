@@ -1,4 +1,4 @@
-"""Runs, judges and reports several experiments in turn, for the `dynamo chaos` commands."""
+"""Runs, checks and reports several experiments in turn, for the `dynamo chaos` commands."""
 
 import shlex
 from collections.abc import Sequence
@@ -36,10 +36,10 @@ class ExperimentBatch(NamedTuple):
 
 
 async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
-    """Run, judge and report each experiment.
+    """Run, check and report each experiment.
 
     Raises:
-        LabError: the lab could not do its work; what was done is kept.
+        LabError: the lab could not do its work. Completed results are kept.
     """
     expected_s = sum(plan.expected_s for order in batch.runs for plan in order.plans())
     for order in batch.runs:
@@ -111,7 +111,7 @@ def _make(directory: Path) -> None:
 def _runs_in(directory: Path) -> tuple[str, list[Path]]:
     """Find the recorded runs, given the directory of an experiment set, of a run or of a trial.
 
-    Returns the name of the set ("" if it is none), and the directories of the runs.
+    Returns the name of the set ("" if it is not a set), and the directories of the runs.
     """
     if (directory / "take.json").exists():
         return "", [directory.resolve().parent]
@@ -144,7 +144,7 @@ def rebuild_reports(directory: Path, console: Console) -> Verdict:
     """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:
-        RecordingError: the files are missing or broken, or are not what the experiment records.
+        RecordingError: the files are missing or corrupt, or are not what the experiment records.
         SettingError: this lab has no such experiment.
     """
     name, runs = _runs_in(directory)

@@ -1,4 +1,4 @@
-"""Reads users' experiment files, and keeps a copy of each beside its run."""
+"""Reads users' experiment files, and keeps a copy of each with its run."""
 
 import re
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""From a recording to a judgement: the rules for every run, and the experiment's own."""
+"""Checks a recording against the rules for every run, and against the experiment's own rules."""
 
 from collections.abc import Iterator
 from typing import Final

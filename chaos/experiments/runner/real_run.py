@@ -45,7 +45,7 @@ from dynamo.local.cluster_directory import remove_secrets
 from dynamo.version import VERSION
 
 REQUEST_TIMEOUT_S: Final = 1.0
-"""How long a client waits for an answer."""
+"""How long a client waits for a response."""
 
 _LAST_LOOK_S_MAX: Final = 15.0
 _PROBLEMS_MAX: Final = 20
@@ -74,11 +74,12 @@ class RunRequest:
     """A run to perform.
 
     Attributes:
-        seed: for all of the lab's random choices. Timing varies, so equal seeds differ a little.
+        seed: seeds all of the lab's random choices. Timing varies, so runs with the same seed
+            differ slightly.
         cuts: the allowed ways to cut links.
         command: the shell command that repeats the run.
-        directory: for the recording; empty or missing.
-        wiring: what the run changes about its clusters.
+        directory: the directory for the recording, which must be empty or missing.
+        wiring: the run's overrides for its clusters.
     """
 
     experiment: Experiment
@@ -282,7 +283,7 @@ async def _performed(
 
 
 async def _died(stage: TrialContext) -> list[str]:
-    """Describe the nodes that exited by themselves, and restart them so their data can be read."""
+    """Describe the nodes that exited unexpectedly, and restart them so their data can be read."""
     cluster = stage.cluster
     died = {n: cluster.describe_exit(n) for n in cluster.nodes if cluster.state_of(n) == "died"}
     if died:
@@ -293,10 +294,10 @@ async def _died(stage: TrialContext) -> list[str]:
 
 
 async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
-    """Sample until all serving nodes answer, because the hint totals come from the last sample.
+    """Sample until all serving nodes respond, because the hint totals come from the last sample.
 
     Raises:
-        ClusterError: a node does not answer.
+        ClusterError: a node did not respond.
     """
 
     async def shows_all() -> bool:

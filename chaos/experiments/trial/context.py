@@ -1,4 +1,4 @@
-"""The interface of an experiment's script: load, faults, waits and progress messages.
+"""The interface for an experiment's script: load, faults, waits and progress messages.
 
     async with stage.run_load(*traffics):
         await stage.run_for(3, "all is well")
@@ -7,7 +7,7 @@
             await stage.run_for(8, "the two halves do not hear each other")
         await stage.run_for(3, "healed")
 
-Faults and changes of the members are in `nemesis.py`.
+Fault injection and membership changes are in `nemesis.py`.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ from dynamo.client.buckets import BucketClient
 from dynamo.errors import DynamoError
 
 NOTICED_S_MAX: Final = 15.0
-"""The longest wait for all nodes to learn of a change. Two seconds is usual."""
+"""How long to wait for all nodes to learn of a change. It typically takes two seconds."""
 
 _ACT_S: Final = 0.5
 """Time from noticing a fault until all requests are routed around it."""
@@ -126,7 +126,7 @@ class TrialContext(Nemesis):
         """Give a Redis database these properties, and wait until every member knows them.
 
         Raises:
-            ClusterError: they are refused, or do not arrive.
+            ClusterError: the properties were rejected, or did not reach every member.
         """
 
         async def are_known(bucket: BucketClient) -> bool:
@@ -199,7 +199,7 @@ class TrialContext(Nemesis):
         """How many objects differ between their primaries.
 
         Raises:
-            ClusterError: a node does not say what it holds.
+            ClusterError: a node's state could not be read.
         """
         digests: dict[tuple[str, str], set[str | None]] = {}
         for state in await self.dump_replicas():
@@ -231,7 +231,7 @@ class TrialContext(Nemesis):
         self.copies.append(copies)
 
     async def dump_replicas(self) -> tuple[ReplicaState, ...]:
-        """What every node that serves holds of every object now."""
+        """Read every serving node's current state of every object."""
         primaries = {place: where.primaries for place, where in self.placements.items()}
         return await self.observer.dump_replicas(self.serving_nodes, list(primaries), primaries)
 
@@ -254,7 +254,7 @@ class TrialContext(Nemesis):
         """Wait until all failure detectors match the faults, and requests are routed accordingly.
 
         Raises:
-            ClusterError: they do not find out.
+            ClusterError: the nodes did not notice the faults in time.
         """
         self.say("waiting until the nodes notice")
         await self.cluster.wait_until_faults_noticed()

@@ -11,7 +11,7 @@ class FaultLog:
     """The faults of a trial so far, with their times. Faults may overlap, and end in any order.
 
     Attributes:
-        faults: in the order in which they came about; those that last have no end yet.
+        faults: the faults in the order in which they began. Active faults have no end yet.
         marks: the named events. The log itself adds `broken` when the first of several overlapping
             faults has begun, and `healed` when the last of them has ended.
     """

@@ -1,6 +1,7 @@
 """Reads every key through every node at the end of a trial, bypassing the proxies.
 
-Correct replicas are not enough: a node may deny what it has, or ask the wrong nodes.
+Correct replicas are not enough: a node might fail to return data that it holds, or query the wrong
+nodes.
 """
 
 import asyncio

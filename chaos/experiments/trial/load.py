@@ -1,12 +1,13 @@
 """Generates the load: clients run a workload's steps (one or a few requests) at scheduled times.
 
-These times (arrivals) do not depend on the cluster's answers (`arrivals.py`). A request's latency
-counts from when it was due, so it includes waiting for the store, but not the lab's own lateness.
-A stream is one of two kinds:
+These times (arrivals) do not depend on the cluster's responses (`arrivals.py`). A request's latency
+counts from when it was due, so it includes waiting for the store, but not the lab's own lateness. A
+stream is one of two kinds:
 
-*   concurrent: arrivals never wait. A client that still waits for answers takes further steps as
-    numbered copies of itself (lanes), so that each name in the history does one thing at a time.
-*   sequential: a step waits for the one before, as whoever reads before it writes must.
+*   concurrent: arrivals never wait. While a client is waiting for responses, it runs further steps
+    as numbered copies of itself (lanes), so that each name in the history has one request in flight
+    at a time.
+*   sequential: each step waits for the previous one, as a client that reads before it writes must.
 """
 
 import asyncio
@@ -58,11 +59,13 @@ class LoadGenerator:
     """Runs request streams concurrently. It can be run only once.
 
     Attributes:
-        sent: steps begun.
-        never_sent: arrivals that found too many steps of their client under way; with any of them
-            the trial is invalid (`arrivals.describe_load_deviation`).
+        sent: the number of steps started.
+        never_sent: the number of arrivals that were dropped because their client had too many steps
+            in flight. Any such arrival makes the trial invalid
+            (`arrivals.describe_load_deviation`).
         overdue: steps that were due at the end, but whose client was busy with an earlier one.
-        late_s_max: the most that the lab itself was behind its plan, also while the load paused.
+        late_s_max: the furthest that the lab itself fell behind schedule, including while the load
+            was paused.
     """
 
     def __init__(
@@ -74,9 +77,9 @@ class LoadGenerator:
         under_way_max: int = UNDER_WAY_MAX,
         is_paused: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Sends nothing yet. `under_way_max` limits the concurrent steps of one client.
+        """Configure the load. `under_way_max` limits the concurrent steps of one client.
 
-        Arrivals are left out while `is_paused()`.
+        Arrivals are skipped while `is_paused()` is true.
 
         Raises:
             SettingError: a rate is not positive, or a client has the same stream twice.
@@ -105,7 +108,7 @@ class LoadGenerator:
         Steps that are still running then are cancelled, and their requests count as unknown.
 
         Raises:
-            ExceptionGroup: a step raised something.
+            ExceptionGroup: a step raised an exception.
         """
         async with asyncio.TaskGroup() as group:
             streams = [

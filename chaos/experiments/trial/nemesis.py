@@ -1,4 +1,4 @@
-"""Injects the faults of a trial into its cluster, changes its members, and records both."""
+"""Injects a trial's faults, changes its cluster's membership, and records both."""
 
 import asyncio
 import itertools
@@ -42,15 +42,15 @@ class _Injection(NamedTuple):
 
 
 class Nemesis:
-    """Breaks the cluster of a running trial.
+    """Injects faults into the cluster of a running trial.
 
     Attributes:
         figures: further measured numbers, by name. Their last values become
             `TrialMetadata.figures`.
-        members: the nodes of dynamo that were not removed.
-        history: what clients did.
+        members: the dynamo nodes that have not been removed.
+        history: the log of the clients' requests.
         pauses: the number of active `pause_load` blocks. No load is sent while it is above 0.
-        expected_errors: parts of the lines that nodes rightly log as errors under these faults.
+        expected_errors: substrings of the errors that nodes are expected to log under these faults.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class Nemesis:
 
     @property
     def faults(self) -> Sequence[RecordedFault]:
-        """What was broken so far, and when."""
+        """The faults injected so far, with their times."""
         return self._log.faults
 
     @property
@@ -112,13 +112,13 @@ class Nemesis:
     async def inject(
         self, *faults: Fault, trigger: KillTrigger = KillTrigger.ANY
     ) -> AsyncIterator[str]:
-        """Keep faults in force until the block ends, also by an error. Yields their description.
+        """Keep faults active until the block exits, even on an error. Yields their description.
 
         The faults begin together and end together. With a `trigger`, the kill of each node waits
         separately for that event, such as the node's checkpoint.
 
         Raises:
-            NodeLost: a node had died by itself, or does not come back.
+            NodeLost: a node had exited unexpectedly, or failed to restart.
         """
         with self.pause_load() if trigger is KillTrigger.CHECKPOINT else nullcontext():
             injections = await self._begin(faults, trigger)
@@ -130,7 +130,7 @@ class Nemesis:
                     raise failure
 
     async def inject_permanently(self, *faults: Fault) -> None:
-        """Stop nodes for good. Such a fault is recorded as ended when its node is removed."""
+        """Stop nodes permanently. Such a fault is recorded as ended when its node is removed."""
         for injection in await self._begin(faults, KillTrigger.ANY):
             self._lost[injection.faults[0].nodes[0]] = injection.number
 
@@ -211,7 +211,7 @@ class Nemesis:
         """Plan and commit a membership change, as an operator would. Rebalancing then begins.
 
         Raises:
-            ClusterError: the cluster does not do it.
+            ClusterError: the cluster rejected the change, or the request failed.
         """
         try:
             async with self.operator_client(change.through) as client:
@@ -229,7 +229,7 @@ class Nemesis:
         """Remove a lost node, as an operator would. Its partitions then begin to move to others.
 
         Raises:
-            ClusterError: the cluster does not do it.
+            ClusterError: the cluster rejected the removal, or the request failed.
         """
         try:
             async with self.operator_client(self.serving_nodes[0]) as client:

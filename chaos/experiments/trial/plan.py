@@ -1,4 +1,4 @@
-"""What a trial is made of, as plain data: nodes, clients, what they ask for, and what breaks."""
+"""The plan of a trial as plain data: its nodes, clients, load and faults."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,18 +20,18 @@ AFTER_S: Final = 1.5
 CONVERGENCE_S_MAX: Final = 30.0
 
 AROUND_S: Final = 9.0
-"""Seconds that a trial needs besides its load: to start, to converge, and to read all keys."""
+"""The seconds that a trial needs beyond its load, to start, converge and read all keys."""
 
 NOTICED_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientPlan:
-    """A client, and the nodes that it asks.
+    """A client, and the nodes that it sends requests to.
 
     Attributes:
         side: the side of a cut it is on, or `roaming`.
-        nodes: the nodes that it asks, chosen uniformly at random.
+        nodes: its nodes. Each request goes to one of them, chosen uniformly at random.
     """
 
     name: str
@@ -68,10 +68,10 @@ class LoadSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MembershipChange:
-    """An operator's change of the members.
+    """A membership change requested by an operator.
 
     Attributes:
-        through: the node that is asked.
+        through: the node that receives the request.
         join: new nodes.
         replace: maps each lost node to the new node that takes over its partitions.
         leave: members that hand over their data and exit.
@@ -172,8 +172,8 @@ def clients_for_sides(
 ) -> tuple[ClientPlan, ...]:
     """Plan the clients of a trial.
 
-    Each side gets `each` clients per node, which ask any node of that side. `roaming` further
-    clients ask the nodes of all sides.
+    Each side gets `each` clients per node, which use any node on that side. Another `roaming`
+    clients use the nodes on all sides.
     """
     everywhere = tuple(node for nodes in sides.values() for node in nodes)
     pinned = [

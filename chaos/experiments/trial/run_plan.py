@@ -86,8 +86,8 @@ async def _count(
 async def _run_schedule(stage: TrialContext, then: Then) -> None:
     """Inject each fault at its time, and end it.
 
-    A node may take longer to restart than planned. So a fault that hits nodes first waits for the
-    earlier node faults that were planned to have ended by then.
+    A node may take longer to restart than planned, so a node fault first waits for the earlier node
+    faults that were planned to have ended by then.
     """
 
     def times(each: ScheduledFault) -> tuple[float, float]:

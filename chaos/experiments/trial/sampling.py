@@ -28,7 +28,7 @@ class Sampler:
     the counters of the last sample before the loss.
 
     Attributes:
-        samples: what was seen so far.
+        samples: the samples taken so far.
         watched: objects to compare, and their primaries.
     """
 

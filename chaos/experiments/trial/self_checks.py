@@ -1,7 +1,7 @@
 """Checks that all traffic of a cluster passes through the proxies.
 
-A cut that leaks would let every store pass. So each cluster is first cut apart completely, and no
-node may then hear from another.
+A cut that leaks would let every store pass. Each cluster is therefore first partitioned completely,
+and no node may then receive anything from another.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
     check is repeated. A real leak fails every time.
 
     Raises:
-        ClusterError: the nodes do not find each other again.
+        ClusterError: the nodes did not reconnect afterwards.
     """
     cluster = deployment.cluster
     clients = sorted(all_links(cluster.nodes, cluster.clients) - all_links(cluster.nodes))
@@ -55,7 +55,7 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
 
 
 async def _leak(deployment: Deployment, during_s: float) -> str:
-    """Names the nodes that got requests during this time; "" if none did."""
+    """Name the nodes that received requests during this time; "" if none did."""
     nodes = list(deployment.nodes)
     before = await deployment.observer.read_stats(nodes)
     await asyncio.sleep(during_s)

@@ -18,7 +18,7 @@ _GAP_IN = 0.25
 _COLUMN_IN = 0.72
 _DARK_PERCENT = 15.0
 _SEEN = 0.05
-"""The least difference from a prediction, in percentage points, that shows after rounding."""
+"""The smallest difference from a prediction, in percentage points, that survives rounding."""
 
 
 def draw_availability(found: Sequence[Availability]) -> Chart | None:
@@ -128,7 +128,7 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
     )
     axes.add_patch(box)
     tips.attach(box, _row(cell))
-    # Cells keep their colours in the dark, so their texts must, too.
+    # Cells keep their colours in the dark theme, so their text must too.
     colour = "#ffffff" if cell.headline_percent < _DARK_PERCENT else "#10161d"
     above = f"{format_number(cell.headline_percent)}{' ✘' if off else ''}"
     below = f"{format_number(cell.measured)} ({format_number(cell.predicted)})"

@@ -40,7 +40,7 @@ _COLUMN_IN = 2.98
 _GAP_IN = 0.2
 _NAME_LEFT_PT = -73
 _PERCENT_MAX = 125
-"""The end of the axis, which leaves room for the number beside a mark at 100 %."""
+"""The end of the axis, which leaves room for the number beside a mark at 100%."""
 
 _BAR_PT = 6.5
 _BAR_ALPHA = 0.2

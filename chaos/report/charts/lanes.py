@@ -1,7 +1,7 @@
 """A diagram of a few selected operations: a lane for each client, a bar for each operation.
 
-What matters is which operation ended before which began. So time is stretched where much happens
-and shortened where nothing does: the order is exact, and every label has room.
+What matters is which operations ended before others began. The time axis is therefore stretched in
+busy periods and compressed in idle ones, so that the order is exact and every label has room.
 """
 
 from collections.abc import Sequence

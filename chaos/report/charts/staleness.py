@@ -1,4 +1,4 @@
-"""How soon reads see a write, beside what Probabilistically Bounded Staleness (PBS) predicts.
+"""Charts how soon reads see a write, against the Probabilistically Bounded Staleness (PBS) model.
 
 The model is from VLDB 2012.
 """

@@ -1,4 +1,4 @@
-"""The timeline chart of a trial: faults, latencies, answers and repair, on one time axis."""
+"""The timeline chart of a trial: faults, latencies, availability and repair, on one time axis."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import pairwise, permutations

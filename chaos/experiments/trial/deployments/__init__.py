@@ -1,1 +1,1 @@
-"""What a trial can run against; `deployment.py` has the interface."""
+"""The deployments that a trial can run against. `deployment.py` defines the interface."""

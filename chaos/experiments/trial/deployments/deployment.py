@@ -24,10 +24,10 @@ from dynamo.credentials import NO_LOGIN
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOverrides:
-    """What a run changes about its clusters, for all its trials.
+    """A run's overrides for the clusters of all its trials.
 
     Attributes:
-        node_command: the program that is a node, if not the store's own.
+        node_command: the command that runs a node, if it is not the default.
         bypassed: links that skip the proxies, to break the lab on purpose.
         secure: nodes and clients use TLS, and clients log in.
     """
@@ -42,10 +42,10 @@ class Deployment(ABC):
 
     Attributes:
         cluster: all servers, as the target of faults.
-        nodes: the names of those that are nodes of dynamo.
+        nodes: the names of the servers that are dynamo nodes.
         observer: reads the state of the `nodes` directly, unaffected by network faults.
-        login: the arguments with which clients log in.
-        directory: has a directory with the log of each server.
+        login: the clients' credentials.
+        directory: contains a log directory for each server.
     """
 
     cluster: Cluster
@@ -63,7 +63,7 @@ class Deployment(ABC):
         """Start all servers, and wait until they replicate. `cleanup` stops them.
 
         Raises:
-            DynamoError: one does not start.
+            DynamoError: a server failed to start.
         """
 
     @abstractmethod
@@ -72,10 +72,10 @@ class Deployment(ABC):
 
     @abstractmethod
     def redis_servers(self, client: ClientPlan) -> RedisServers:
-        """What a client must know to use the Redis protocol."""
+        """The configuration that a client needs to use the Redis protocol."""
 
     async def has_converged(self, nodes: Sequence[str]) -> bool:
-        """Whether the servers agree again, after the faults. Of dynamo, only `nodes` are asked."""
+        """Whether the servers have converged after the faults. For dynamo, only `nodes` count."""
         return await self.observer.are_replicas_equal(nodes)
 
     async def read_every_key(
@@ -94,7 +94,7 @@ class Deployment(ABC):
         return True
 
     async def wait_for_checkpoint(self, node: str, within_s: float) -> bool:
-        """Wait until a node writes to the file of its store. Returns False after `within_s`."""
+        """Wait until a node writes to its store file. Returns False after `within_s`."""
         return False
 
     async def count_link_bytes(self) -> Mapping[str, int]:
@@ -103,7 +103,9 @@ class Deployment(ABC):
 
 
 class ProxiedDeployment(Deployment):
-    """A deployment of real processes, in which every connection to a server passes a proxy."""
+    """A deployment of real processes, in which every connection to a server goes through a
+    proxy.
+    """
 
     def __init__(
         self,

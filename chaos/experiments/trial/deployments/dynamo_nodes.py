@@ -47,7 +47,7 @@ CLUSTER: Final[Mapping[str, object]] = {
 
 
 class DynamoNodes(ProxiedDeployment):
-    """The nodes of a plan: one cluster, or one for each region that their names begin with."""
+    """A plan's nodes: one cluster, or one per region if the node names have region prefixes."""
 
     async def start(self, cleanup: AsyncExitStack) -> None:
         plan, command = self._plan, self._wiring.node_command or disks.NODE_COMMAND
@@ -88,7 +88,7 @@ class DynamoNodes(ProxiedDeployment):
         )
 
     def _routes(self) -> Mapping[Link, LinkRoute]:
-        """The links whose proxies need other addresses than the default ones."""
+        """The links whose proxies need non-default addresses."""
         return {}
 
     def _cluster(self, region: str, command: Sequence[str]) -> LocalCluster:

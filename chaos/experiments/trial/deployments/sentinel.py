@@ -1,8 +1,9 @@
 """Redis or Valkey: the primary n1, its replicas n2 and n3, and the Sentinels s1, s2 and s3.
 
-A server announces one address to all others, but each link has a proxy of its own. So all announce
-the host 0.0.0.0, which Linux replaces by the caller's own address, and each calls from another
-loopback address. There the proxies of its links listen, on the announced ports.
+A server announces a single address to all others, but each link needs its own proxy. Every server
+therefore announces the host 0.0.0.0, which Linux replaces with the caller's own address, and each
+server connects from a different loopback address. The proxies for a server's outgoing links listen
+on that address, at the announced ports.
 """
 
 import asyncio
@@ -55,7 +56,7 @@ def find_server_program() -> str:
 
 
 async def _ask(port: int, *words: Word) -> object:
-    """Send a command directly to a server, and return its reply; None if it gives none."""
+    """Send a command directly to a server, and return its reply; None if there is none."""
     servers = RedisServers(addresses={"it": Address(HOST, port)})
     async with aclosing(RedisClient(servers, _ASK_S_MAX)) as client:
         with suppress(CommandError):
@@ -121,7 +122,7 @@ class RedisWithSentinel(ProxiedDeployment):
         }
         await self._start_proxies(cleanup, ports, routes)
         self.cluster = RealCluster(lambda: servers, self._mesh, self.observer, self._clock_s)
-        # A Sentinel that starts before the replicas are there would find them only 10 s later.
+        # A Sentinel that starts before the replicas would not discover them until 10 s later.
         for names, is_ready in ((SERVERS, self._replicate), (SENTINELS, self._know_all)):
             for name in names:
                 server = _Server(name, self.directory / name, self._own[name], self._lines(name))
