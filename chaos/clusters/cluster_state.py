@@ -83,9 +83,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
 
     @property
     def split_sides(self) -> list[list[str]]:
-        """The sides of a network partition: groups of serving nodes that cannot reach each
-        other.
-        """
+        """The sides of a network partition: mutually unreachable groups of serving nodes."""
         sides, left = [], self.serving_nodes
         while left:
             side = left[:1]

@@ -12,9 +12,7 @@ from chaos.report.words import format_number, label_of, split_unit, unit_of
 from dynamo.core.reports.wording import pluralize
 
 CASES_MAX: Final = 3
-"""How many violations, or reasons for an unknown outcome, a sentence lists. The rest are
-counted.
-"""
+"""How many violations, or reasons for an unknown outcome, to list. The rest are only counted."""
 
 _SIDES_MAX: Final = 3
 

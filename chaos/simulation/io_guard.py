@@ -98,9 +98,7 @@ class IoGuard:
             raise self.escapes[0]
 
     def make_refusing_handler(self, what: str) -> Handler:
-        """Build a handler that calls the original for trusted callers, and raises for all
-        others.
-        """
+        """Build a handler that calls the original for trusted callers, and otherwise raises."""
 
         def guarded(original: Callable[..., Any], /, *args: object, **options: object) -> object:
             if _package(_asker()) in _TRUSTED:

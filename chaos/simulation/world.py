@@ -414,9 +414,7 @@ class World:
         machine.lost_s = self.loop.time()
 
     def make_disk_ignore_syncs(self, name: str) -> None:
-        """Make the disk ignore syncs, so that the next power cut loses everything stored from
-        now.
-        """
+        """Make the disk ignore syncs, so that the next power cut loses all later commits."""
         machine = self.machines[NodeId(name)]
         self.trace.note_readable_event(f"the disk of {name} lies")
         machine.disk.start_losing_fsyncs()
@@ -562,7 +560,7 @@ class World:
         return self.node(name).links.heartbeats.peer_status(NodeId(of))
 
     def describe_disagreements(self) -> list[str]:
-        """Describe false suspicions, diverging gossip and unfinished transfers in running nodes."""
+        """Describe false suspicions among running nodes, diverging gossip and unfinished moves."""
         running = [node.view.me for node in self.running_nodes()]
         found = [
             f"{node.view.me} thinks that {name} is {opinion}"

@@ -16,9 +16,7 @@ from typing import Final, NamedTuple
 from chaos.errors import RecordingError
 
 BYTES_MAX: Final = 100_000_000
-"""The maximum file size after decompression. Reading a file takes three times its size in
-memory.
-"""
+"""The maximum file size after decompression. Reading takes three times as much memory."""
 
 _GZIP: Final = b"\x1f\x8b"
 _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")

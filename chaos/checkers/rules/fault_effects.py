@@ -129,9 +129,7 @@ class _Window:
 
     @property
     def ends(self) -> frozenset[str]:
-        """The nodes and clients that the fault affected, or that are at an end of an affected
-        link.
-        """
+        """The affected nodes and clients, including both ends of each affected link."""
         return frozenset(end for target in self.fault.targets for end in _ends(target))
 
     @property

@@ -1,4 +1,4 @@
-"""Checks the Redis guarantees: no stale reads, lost writes or increments, or double lock winners.
+"""Checks the Redis guarantees: no stale reads, no lost writes or increments, one winner per lock.
 
 The final reads of each key are checked like other reads, so a lost write appears as a stale read.
 The reply to an INCR counts as a read too. After a disk was lost, only the final reads are checked.

@@ -1,4 +1,4 @@
-"""E8: shopping carts in a network split, Dynamo's own example."""
+"""E8: shopping carts during a network partition, the example from the Dynamo paper."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -28,7 +28,7 @@ from chaos.workloads.elements import cart_outcome
 LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
 RATE_HZ: Final = 40.0
-"""Cart updates (a read and a write) per second, of all clients together, for each mode."""
+"""Cart updates (a read and a write) per second for each mode, across all clients."""
 
 
 KEPT: Final = Rule("with siblings no item that was put in is lost", "added item", needs_cases=True)
@@ -47,9 +47,11 @@ class CartTotals(NamedTuple):
     """The added, lost, removed and returned items of all carts of one mode.
 
     Attributes:
-        added: items whose addition was acknowledged; `lost` are gone though nobody removed them.
-        removed: items whose removal was acknowledged; `back` are there anyway.
-        returned: how items came back, if siblings are kept.
+        added: the number of items whose addition was acknowledged. `lost` lists the items that are
+            missing although they were never removed.
+        removed: the number of items whose removal was acknowledged. `back` counts those that are
+            present anyway.
+        returned: how each of those items reappeared, if siblings are kept.
     """
 
     added: int

@@ -1,4 +1,4 @@
-"""E12: a key that is deleted while a primary is down does not come back with it."""
+"""E12: a key that is deleted while a primary is down is not resurrected when it returns."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -29,7 +29,7 @@ COLLECTED: Final = ("tombstones_collected_total",)
 
 STRAGGLERS_S_MAX: Final = 0.6
 SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
-"""The sum of the two waits before a tombstone is collected. Each is 10 % longer than a message can
+"""The sum of the two waits before a tombstone is collected. Each is 10% longer than a message can
 be in flight (`dynamo/node/tombstones/collector.py`)."""
 
 
@@ -150,7 +150,7 @@ async def _change(stage: TrialContext, doomed: ScriptedDeletes) -> None:
 async def _count_buried(
     stage: TrialContext, doomed: Sequence[ScriptedDeletes], primary: str
 ) -> None:
-    """Count the deleted keys whose tombstone the living nodes still hold."""
+    """Count the deleted keys whose tombstone the running nodes still hold."""
     places = {
         (str(d.mode.conflicts), d.bucket, key) for d in doomed for key in d.keys_in(KeyGroup.GONE)
     }

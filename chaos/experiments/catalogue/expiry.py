@@ -1,4 +1,4 @@
-"""E31: values expire while one clock is wrong and a node is away for longer than their TTL."""
+"""E31: values expire while one clock is wrong and a node is down for longer than their TTL."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -22,7 +22,7 @@ ASKED: Final = Rule("the wrong clock was asked before and after an expiry")
 
 @conclude_each_trial
 def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
-    """Check that the node with the wrong clock answered reads both before and after an expiry."""
+    """Check that the node with the wrong clock served reads both before and after an expiry."""
     notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
     counts = {"reads_before": notes.count(EARLY), "reads_afterwards": notes.count(LATE)}
     yield ASKED.judge(

@@ -1,4 +1,4 @@
-"""E21: the network between two halves comes and goes, again and again."""
+"""E21: the network between two halves of the cluster is repeatedly cut and healed."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -30,7 +30,7 @@ AFTER_S = 6.0
 _CHANGE_S: Final = 0.4  # the time that the proxies need to make a cut and to heal it
 
 _DIALLED_S: Final = 1.0
-"""The longest pause between connection attempts. A node may be up but unconnected for so long."""
+"""The longest pause between dials. A node may be up but unconnected for this long."""
 
 DIALS_HZ_MAX: Final = 5.0
 """The limit on connection attempts (dials) per second for each broken link. The backoff doubles
@@ -40,7 +40,7 @@ CHANGES_MAX: Final = 4.0
 """The limit on up/down changes per broken link and cut: two, plus two for a busy machine."""
 
 HINTS_MAX: Final = 3.0
-"""The most hints for each write: one for each of its primaries. Retries must not add to them."""
+"""The maximum hints per write: one for each primary. Retries must not create more."""
 
 CALM: Final = Rule("a flapping link causes no storm of dials, suspicions or hints", "cut")
 

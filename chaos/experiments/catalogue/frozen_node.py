@@ -39,7 +39,7 @@ FORGIVEN_S: Final = 1.0
 """A node that has been silent for only this long is not yet suspected."""
 
 PATIENCE_S: Final = 1.3
-"""A request sent this shortly before the pause ends may still be answered."""
+"""A request sent this close to the end of the pause may still succeed."""
 
 TAKEN_IN_S_MAX: Final = 10.0
 
@@ -64,7 +64,7 @@ def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def measure_late_writes(trial: Trial) -> Iterator[Finding]:
-    """Count the writes that got no answer during the pause, and those first seen after it."""
+    """Count the writes that got no response during the pause, and those first seen after it."""
     [pause] = trial.head.faults
     paused = Window(pause.began.from_s, certain_fault_span(pause).until_s)
     unheard = [op for op in paused.select(trial) if op.is_write and op.outcome is Outcome.INFO]

@@ -1,4 +1,4 @@
-"""The split of five nodes into two and three, which several experiments make."""
+"""The partition of five nodes into sides of two and three, which several experiments use."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""E24: a split is healed, and replicas are repaired while clients go on."""
+"""E24: a network partition heals, and replicas are repaired while the load continues."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -36,7 +36,7 @@ RATE_HZ: Final = 250
 """Requests per second. Clients, nodes and proxies share two cores, and repair needs CPU too."""
 
 CUT_S: Final = 8.0
-"""How long the split lasts after its detection, which takes two seconds."""
+"""How long the partition lasts after its detection, which takes two seconds."""
 
 STORM_S: Final = 10.0
 DRAINED_S_MAX: Final = 30.0
@@ -55,9 +55,9 @@ DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True
 
 @conclude_each_trial
 def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
-    """Check that requests are answered just after the split heals, and compare their p99 latency.
+    """Check that requests succeed just after the partition heals, and compare their p99 latency.
 
-    The comparison is with the time before the split.
+    The baseline is the time before the partition.
     """
     healed_s = trial.head.event_time_s("healed") or 0.0
     storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)]
@@ -80,7 +80,7 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def check_hints_drain(trial: Trial) -> Iterator[Finding]:
-    """Check that hints are delivered under load after the split heals, and measure how fast."""
+    """Check that hints are delivered under load after the partition heals, and measure how fast."""
     healed_s, end_s = trial.head.event_time_s("healed") or 0.0, load_end_s(trial)
     whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
 

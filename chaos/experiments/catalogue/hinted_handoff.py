@@ -30,7 +30,7 @@ HANGS_S: Final = 1.5
 
 AWAY_S: Final = 4.0
 DELIVERED_S_MAX: Final = 15.0
-"""How long living nodes may take to deliver their hints; they begin when the primary is back."""
+"""How long running nodes may take to deliver their hints, starting when the primary returns."""
 
 LEFT: Final = "hints left while their holder was not the one that was dead"
 

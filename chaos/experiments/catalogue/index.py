@@ -1,4 +1,4 @@
-"""All experiments, by name and number; and the sets that are run together."""
+"""All experiments by name and number, and the sets of experiments that are run together."""
 
 import tomllib
 from collections.abc import Sequence
@@ -117,7 +117,7 @@ class ExperimentSet(NamedTuple):
 
     Attributes:
         ids: their numbers.
-        cuts: how links are cut if nobody says otherwise.
+        cuts: the default ways to cut links.
     """
 
     ids: tuple[str, ...]
@@ -133,7 +133,7 @@ def find_experiments(name: str) -> Sequence[Experiment]:
     """The experiments that a name, number or set stands for.
 
     Raises:
-        SettingError: there is none; the text lists what there is.
+        SettingError: nothing matches. The message lists the valid names.
     """
     wanted = SETS[name].ids if name in SETS else (name,)
     found = [e for one in wanted for e in EXPERIMENTS if one.lower() in (e.name, e.id.lower())]

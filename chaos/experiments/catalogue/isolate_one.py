@@ -1,4 +1,4 @@
-"""E2: one node hears nobody, and nobody hears it."""
+"""E2: one node is isolated from all others, in both directions."""
 
 from collections.abc import Sequence
 
@@ -20,7 +20,7 @@ CLIENTS = (
     *clients_for_sides({"alone": SIDES["alone"]}, each=2),
     *clients_for_sides({"others": SIDES["others"]}),
 )
-"""A third of the clients ask the isolated node, so that it gets enough requests to measure."""
+"""A third of the clients use the isolated node, so that it gets enough requests to measure."""
 
 
 class IsolateOne(Experiment):

@@ -71,7 +71,7 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
 def measure_with_two_dead(trial: Trial) -> Iterator[Finding]:
     """Compare availability with its prediction, for the time in which two nodes were dead.
 
-    Only requests to the three living nodes count.
+    Only requests to the three running nodes count.
     """
     pair = trial.head.faults[len(NODES) : len(NODES) + 2]
     dead = {node for kill in pair for node in kill.targets}
@@ -91,7 +91,7 @@ def _back_after_s(kill: RecordedFault) -> float:
 
 
 def _of_the_living(trial: Trial, kill: RecordedFault) -> list[Operation]:
-    """The requests that were sent to living nodes while this one was dead."""
+    """The requests that were sent to running nodes while this one was dead."""
     dead = [(fault.targets, possible_fault_span(fault)) for fault in trial.head.faults]
     return [
         op

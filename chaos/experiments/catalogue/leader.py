@@ -42,7 +42,7 @@ FAULT_S: Final = 6.0
 AFTER_S: Final = 3.0
 
 NEAR: Final = "near"
-"""The side of the clients that stand beside the primary, and are cut off with it."""
+"""The side of the clients that are next to the primary, and are cut off along with it."""
 FAR: Final = "far"
 
 FAULTS: Final = {
@@ -56,7 +56,7 @@ PROMISED: Final = Rule("the costs were measured, and dynamo kept its promises", 
 class ReplicationSetup(NamedTuple):
     """A store and its configuration, as one entry of the comparison.
 
-    `zero_costs` names the fields of `FaultCost` that this store promises to keep at zero.
+    `zero_costs` names the fields of `FaultCost` that this store guarantees to keep at zero.
     """
 
     title: str
@@ -236,7 +236,7 @@ def _fault(plan: TrialPlan, primary: str) -> Fault:
     return Fault.of("split", site, rest, how=plan.cut)
 
 
-# ---- concluding
+# ---- conclusions
 
 
 def measure_fault_cost(trial: Trial) -> FaultCost:

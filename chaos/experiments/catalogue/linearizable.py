@@ -41,8 +41,8 @@ NO_ORDER: Final = Rule("the same search finds no order for the merging database"
 def compare_databases(trial: Trial) -> Iterator[Finding]:
     """Check that the linearizability check was meaningful, and compare availability.
 
-    The ordered database must have answered every kind of command, since refusing all is trivially
-    linearizable. The search must fail for the merging one, which shows that it can fail.
+    The ordered database must have served every kind of command, since rejecting all commands is
+    trivially linearizable. The search must fail for the merging one, which shows that it can fail.
     """
     sent = requests_in(trial, fault_window(trial))
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))

@@ -1,4 +1,4 @@
-"""E11: a node lost its disk; hash trees find what it lacks, and only that is copied."""
+"""E11: a node loses its disk. Hash trees find the missing keys, and only those are copied."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -35,7 +35,7 @@ SEEN_S: Final = 1.0
 EQUAL_S_MAX: Final = 20.0
 
 MOVED_MAX: Final = 3.0
-"""The most copies for each key that differs: more than one primary may send it."""
+"""The maximum copies per differing key, since more than one primary may send it."""
 
 SHARE_MAX: Final = 0.1
 """The traffic allowed for comparing hash trees, as a fraction of the node's data."""
@@ -84,7 +84,7 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
 
 
 def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
-    """What nodes sent each other from the restart on, above what they send when idle."""
+    """The bytes that the nodes exchanged since the restart, in excess of their idle traffic."""
     calm_s = trial.head.event_time_s("warm") or 0.0
     idle_hz = counters.counter_increase(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
     sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence

@@ -1,4 +1,4 @@
-"""E13: a node loses its disk, and goes on coordinating writes."""
+"""E13: a node loses its disk, and continues to coordinate writes."""
 
 from collections.abc import Sequence
 from random import Random
@@ -46,7 +46,8 @@ class LostMemory(Experiment):
                 title="the disk of a node is emptied",
                 load=(
                     *load_per_mode((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
-                    # So many keys that most get no hint: a hint would restore the version counters.
+                    # Use enough keys that most get no hint, which would restore the version
+                    # counters.
                     *load_per_mode((SLOPPY,), BlindWrites, 80, keys=300),
                 ),
                 faults=[ScheduledFault(wipe, lasts_s=0.5), ScheduledFault(slow, lasts_s=9)],

@@ -1,4 +1,4 @@
-"""E38: all nodes of one zone of three are killed."""
+"""E38: all nodes in one of three zones are killed."""
 
 from collections.abc import Sequence
 from random import Random

@@ -1,8 +1,8 @@
 """Experiment M: every quorum mode under every fault. It yields the chart called the CAP map.
 
-Unanswered requests and stale reads are counted on registers (keys that each write overwrites), once
-for each quorum setting, since conflict resolution does not affect them. Lost writes are counted on
-sets that clients add to, because overwriting a register is intended and is not a loss.
+Failed requests and stale reads are counted on registers (keys that each write overwrites), once for
+each quorum setting, since conflict resolution does not affect them. Lost writes are counted on sets
+that clients add to, because overwriting a register is intended and is not a loss.
 """
 
 import dataclasses
@@ -59,7 +59,7 @@ STRINGS, COUNTERS = "strings", "increments"
 """The Redis workloads that measured the mode `linearizable` in recordings up to 0.5.0."""
 
 _Case = tuple[Hashable, bool]
-"""A key, and whether one request for it was unanswered, stale or lost, whichever is counted."""
+"""A key, and whether one request for it failed, was stale or was lost, whichever is counted."""
 
 CALM: Final = "calm"
 """The trial without a fault."""
@@ -71,7 +71,7 @@ _OTHERS: Final = {"others": tuple(node for node in NODES if node != _DOWN)}
 class FaultScenario(NamedTuple):
     """The fault of one trial, and its `title` in the CAP map chart.
 
-    Each client asks only a node of its own side.
+    Each client sends requests only to a node on its own side.
     """
 
     title: str
@@ -132,7 +132,7 @@ def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
 def measure_cap_map_points(
     trials: Sequence[Trial], fault: str, *, whole_fault: bool = False
 ) -> Iterator[CapMapPoint]:
-    """Yield each mode's percentages of unanswered requests, stale reads and lost writes.
+    """Yield each mode's percentages of failed requests, stale reads and lost writes.
 
     Requests count from the start of the fault with `whole_fault`, and otherwise from its detection.
     Lost writes count over the whole trial. To keep the modes comparable, a read that only lacks a
@@ -175,7 +175,7 @@ def measure_cap_map_points(
 
 
 def _interval(share: Proportion, *, is_promised: bool) -> Interval | None:
-    """The confidence interval; None for a 0 % that the store guarantees, which is no estimate."""
+    """The confidence interval; None for a guaranteed 0%, which is not an estimate."""
     return None if is_promised and not share.percent else share.interval
 
 

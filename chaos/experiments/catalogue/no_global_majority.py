@@ -1,4 +1,4 @@
-"""E3: every node reaches another part of the cluster: a ring of majorities, and a bridge."""
+"""E3: each node reaches a different part of the cluster: a ring of majorities, and a bridge."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""E4: what one node sends is lost, and what is sent to it arrives."""
+"""E4: one node's outbound traffic is lost, while its inbound traffic arrives."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -38,10 +38,10 @@ ONCE: Final = Rule("no write took effect twice", "stored value", is_safety=True)
 
 
 class WriteOutcomes(NamedTuple):
-    """How many writes there were, how many were refused, and how many had an unknown outcome.
+    """The number of writes in total, that were rejected, and that had an unknown outcome.
 
-    An unknown write was `done` if a read showed it or a replica holds it. None can vanish unseen,
-    because a client must have read a write to replace it.
+    A write with an unknown outcome counts as `done` if a read returned it or a replica holds it. No
+    such write can vanish unobserved, because a client must have read a write to replace it.
     """
 
     writes: int
@@ -51,7 +51,7 @@ class WriteOutcomes(NamedTuple):
 
 
 def count_write_outcomes(trial: Trial, writes: Iterable[Operation]) -> WriteOutcomes:
-    """What became of these writes of a trial."""
+    """Count the outcomes of these writes in a trial."""
     own = list(writes)
     seen = {value.text for state in trial.final for value in state.values}
     seen |= {text for operation in trial.operations for text in operation.shown or ()}
@@ -75,7 +75,7 @@ def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
 def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Measure how many writes with an unknown outcome were stored.
 
-    If only replies are lost, all of them are predicted to be.
+    If only replies are lost, all of them are predicted to be stored.
     """
     fates = {trial.name: count_write_outcomes(trial, _writes(trial)) for trial in trials}
     for name, of in fates.items():

@@ -1,4 +1,4 @@
-"""E5: two nodes do not hear each other, and all others hear both."""
+"""E5: two nodes cannot reach each other, but all other nodes can reach both."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack

@@ -1,4 +1,4 @@
-"""E18: how stale a read may be can be computed from the delays of the network."""
+"""E18: the staleness of reads can be predicted from the network's delays."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -50,12 +50,13 @@ JITTER_MS: Final = 5
 
 APART_MAX: Final = 2.0
 ERROR_MAX: Final = 0.8
-"""The largest standard error, in percentage points, of a measurement that is still judged."""
+"""The largest standard error, in percentage points, of a measurement that is still checked."""
 
 OUTSIDE_MS_MAX: Final = 8.0
 """The limit on the round trip between client and coordinator. The model assumes half for each way,
-and the share of fresh reads rises half a percentage point per millisecond. So a longer round trip,
-as on a busy machine, makes the prediction too inexact."""
+and the share of fresh reads rises half a percentage point per millisecond. A longer round trip, as
+on a busy machine, therefore makes the prediction too imprecise.
+"""
 
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""

@@ -46,7 +46,7 @@ DELAYED_S: Final = 6.5
 
 NEAR_MS: Final = (20, 20)
 FAR_MS: Final = (180, 20)
-"""Latency of requests between nodes, and jitter."""
+"""The latency and jitter of requests between nodes."""
 
 
 DECIDED: Final = Rule("linearizability was decided for each key", "key")
@@ -56,7 +56,7 @@ FOUND: Final = Rule("a history that is not linearizable was found", "key")
 class RacedKeys(NamedTuple):
     """One mode's keys that were used during the delays, and the linearizability result of each.
 
-    `stale` has the indexes of the stale reads.
+    `stale` contains the indexes of the stale reads.
     """
 
     mode: ConsistencyMode
@@ -225,7 +225,7 @@ def _drawn(
 
 
 def _why(proof: Sequence[Operation]) -> str:
-    """Explains the proof: the write was either acknowledged or still under way."""
+    """Explain the proof: the write was either acknowledged or still in flight."""
     write = max((op for op in proof if op.is_write), key=attrgetter("invoked_s"), default=None)
     reads = [op for op in proof if not op.is_write]
     if write is None or not reads:

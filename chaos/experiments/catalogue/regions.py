@@ -143,7 +143,7 @@ async def _lose_us(stage: TrialContext) -> None:
 def _only(trial: Trial, workload: str) -> Trial:
     """The trial with only one workload's writes, without their replies, and its final reads.
 
-    Other replies are left out, because they may rightly be stale across regions.
+    Other replies are left out, because they may legitimately be stale across regions.
     """
     own = (one for one in trial.operations if one.workload == workload and one.is_write)
     writes = tuple(replace(one, shown=None) for one in own)

@@ -1,4 +1,4 @@
-"""E17: a lost machine is removed while another node is away, which then comes back."""
+"""E17: a lost machine is removed while another node is down, and that node then returns."""
 
 import asyncio
 import json
@@ -112,7 +112,7 @@ async def _watch(stage: TrialContext, gone: str) -> None:
 
 
 def _revivals(log: Path, member: str) -> int:
-    """How often a node has logged another state of a member after `removed`."""
+    """How often a node has logged a different state for a member after `removed`."""
     states = []
     for line in log.read_text(errors="replace").splitlines():
         with suppress(ValueError):

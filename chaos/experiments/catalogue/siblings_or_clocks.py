@@ -20,7 +20,7 @@ from chaos.workloads.set_add import SetAdd
 CALM_S: Final = 3.0
 CUT_S: Final = 4.0
 RATE_HZ: Final = 25.0
-"""Additions a second to each set, by all five clients together."""
+"""Additions per second to each set, across all five clients."""
 
 LOST: Final = Rule("last write wins loses acknowledged additions", "set")
 
@@ -147,7 +147,7 @@ def _with(found: Found, conflicts: Conflicts) -> Found:
 
 
 def _lost(trial: Trial, found: Found) -> RuleOutcome:
-    """Check that last write wins lost additions with sloppy quorums. Strict ones need not lose."""
+    """Check that last-write-wins lost additions with sloppy quorums. Strict ones may lose none."""
     sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
     numbers = {f"{variant.quorum}, lost_percent": of.lost_percent for variant, of in sloppy.items()}
     holds, unknown = all(of.lost for of in sloppy.values()), _untried(trial, sloppy)

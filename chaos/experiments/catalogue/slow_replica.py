@@ -33,7 +33,7 @@ ALL: Final = ConsistencyMode(r=3, w=3, sloppy=False)
 LATENCY_MS: Final = 200
 JITTER_MS: Final = 100
 LEAST_MS: Final = LATENCY_MS - JITTER_MS
-"""The slow node's shortest delay. A request that is answered sooner has not waited for it."""
+"""The slow node's shortest delay. A request that completes sooner has not waited for it."""
 
 ADDED_MS_MAX: Final = LEAST_MS
 """The most that the slow node may add to the median of requests that need not wait for it.
@@ -47,7 +47,7 @@ SLOW_S: Final = 9.0
 TOLERANCE_MS: Final = 80.0
 
 HINTED_SHARE_MAX: Final = 0.02
-"""The share of writes that may leave a hint, since a replica misses a deadline now and then."""
+"""The share of writes that may leave a hint, since a replica misses a deadline occasionally."""
 
 WAITS: Final = Rule(
     "a request for all three primaries waits for the slow one", "answer", needs_cases=True

@@ -52,7 +52,7 @@ RECOVERS: Final = Rule("the space is free again without an operator")
 
 @conclude_each_trial
 def check_free_space(trial: Trial) -> Iterator[Finding]:
-    """Check that no large write was refused for space, and that the space was freed afterwards."""
+    """Check that no large write ran out of space, and that the space was freed afterwards."""
     figures = trial.head.figures
     refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
     unknown = "nothing was written" if refused is None else ""
@@ -144,12 +144,12 @@ class SmallDisks(Experiment):
 
 
 class _Writer:
-    """Writes new keys through some nodes of one cluster. It counts, but does not record, them.
+    """Writes new keys through some of a cluster's nodes. The writes are counted but not recorded.
 
     Attributes:
         stored: the writes that were acknowledged.
-        failed: the others.
-        refused: those of them that were refused for space.
+        failed: the writes that failed.
+        refused: the failed writes that were rejected for lack of space.
     """
 
     def __init__(self, stage: TrialContext, nodes: Sequence[str]) -> None:
@@ -191,7 +191,7 @@ class _Writer:
         await asyncio.gather(*(in_turn() for _ in range(WRITERS)))
 
     async def fill(self) -> None:
-        """Write small keys until one is refused for space."""
+        """Write small keys until one is rejected for lack of space."""
 
         async def in_turn(refused_max: int) -> None:
             for _ in range(DISK_BYTES // 100 // FILLERS):  # more keys cannot fit
@@ -205,7 +205,8 @@ class _Writer:
 async def _repair(stage: TrialContext) -> None:
     """Wait until the replicas are equal on disk.
 
-    Equal hash trees are not enough: a tree also includes a repair that is about to fail for space.
+    Equal hash trees are not enough: a tree also includes a repair that is about to fail for lack of
+    space.
     """
 
     async def is_stored() -> bool:

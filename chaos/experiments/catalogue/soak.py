@@ -1,4 +1,4 @@
-"""E27: random load and faults, drawn from a seed, for any duration."""
+"""E27: random load and faults, generated from a seed, for any duration."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -33,7 +33,7 @@ from dynamo.core.reports.wording import pluralize
 CALM_S: Final = 3.0
 AFTER_S: Final = 6.0
 WELL_S: Final = 2.0
-"""In the last this many seconds of the load, requests must be answered again."""
+"""Requests must succeed again during this final period of the load."""
 
 WELL_PERCENT: Final = 95.0
 RECOVERED: Final = Rule(
@@ -58,7 +58,7 @@ _FOUND: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 def check_recovery(trial: Trial) -> RuleOutcome:
-    """Check that requests are answered again, some seconds after the last fault."""
+    """Check that requests succeed again a few seconds after the last fault."""
     quiet_s = trial.head.event_time_s("quiet") or 0.0
     since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.event_time_s("healed") or 0.0)
     asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
@@ -217,7 +217,7 @@ class Soak(Experiment):
 
 
 def _announce(stage: TrialContext) -> None:
-    """Show and record the load and settings that were drawn."""
+    """Show and record the randomly chosen load and settings."""
     plan = stage.plan
     settings = ", ".join(f"{name} = {value}" for name, value in plan.node.items())
     flows = {_named(flow): flow.rate_hz for flow in plan.load}
@@ -233,7 +233,7 @@ def _named(flow: LoadSpec) -> str:
 async def _date(stage: TrialContext, node: str, dated: WriteOnce) -> None:
     """Have a node write values that are never replaced, so that their timestamps stay.
 
-    These show in the end that the node's clock was wrong.
+    The timestamps later prove that the node's clock was wrong.
     """
     here = [
         key

@@ -1,7 +1,8 @@
-"""What a soak does, drawn from a seed: modes, workloads, settings, and what breaks when. Pure.
+"""Generates a soak test's modes, workloads, settings and fault schedule from a seed. Pure.
 
-Swarm testing (Groce et al., 2012; TigerBeetle's VOPR): each round first draws a subset of the
-options, and then uses only these. That reaches states which a mix of everything never does.
+This is swarm testing (Groce et al., 2012; TigerBeetle's VOPR): each round first chooses a random
+subset of the options, and then uses only that subset. This reaches states that a mix of all options
+never does.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -46,7 +47,7 @@ class _Work(NamedTuple):
 
     Attributes:
         weight: its share of the load; lower if it sends requests in pairs, or its values grow.
-        keys: the least and the most keys that it may use.
+        keys: the minimum and maximum number of keys.
     """
 
     workload: Callable[..., Workload]
@@ -109,7 +110,7 @@ _DOWNS: Final = (
 )
 
 SPARE: Final = "n6"
-"""The node that joins or leaves. No client asks it."""
+"""The node that joins or leaves. No client sends requests to it."""
 
 _CHANGES: Final = (
     MembershipChange(through="n1", join=(SPARE,), is_first=True),
@@ -119,7 +120,7 @@ _ONCE_RATE_HZ: Final = 3.0
 
 _GAP_S: Final = (0.5, 3.0)
 _RATE_HZ: Final = (60.0, 140.0)
-_PLAIN_RATE_HZ_MIN: Final = 40.0  # the least rate of `WORKLOADS`, whatever `FEATURES` add
+_PLAIN_RATE_HZ_MIN: Final = 40.0  # minimum rate of `WORKLOADS`, regardless of `FEATURES`
 _IDLE_S: Final = 1.5
 _RECOVERY_S: Final = 4.0  # a node that was down needs some time to start, and to catch up
 
@@ -131,7 +132,7 @@ class SoakRound:
     """The load, settings and faults of one cluster.
 
     Attributes:
-        lasts_s: how long faults are drawn for.
+        lasts_s: the length of the period in which faults are scheduled.
         load: what the clients request.
         node: settings of every node.
         faults: the faults, sorted by their start.
@@ -189,7 +190,7 @@ def _round(
         features = [name for name in features if name not in _NEED_RIGHT_CLOCKS]
     return SoakRound(
         lasts_s=lasts_s,
-        # With a wipe, use W >= 2: a write with W=1 may rightly be lost with its only disk.
+        # With a wipe, use W >= 2: a write with W=1 may legitimately be lost with its only disk.
         load=_load(rng, lasts_s, features, w_min=2 if "wipe" in downs else 1),
         change=change,
         node=_settings(rng),
@@ -205,13 +206,13 @@ def _some(rng: Random, options: Sequence[_T], *, fewest: int) -> list[_T]:
     return [option for place, option in enumerate(options) if place in chosen]
 
 
-# ---- what is asked
+# ---- load
 
 
 def _load(
     rng: Random, lasts_s: float, features: Sequence[str], *, w_min: int
 ) -> tuple[LoadSpec, ...]:
-    """Draw the load: a sloppy mode (for siblings), a strict one (for refusals), and maybe more."""
+    """Generate load in a sloppy mode (for siblings), a strict one (for errors) and maybe more."""
     modes = [
         _mode(rng, Conflicts.SIBLINGS, w_min, sloppy=True),
         _mode(rng, Conflicts.SIBLINGS, 2, sloppy=False),
@@ -274,7 +275,7 @@ def _settings(rng: Random) -> dict[str, object]:
     }
 
 
-# ---- what breaks
+# ---- faults
 
 
 class _Slot(NamedTuple):
@@ -301,7 +302,7 @@ def _cuts(rng: Random, slot: _Slot, how: CutKind) -> Iterator[ScheduledFault]:
     def draw_cut(shape: str) -> Fault:
         return replace(CUT_SHAPES[shape](FaultTarget(rng, NODES)), how=how)
 
-    if slot.kind == "swizzle":  # pairs are parted one by one, and joined again in another order
+    if slot.kind == "swizzle":  # cut pairs one by one, then heal them in a different order
         pairs = rng.sample(list(combinations(NODES, 2)), rng.randint(3, 5))
         step_s, ends = slot.lasts_s / 3 / len(pairs), rng.sample(range(len(pairs)), len(pairs))
         for place, (pair, end) in enumerate(zip(pairs, ends, strict=True)):
@@ -360,9 +361,10 @@ def _downs(rng: Random, slot: _Slot) -> Iterator[ScheduledFault]:
 
 
 def _one_wipe(faults: Sequence[ScheduledFault]) -> Iterator[ScheduledFault]:
-    """Keeps the first loss of a disk, and turns later ones into kills.
+    """Keep the first disk loss, and turn later ones into kills.
 
-    A second lost disk could take the last copy of a write, unless the first was refilled by then.
+    A second disk loss could destroy the last copy of a write, unless the first disk had been
+    rebuilt by then.
     """
     has_wiped = False
     for each in faults:

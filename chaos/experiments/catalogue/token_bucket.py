@@ -33,7 +33,7 @@ SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill"
 
 @conclude_each_trial
 def check_calls_answered(trial: Trial) -> Iterator[Finding]:
-    """Check that each living node answers the script calls, and that a kill stops them briefly."""
+    """Check that each running node serves the script calls, and a kill only briefly stops them."""
     whole, known = fault_window(trial), steady_fault_window(trial)
     if whole is None or known is None:
         yield ANSWERED.judge(trial, unknown="no fault")
@@ -58,7 +58,7 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
 
 
 def check_scripts_linearizable(trial: Trial) -> RuleOutcome:
-    """Check that the script calls are linearizable, as the database promises for its updates."""
+    """Check that the script calls are linearizable, as the database guarantees for its updates."""
     return commands.check(trial, [REDIS.name])
 
 

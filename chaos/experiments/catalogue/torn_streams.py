@@ -222,7 +222,7 @@ def _table(failed: Sequence[Operation]) -> Table:
 
 
 def classify_error(operation: Operation) -> str:
-    """The kind of error: where the answer ended, or the message without names and numbers."""
+    """The kind of error: where the response was cut off, or the message minus names and numbers."""
     text = operation.error or ""
     for mark, kind in _KINDS_OF_ERROR.items():
         if mark in text:

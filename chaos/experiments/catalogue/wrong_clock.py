@@ -1,4 +1,4 @@
-"""E9: the clock of one node is wrong."""
+"""E9: one node's clock is wrong."""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -168,7 +168,7 @@ class _Shares(NamedTuple):
 
 
 def _dealt(stage: TrialContext, turns: ScriptedSetAdds) -> _Shares:
-    """Assign the keys so that the asked node is a primary and sets the timestamp itself."""
+    """Assign the keys so that the receiving node is a primary and sets the timestamp itself."""
     primaries = {p.key: p.primaries for p in stage.placements.values() if p.bucket == turns.bucket}
     slow = [key for key in turns.keys if WRONG in primaries[key]]
     near = [key for key in turns.keys if WRONG not in primaries[key] and RIGHT in primaries[key]]
@@ -178,7 +178,7 @@ def _dealt(stage: TrialContext, turns: ScriptedSetAdds) -> _Shares:
 async def _round(
     stage: TrialContext, saying: str, turns: Mapping[ScriptedSetAdds, Mapping[str, Sequence[str]]]
 ) -> None:
-    """Let clients write their keys, and wait for all answers."""
+    """Let clients write their keys, and wait for all responses."""
 
     async def is_over() -> bool:
         return all(each.is_round_over for each in turns)

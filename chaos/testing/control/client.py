@@ -131,9 +131,7 @@ class ControlClient:
         return pending
 
     def stop(self) -> None:
-        """Stop the nodes and wait for the process to exit. In a forked child, nothing is
-        stopped.
-        """
+        """Stop the nodes and wait for the process to exit. A forked child stops nothing."""
         try:
             if posix.getpid() == self._owner_pid:
                 with suppress(ClusterError):

@@ -189,9 +189,7 @@ class RunResult:
 
     @property
     def is_deterministic(self) -> bool:
-        """Whether the application ran on virtual time, so that the case fully determines the
-        run.
-        """
+        """Whether the application ran on virtual time, so that the case determines the run."""
         return bool(self.digest)
 
     @property

@@ -78,9 +78,7 @@ class RealPortServer:
         questions: Connection,
         lead: WallClockOffset,
     ) -> None:
-        """`orders` carries the test's calls; `questions` leads to a thread in the test's
-        process.
-        """
+        """`orders` carries the test's calls; `questions` goes to a thread in the test's process."""
         self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
         self._pid, self._orders, self._questions = application_pid, orders, questions
         self._lead = lead
@@ -197,9 +195,7 @@ class RealPortServer:
         return {descriptor for descriptor, _ in poller.poll(within_s * 1000)}
 
     def _take_input(self) -> bool:
-        """Process new connections, data and calls from the application. False if there were
-        none.
-        """
+        """Process the application's new connections, data and calls. False if there were none."""
         self._relays = [relay for relay in self._relays if not relay.is_closed]
         ready = self._poll(0)
         for listener in self._listeners:

@@ -106,9 +106,7 @@ class FaultInjector:
         return self._apply(self._cluster.wait_for_handoff)
 
     async def recover(self) -> None:
-        """End all faults, and wait until the hints are delivered and the replicas have
-        converged.
-        """
+        """End all faults, and wait for hinted handoff and for the replicas to converge."""
         self._cluster.faults.end_kinds()
         self._close_intervals()
         await self._cluster.recover()

@@ -18,9 +18,7 @@ _NANOSECONDS: Final = struct.Struct("q")
 
 
 class WallClockOffset:
-    """How far the nodes' wall clock is ahead of real time. Stored in memory shared between
-    forks.
-    """
+    """How far the nodes' wall clock is ahead of real time, in memory shared between forks."""
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, _NANOSECONDS.size)

@@ -27,9 +27,7 @@ virtual time costs CPU."""
 def draw_case(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], kinds: Collection[str]
 ) -> FaultCase:
-    """Generate up to three different faults aimed at the requests in `work`; fewer if it is
-    short.
-    """
+    """Generate up to three distinct faults for the requests in `work`; fewer if it is short."""
     rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
     faults: list[PlacedFault] = []

@@ -84,9 +84,7 @@ class RedisClient:
                 await pool.disconnect()
 
     async def master(self, *, anew: bool = False) -> str:
-        """The master according to the Sentinels, or the last known master if none of them
-        replies.
-        """
+        """The master according to the Sentinels, or the last known master if none replies."""
         if anew:
             self._doubt(self._master)
         if self._search is None:
@@ -104,9 +102,7 @@ class RedisClient:
             self._sentinels.append(self._sentinels.pop(0))
 
     async def ask(self, node: str, database: int, *words: Word, is_write: bool = False) -> object:
-        """Send a command and return its reply: a string, number, None or list. Raises
-        `CommandError`.
-        """
+        """Send a command. Returns a string, number, None or list, or raises `CommandError`."""
         needed = self._servers.replicas_min if is_write else 0
         commands = [words, ("WAIT", needed, _WAIT_MS)] if needed else [words]
         try:

@@ -3,7 +3,7 @@
 Every request whose reply counts towards a quorum carries the epoch of its sender's placement. The
 receiver compares that epoch with its own:
 
-    same epoch, or partition unchanged since     the receiver serves the request
+    equal, or the partition has not changed      the receiver serves the request
     the sender is behind                         the receiver rejects it; the sender fetches the
                                                  newer placement and retries
     the receiver is behind                       the receiver rejects it; the sender sends its

@@ -52,9 +52,7 @@ STATE_BYTES_MAX = 2**30
 """The largest state that is received in parts."""
 
 READS_MAX = 4
-"""The maximum attempts to read a large state in parts. Each change of the state restarts the
-read.
-"""
+"""How many attempts are made to read a large state in parts. Each change restarts the read."""
 
 _VERSION_BYTES = 8
 

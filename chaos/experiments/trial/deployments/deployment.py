@@ -103,9 +103,7 @@ class Deployment(ABC):
 
 
 class ProxiedDeployment(Deployment):
-    """A deployment of real processes, in which every connection to a server goes through a
-    proxy.
-    """
+    """A deployment of real processes, in which every connection to a server is proxied."""
 
     def __init__(
         self,
