@@ -14,12 +14,12 @@ first warmed up until its CPU per request stands still, since its compiler takes
     lone-put, lone-get      the same with one client
     warm, cold              48 clients with YCSB's workload A on all keys. The data files are in the
                             page cache when a run begins, or none of them is
-    calm, paused, killed    the warm load at a fixed rate on four nodes. The fifth is healthy,
+    calm, paused, killed    the warm load at a fixed rate on all nodes but one, which is healthy,
                             paused for the middle third of a run, or killed after the first third
     disk                    the data files, before and after each store's own full compaction
 
 The fixed-rate lines use five nodes, so that some requests arrive at a node that is not a replica of
-their key. The other lines use a separate cluster of three nodes.
+their key. The other lines use a separate cluster of three nodes. `--nodes` overrides both sizes.
 
 Our CPU time includes the checkpoint after a run. Cassandra's includes only the flushes and
 compactions that fall into the run. Percentiles are those of the answered requests.
@@ -33,6 +33,7 @@ import signal
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -65,7 +66,6 @@ _HOT_LINES = {  # whether they write, and their clients
     "lone-put": (True, 1),
     "lone-get": (False, 1),
 }
-_LINES_BY_CLUSTER_SIZE = {3: [line for line in TITLES if line not in FAULTS], 5: [*FAULTS]}
 _STILL_GAIN_MAX = 1.05
 
 
@@ -159,7 +159,8 @@ class Comparison:
             cpu = f", {run.cpu_us:.0f} µs" if run.cpu_us else ""
             tell(
                 f"round {number}, {line}, {store.name}: {len(run.outcome.latencies_s):,} requests,"
-                f" p99 {run.outcome.percentile_ms(99):.1f} ms{cpu}"
+                f" p99 {run.outcome.percentile_ms(99):.1f} ms,"
+                f" p99.9 {run.outcome.percentile_ms(99.9):.1f} ms{cpu}"
                 f" ({other.name} took {cores:.2f} cores)"
             )
         for so_far, run in zip(table.setdefault(TITLES[line], ([], [])), runs, strict=True):
@@ -200,6 +201,7 @@ def _parse_options():
     parser.add_argument("lines", nargs="*", default=[*TITLES], metavar="LINE")
     parser.add_argument("--directory", type=Path, help="keeps the loaded stores for later runs")
     parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
+    parser.add_argument("--nodes", type=int, choices=(3, 5), help="the cluster size for all lines")
     numbers = (
         parser.add_argument("--keys", type=int, default=1_000_000),
         parser.add_argument("--rounds", type=int, default=tables.P999_RUNS_MIN),
@@ -250,9 +252,12 @@ def main():
     )
     kept = options.directory
     with nullcontext(kept) if kept else tempfile.TemporaryDirectory() as directory:
-        for nodes, candidates in _LINES_BY_CLUSTER_SIZE.items():
-            if lines := [line for line in candidates if line in options.lines]:
-                compare(Path(directory, f"{nodes}-nodes").resolve(), nodes, lines, options)
+        lines_by_size = defaultdict(list)
+        for line in TITLES:
+            if line in options.lines:
+                lines_by_size[options.nodes or (5 if line in FAULTS else 3)].append(line)
+        for nodes, lines in lines_by_size.items():
+            compare(Path(directory, f"{nodes}-nodes").resolve(), nodes, lines, options)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import argparse
 import asyncio
 import json
 import os
+import shlex
 import statistics
 import sys
 import tempfile
@@ -24,6 +25,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dynamo.local.cluster import LocalCluster
+from dynamo.local.node_process import COMMAND
 from tests.support.processes import free_base_port
 
 NICE = 5
@@ -70,7 +72,9 @@ async def measure(directory, asked):
     if asked.apart:
         *for_nodes, for_load = sorted(os.sched_getaffinity(0))
         os.sched_setaffinity(0, for_nodes)
-    async with LocalCluster(directory, nodes=3, base_port=free_base_port(3)) as cluster:
+    async with LocalCluster(
+        directory, nodes=3, base_port=free_base_port(3), command=asked.node_command
+    ) as cluster:
         if asked.apart:
             os.sched_setaffinity(0, [for_load])
         elif not asked.equal:
@@ -101,6 +105,7 @@ async def measure(directory, asked):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--times", type=float, default=3.0)
+    parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--duration-s", type=float, default=8.0)
     parser.add_argument("--connections", type=int, default=8000)
