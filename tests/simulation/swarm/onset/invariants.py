@@ -10,6 +10,8 @@ DEADLINE_S, CONSENSUS_DEADLINE_S = 0.3, 0.5
 MAJORITY = 2
 CALM_HINTS_PER_WRITE_MAX = 0.05
 CLOCK_RESOLUTION_MS = 2
+UNPROBED_FORWARDING_S = 0.005
+"""As the manual states, a write forwarded this soon after a failure counts as in flight."""
 
 
 class Invariants:
@@ -58,7 +60,8 @@ class Invariants:
         if workload.needs_majority and len(responsive) < MAJORITY:
             return "no majority"
         is_forwarded = request.node not in history.primaries or workload.has_one_coordinator
-        if request.verb != "get" and request.began_s <= fault.began_s and is_forwarded:
+        is_in_flight = request.began_s <= fault.began_s + UNPROBED_FORWARDING_S
+        if request.verb != "get" and is_in_flight and is_forwarded:
             return "write in flight"
         if responsive or not (request.verb == "get" or request.is_blind_delete):
             return None
