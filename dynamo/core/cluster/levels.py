@@ -41,13 +41,13 @@ class ReleaseInfo(NamedTuple):
 
 
 class UpgradeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Whether the feature level of a cluster can be raised.
+    """Whether the cluster's feature level can be raised.
 
     Attributes:
-        level: the cluster's current feature level.
-        level_max: the highest level that the asked node knows.
-        obstacles: the nodes that are down or too old for `level_max`, each with its reason.
-        warnings: what the new level changes for existing buckets.
+        level: The cluster's current feature level.
+        level_max: The highest feature level that the responding node supports.
+        obstacles: The nodes that are down or too old for `level_max`, each with the reason.
+        warnings: How the new feature level affects existing buckets.
     """
 
     level: int

@@ -13,15 +13,15 @@ from dynamo.errors import CodecError, ConfigError
 
 
 class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
-    """One epoch of the placement.
+    """The assignment of ring partitions to nodes in one placement epoch.
 
     Attributes:
-        node: the node that answered.
-        epoch: the number of the placement.
-        replicas: for each partition the nodes that serve it. A bucket with fewer replicas uses the
-            first ones, so the very first is a primary in every bucket.
-        moving: the number of partitions that are being copied to other nodes.
-        members: `host:port` for clients, of each member that was not removed.
+        node: The responding node.
+        epoch: The placement's version number.
+        replicas: The nodes that serve each partition. A bucket with fewer replicas uses the start
+            of each list, so the first node is a primary for every bucket.
+        moving: The number of partitions that are being transferred to other nodes.
+        members: The client address (`host:port`) of each member, excluding removed members.
     """
 
     node: str

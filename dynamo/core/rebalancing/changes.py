@@ -27,18 +27,18 @@ from dynamo.errors import BadRequest
 
 
 class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The changes to plan. An empty request rebalances the partitions among the members.
+    """The membership changes to plan. An empty request rebalances the existing members.
 
     Attributes:
-        join: waiting nodes to admit as members.
-        leave: members that hand over their data, and then stop.
-        replace: by member, the node that takes over its partitions. The member leaves if it
-            answers, and is dead otherwise.
-        dead: members that will not return.
-        weight: new shares of the load, relative to others; 0 makes a gateway.
-        zone: new zones, each for all nodes of that node's machine.
-        accept_loss: confirms a loss of data: the number of partitions in which keys have all their
-            replicas on dead members.
+        join: The waiting nodes to admit as members.
+        leave: The members that should hand off their data and then stop.
+        replace: Maps each member to the node that takes over its partitions. The replaced member
+            leaves if it is reachable, and is otherwise declared dead.
+        dead: The members that are permanently lost.
+        weight: New relative weights, by node. A node with weight 0 becomes a gateway.
+        zone: New zones, by node. A change applies to all nodes on the same machine.
+        accept_loss: Confirms data loss. It must be the number of partitions that contain keys whose
+            replicas are all on dead members.
     """
 
     join: Sequence[NodeId] = ()
@@ -51,7 +51,11 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 
 
 class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The request to carry out a previewed membership change. `plan` is the plan's id."""
+    """A request to apply a previewed membership change.
+
+    Attributes:
+        plan: The plan's ID.
+    """
 
     plan: str
 

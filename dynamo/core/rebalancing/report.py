@@ -36,10 +36,17 @@ _STATES: Final[Mapping[PlacementRole, State]] = {
 
 
 class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
-    """A member's share of the data, now and after the move. Sizes it did not report are null.
+    """A member's share of the data, before and after a rebalance.
 
-    `last_copies` counts the partitions in which some keys are lost if this member is removed.
-    `refills` says that it lost its disk, and may not have all its data back.
+    Attributes:
+        copies_now: The number of partition replicas that the member currently serves.
+        copies_then: The number of partition replicas that it will serve after the rebalance.
+        bytes_now: The current size of its data, or null if it did not respond.
+        bytes_then: The estimated size of its data after the rebalance.
+        incoming_bytes: The estimated amount of data that it receives.
+        room_bytes: Its free space, or null if it did not respond.
+        last_copies: The number of partitions that would lose keys if this member were removed.
+        refills: Whether the member lost its disk and may not have finished rebuilding.
     """
 
     node: NodeId
@@ -58,9 +65,12 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Move(msgspec.Struct, frozen=True, kw_only=True):
-    """A moving partition: who loses it, who gains it, and which fraction of new replicas is done.
+    """A partition transfer from the nodes in `from` to the nodes in `to`.
 
-    If it is `queued`, its copying waits until other partitions, or its chunks, are copied.
+    Attributes:
+        done: The fraction of the partition's target replicas that are complete.
+        queued: Whether the transfer is waiting for other partitions, or for its own chunks, to be
+            copied first.
     """
 
     partition: int
@@ -71,10 +81,11 @@ class Move(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MoveBlocker(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that blocks a move, and why.
+    """A node that is blocking a rebalance, and the reason.
 
-    `partitions` counts those whose copying waits for it. It is 0 if the node blocks something else,
-    such as its own admission.
+    Attributes:
+        partitions: The number of partition transfers that are waiting for the node. It is 0 if the
+            node blocks something else, such as its own admission.
     """
 
     node: NodeId
@@ -83,19 +94,29 @@ class MoveBlocker(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Majority(msgspec.Struct, frozen=True, kw_only=True):
-    """How many voters are needed to decide the next placement, and how many can be reached."""
+    """The voting members that decide the next placement.
+
+    Attributes:
+        needed: The number of voters required.
+        reached: The number of voters that are reachable.
+    """
 
     needed: int
     reached: int
 
 
 class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The progress of the current move, counted in *copies*: replicas of single partitions.
+    """The progress of the current rebalance. A *copy* is one replica of one partition.
 
-    `copies_moving` are still to be made, and `copies_done` are finished. `waiting` are nodes that
-    are not admitted yet. `zones_shared` are partitions with two replicas in one zone although
-    another zone has none. `resize_due` says that the placement has yet to follow a changed `n_val`
-    or a new bucket type. `notes` are as in the preview of a plan.
+    Attributes:
+        copies_moving: The number of copies that have yet to be transferred.
+        copies_done: The number of copies that have been transferred.
+        waiting: The nodes that have not been admitted yet.
+        waits: The nodes that are blocking the rebalance.
+        zones_shared: The partitions that have two replicas in one zone and none in another.
+        resize_due: Whether the placement has yet to be adjusted for a changed `n_val` or a new
+            bucket type.
+        notes: Warnings that the new nodes take load from only some zones or machines.
     """
 
     epoch: int
@@ -121,11 +142,15 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
-    """The expected effect of a planned membership change: the data to move, and the duration.
+    """The expected data transfer and duration of a planned membership change.
 
-    `risks` says in sentences what is less safe, or what the plan waits for. `notes` warns if the
-    new nodes take load from only some zones or machines. If `is_pace_measured`,
-    `assumed_bytes_per_s` is the copy rate in earlier moves of this cluster.
+    Attributes:
+        plan: The plan's ID, which is required to commit the plan.
+        assumed_bytes_per_s: The transfer rate per node on which `duration_s` is based.
+        risks: Descriptions of how the plan reduces safety, and of anything that it must wait for.
+        notes: Warnings that the new nodes take load from only some zones or machines.
+        is_pace_measured: Whether `assumed_bytes_per_s` was measured during this cluster's earlier
+            rebalances.
     """
 
     plan: str

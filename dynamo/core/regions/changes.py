@@ -36,12 +36,12 @@ _POLICIES: Final = {
 
 
 class CardRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Asks for this region's card (its connection details), and names the region if it is unnamed.
+    """A request for this region's card (connection details). It also names an unnamed region.
 
     Attributes:
-        name: the name of the region.
-        addresses: the addresses to put on the card, if other regions cannot dial the ones that the
-            nodes advertise.
+        name: The region's name.
+        addresses: The addresses to list on the card, if other regions cannot connect to the nodes'
+            advertised addresses.
     """
 
     name: Name
@@ -49,14 +49,14 @@ class CardRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class RegionStateChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Pauses, resumes or removes another region."""
+    """A request to pause, resume or remove the link to another region."""
 
     region: Name
     state: Literal["linked", "paused", "removed"]
 
 
 class WaitRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Waits until another region has all writes that were acknowledged here."""
+    """A request to wait until another region has all writes acknowledged in this region."""
 
     region: Name
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
@@ -65,16 +65,18 @@ class WaitRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 class ShareRequest(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
-    """Shares a bucket type, or one of its buckets.
+    """A request to replicate a bucket type or a single bucket between regions.
 
     Attributes:
-        bucket_type: its name; "default" for buckets without a type.
-        bucket: empty for all buckets of the type.
-        among: the names of its regions, with this one; empty to end the share.
-        claims: the region that decides conditional writes, or "each"; "" if none may.
-        deletes: whether a delete in this region wins against concurrent updates of what it deletes.
-            If left out, an existing share keeps its setting, and a new one has "lose".
-        even_if_paused: take over conditional writes although a paused region may still decide them.
+        bucket_type: The bucket type's name, or "default" for untyped buckets.
+        bucket: The bucket's name, or empty for all buckets of the type.
+        among: The participating regions, including this one. An empty list stops replication.
+        claims: The region that decides conditional writes, "each" if every region decides its own,
+            or "" if no region may decide them.
+        deletes: Whether a delete in this region wins against concurrent updates to the deleted
+            data. If omitted, an existing setting is kept, and the default is "lose".
+        even_if_paused: Take over conditional writes even if a paused region may still be deciding
+            them.
     """
 
     bucket_type: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]

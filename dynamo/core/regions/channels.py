@@ -26,11 +26,11 @@ _KNOWN_MAX: Final = 256  # the most prefixes ever shared; unshared ones keep the
 
 
 class ChannelSharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Shares the pub/sub channels whose names begin with a prefix.
+    """A request to share the pub/sub channels whose names start with a prefix.
 
     Attributes:
-        prefix: the prefix of the channel names. It is not a pattern.
-        among: the names of the regions, with this one; empty to end the share.
+        prefix: The literal prefix of the channel names. Patterns are not supported.
+        among: The participating regions, including this one. An empty list stops the sharing.
     """
 
     prefix: Annotated[str, msgspec.Meta(min_length=1, max_length=100)]

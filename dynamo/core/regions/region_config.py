@@ -41,22 +41,26 @@ _Identity = Annotated[RegionId, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
 _Address = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,255}:[0-9]{1,5}\Z")]
 
 State = Literal["linked", "paused", "removed"]
+"""The state of the link to another region."""
 Deletes = Literal["lose", "win"]
+"""Whether a delete loses or wins against a concurrent update in another region."""
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 
 class Card(msgspec.Struct, frozen=True, kw_only=True):
-    """What another region must know to link with this one. It holds no secret.
+    """The details that another region needs to link with this one. A card contains no secrets.
 
     Attributes:
-        name: the name of the region.
-        identity: the region's random id, which is never reused.
-        cluster: the name of its cluster, which the certificates of its nodes have.
-        partitions: the number of partitions of the region's cluster.
-        addresses: the `host:port` of some of its nodes. Any of them serves for the whole region.
-        authority: in PEM, the issuers of its nodes' certificates; "" without TLS.
+        name: The region's name.
+        identity: The region's random ID, which is never reused.
+        cluster: The cluster name, as it appears in the nodes' certificates.
+        partitions: The number of ring partitions in the region's cluster.
+        addresses: The `host:port` addresses of some of the region's nodes. Any one of them is
+            sufficient to reach the region.
+        authority: The CA certificates that issued the nodes' certificates, in PEM format, or ""
+            without TLS.
     """
 
     name: Name

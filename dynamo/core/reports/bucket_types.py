@@ -9,10 +9,10 @@ from dynamo.core.ids import NodeId
 
 
 class ListedType(Struct, frozen=True, kw_only=True):
-    """A bucket type.
+    """A bucket type's name and activation state.
 
     Attributes:
-        active: whether the bucket type can be used.
+        active: Whether the bucket type is active and can be used.
     """
 
     name: str
@@ -20,19 +20,19 @@ class ListedType(Struct, frozen=True, kw_only=True):
 
 
 class TypeList(Struct, frozen=True, kw_only=True):
-    """All bucket types, the default one first."""
+    """All bucket types, starting with the default type."""
 
     types: list[ListedType]
 
 
 class TypeStatus(Struct, frozen=True, kw_only=True):
-    """State and properties of a bucket type.
+    """The status and properties of a bucket type.
 
     Attributes:
-        active: whether the bucket type can be used.
-        created: it was created by a request, not by the settings.
-        unaware: nodes that have not confirmed that they know it, and why.
-        props: all its properties.
+        active: Whether the bucket type is active and can be used.
+        created: Whether the type was created by a request, rather than defined in the settings.
+        unaware: The nodes that have not acknowledged the type, each with the reason.
+        props: All properties of the type.
     """
 
     name: str
@@ -43,10 +43,10 @@ class TypeStatus(Struct, frozen=True, kw_only=True):
 
 
 class TypeActivated(Struct, frozen=True, kw_only=True):
-    """A bucket type that is active now.
+    """The result of activating a bucket type.
 
     Attributes:
-        was_active: whether the bucket type was already active before this request.
+        was_active: Whether the bucket type was already active before this request.
     """
 
     name: str

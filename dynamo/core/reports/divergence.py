@@ -9,11 +9,11 @@ from dynamo.core.reports.fields import Digest, KeyName, Whole
 
 
 class ComparedPartition(Struct, frozen=True, kw_only=True):
-    """The comparison of one partition's replicas, for keys with `n_val` replicas.
+    """The result of comparing one partition's replicas, for keys with `n_val` replicas.
 
     Attributes:
-        silent: primaries that did not answer, or cannot compare now.
-        equal: whether the primaries that are not `silent` have equal data.
+        silent: The primaries that did not respond, or are currently unable to compare their data.
+        equal: Whether all other primaries have identical data.
     """
 
     partition: Whole
@@ -24,11 +24,11 @@ class ComparedPartition(Struct, frozen=True, kw_only=True):
 
 
 class DivergentKey(KeyName, frozen=True):
-    """A key whose replicas differed in two comparisons, a moment apart.
+    """A key whose replicas differed in two consecutive comparisons.
 
     Attributes:
-        digests: the digest of each answering primary's copy, null if it holds none. Equal digests
-            mean equal copies.
+        digests: The digest of each responding primary's replica, or null if the primary does not
+            have the key. Replicas with equal digests are identical.
     """
 
     partition: Whole
@@ -36,12 +36,12 @@ class DivergentKey(KeyName, frozen=True):
 
 
 class Divergence(Struct, frozen=True, kw_only=True):
-    """The comparison of all partitions, and the keys that differ.
+    """The result of comparing the replicas of all partitions, including the keys that differ.
 
     Attributes:
-        node: the asked node.
-        equal: all replicas were compared and are equal.
-        keys_left_out: `keys` is incomplete, so further keys may differ.
+        node: The responding node.
+        equal: Whether all replicas were compared and found to be identical.
+        keys_left_out: Whether `keys` is incomplete, in which case more keys may differ.
     """
 
     node: NodeId
@@ -52,11 +52,12 @@ class Divergence(Struct, frozen=True, kw_only=True):
 
 
 class ComparisonCounts(Struct, frozen=True, kw_only=True):
-    """How many partitions have equal replicas.
+    """The number of partitions with each comparison result.
 
     Attributes:
-        at_ms: when they were compared.
-        incomplete: partitions without a difference, of which not all replicas were compared.
+        at_ms: The time of the comparison.
+        incomplete: The number of partitions in which no difference was found, but some replicas
+            could not be compared.
     """
 
     at_ms: int

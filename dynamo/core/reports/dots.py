@@ -18,14 +18,16 @@ _CHECKSUM_TESTS_MAX: Final = 20_000
 
 
 class NamedDot(Struct, frozen=True, kw_only=True):
-    """One write, or one entry of a vector clock: an actor and its counter.
+    """An actor and a counter, which identify a write or form one entry of a vector clock.
 
     Attributes:
-        name: the actor's name, unique in its clock: `n1`; `n1#6ac1` if n1 has several actors in it;
-            `west#6ac1` for an actor of the region west; `#6ac1` if its origin is unknown.
-        node: the member that the actor belongs to, if that is known.
-        actor: in hex. A node takes a new one at each start, and for a key that it has no copy of.
-        counter: rises with each write of the actor, and may skip numbers.
+        name: The actor's name, which is unique within the clock. Examples are `n1`, `n1#6ac1` if n1
+            has several actors in the clock, `west#6ac1` for an actor in the region west, and
+            `#6ac1` if the origin is unknown.
+        node: The member that owns the actor, if known.
+        actor: The actor's ID in hexadecimal. A node uses a new ID each time it starts, and when it
+            writes a key of which it has no replica.
+        counter: A number that increases with each of the actor's writes, possibly with gaps.
     """
 
     name: str

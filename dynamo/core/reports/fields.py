@@ -23,7 +23,7 @@ Name = tuple[str, str, str]
 
 
 class KeyName(Struct, frozen=True):
-    """A key's full name as text. Bytes that are not UTF-8 appear as lone surrogates."""
+    """A key's full name. Bytes that are not valid UTF-8 appear as lone surrogates."""
 
     bucket_type: str
     bucket: str

@@ -31,11 +31,11 @@ _KINDS: Final = {
 
 
 class PeerStatusReport(Struct, frozen=True, kw_only=True):
-    """Whether the asked node sees a member as up. This comes from heartbeats, and is not gossiped.
+    """A member's status as seen by the responding node. It is based on heartbeats, not gossip.
 
     Attributes:
-        since_ms: since when the asked node has had this opinion; null in its own entry, and before
-            its first check of the member.
+        since_ms: The time of the last status change. It is null for the responding node itself, and
+            for a member that has not been checked yet.
     """
 
     node: NodeId
@@ -44,13 +44,14 @@ class PeerStatusReport(Struct, frozen=True, kw_only=True):
 
 
 class LearnedChange(Struct, kw_only=True):
-    """A change that gossip spreads.
+    """A change to cluster metadata that is spread by gossip.
 
     Attributes:
-        id: the same on all nodes. A node skips a change if it learns a later one of the same
-            subject first.
-        learned_at_ms: when the asked node learned it, by its wall clock.
-        learned_from: the peer that gossiped it; null if it was made here or came with a request.
+        id: The change's ID, which is the same on all nodes. A node skips a change if it has already
+            received a later change to the same subject.
+        learned_at_ms: The wall-clock time at which the responding node received the change.
+        learned_from: The peer that gossiped the change, or null if the change originated on this
+            node or arrived with a request.
     """
 
     id: Digest
@@ -60,13 +61,13 @@ class LearnedChange(Struct, kw_only=True):
 
 
 class GossipReport(Struct, frozen=True, kw_only=True):
-    """Which members the asked node sees as up, and the last changes it learned since its start.
+    """The responding node's view of its peers, and the latest changes received since startup.
 
     Attributes:
-        now_ms: its wall clock.
-        digest: a hash of all that it knows by gossip; equal on nodes that know the same.
-        members: all that are not removed, itself included.
-        changes: the oldest first.
+        now_ms: The node's current wall-clock time.
+        digest: A hash of the node's gossiped state. Nodes with the same state have the same digest.
+        members: All members, including the responding node but excluding removed members.
+        changes: The latest changes, oldest first.
     """
 
     node: NodeId

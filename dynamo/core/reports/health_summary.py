@@ -13,7 +13,7 @@ from dynamo.core.reports.node_health import ClusterHealthInput, LocalHealthRepor
 
 
 class Severity(enum.StrEnum):
-    """How urgent something is."""
+    """The severity of a finding."""
 
     BAD = "bad"
     WARN = "warn"
@@ -21,14 +21,15 @@ class Severity(enum.StrEnum):
 
 
 class Finding(Struct, frozen=True):
-    """One thing that an operator should know.
+    """A condition that an operator should know about.
 
     Attributes:
-        meaning: what it means, in a few words.
-        sentence: the observed facts, in one sentence.
-        can_wait: whether it can wait, and why.
-        presses: whether it is urgent, which is so if `can_wait` begins with "No". The critical
-            alert uses this field, so the alert and the text cannot disagree.
+        meaning: A short summary of the condition.
+        sentence: A one-sentence description of what was observed.
+        can_wait: Whether action can be postponed, and why.
+        to_do: The recommended action.
+        presses: Whether the finding is urgent, which is the case if `can_wait` starts with "No".
+            The critical alert uses this field, so the alert always agrees with the text.
     """
 
     tone: Severity

@@ -41,14 +41,15 @@ class NodeHiddenWrites(Struct, frozen=True, kw_only=True):
 
 
 class BucketHiddenWrites(Struct, frozen=True, kw_only=True):
-    """The concurrent writes of one bucket that were stored, but lost to a newer one unseen.
+    """A bucket's concurrent writes that were stored, but hidden by a newer write.
 
-    In names, bytes that are not UTF-8 are lone surrogates.
+    In names, bytes that are not valid UTF-8 appear as lone surrogates.
 
     Attributes:
-        key: the key of the last one; null unless the caller may list the bucket's keys.
-        writes: how many the running nodes have counted.
-        last_at_ms: when the last one was counted.
+        key: The key of the most recent hidden write, or null if the caller is not permitted to list
+            the bucket's keys.
+        writes: The number of hidden writes counted by the running nodes.
+        last_at_ms: The time at which the most recent hidden write was counted.
     """
 
     bucket_type: str
@@ -59,13 +60,14 @@ class BucketHiddenWrites(Struct, frozen=True, kw_only=True):
 
 
 class HiddenWrites(Struct, frozen=True, kw_only=True):
-    """The concurrent writes that buckets without siblings have hidden.
+    """The concurrent writes that were hidden in buckets that do not keep siblings.
 
     Attributes:
-        buckets: those that hid one in the last 24 hours, the most writes first.
-        sentence: a sentence about the first few of these buckets; empty if there is none.
-        to_do: the remedies; empty if there is no bucket.
-        silent: nodes that did not answer, or whose release (before 0.6.0) does not count them.
+        buckets: The buckets with hidden writes in the last 24 hours, highest count first.
+        sentence: A summary of the first few buckets, or empty if there are none.
+        to_do: The recommended actions, or empty if no bucket is affected.
+        silent: The nodes that did not respond, or that run a release before 0.6.0, which does not
+            count hidden writes.
     """
 
     buckets: Sequence[BucketHiddenWrites] = ()

@@ -28,11 +28,13 @@ class NodeIntervalStats(Struct, frozen=True, array_like=True):
 
 
 class IntervalStats(Latencies, frozen=True, kw_only=True):
-    """One 30-second interval. Requests are summed over all nodes; latencies are the slowest node's.
+    """Statistics for one 30-second interval.
+
+    Requests are summed over all nodes, and latencies are those of the slowest node.
 
     Attributes:
-        at_ms: when it began.
-        failed: requests that failed or were refused.
+        at_ms: The start time of the interval.
+        failed: The number of requests that failed or were rejected.
     """
 
     at_ms: int
@@ -42,19 +44,19 @@ class IntervalStats(Latencies, frozen=True, kw_only=True):
 
 
 class Event(Struct, frozen=True):
-    """A change that the asked node noticed."""
+    """A change that the responding node observed."""
 
     at_ms: int
     text: str
 
 
 class History(Struct, frozen=True, kw_only=True):
-    """The last half hour. A node remembers only the time since its start.
+    """Statistics and events for the last 30 minutes. A node's history is lost when it restarts.
 
     Attributes:
-        steps: the 30-second intervals, oldest first; the last may be incomplete. Those that nobody
-            recorded are missing.
-        silent: nodes that did not answer; their requests are missing in all steps.
+        steps: The 30-second intervals, oldest first. The last interval may be incomplete, and
+            intervals that no node recorded are omitted.
+        silent: The nodes that did not respond. Their requests are not included in any interval.
     """
 
     until_ms: int

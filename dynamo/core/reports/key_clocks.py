@@ -14,16 +14,19 @@ from dynamo.core.versioning.siblings import Siblings
 
 
 class KeyClocks(Struct, frozen=True, kw_only=True):
-    """The result of a read, as the dotted version vector set that the replicas store.
+    """The result of a read, in the form that replicas store: a dotted version vector set.
 
     Attributes:
-        siblings: the values and tombstones that the result is made of, the oldest first. Those of a
+        siblings: The values and tombstones that make up the result, oldest first. The siblings of a
             data type are merged into one value.
-        hidden: the values that are stored too, but that reads do not show because a newer one wins.
-        clock: the writes seen, replaced ones included. A sibling has no clock of its own.
-        context: the clock as `X-Riak-Vclock`; null if the key was not found.
-        values: how many siblings a plain read returns; 0 if none of them is alive.
-        reached_primary: false if only stand-ins answered.
+        hidden: The values that are still stored, but that reads do not return because a newer value
+            wins.
+        clock: The vector clock, which also covers overwritten values. Siblings do not have
+            individual clocks.
+        context: The clock in `X-Riak-Vclock` format, or null if the key was not found.
+        values: The number of siblings that a normal read returns, or 0 if all are deleted or
+            expired.
+        reached_primary: False if only stand-ins responded.
     """
 
     siblings: Sequence[Sibling]

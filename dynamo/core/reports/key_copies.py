@@ -48,19 +48,22 @@ _TYPE_CHARS_MAX: Final = 200
 
 
 class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"}):
-    """One value of a key.
+    """One of a key's values.
 
     Attributes:
-        deleted: whether this is a tombstone.
-        expires_in_ms: the time left; 0 if it has expired, null if it never does.
-        size_bytes: the size of the whole body.
-        is_whole: if not, this has only the beginning of the body, and no metadata.
-        links: bucket, key and tag of each.
-        datatype: the name of the data type, whose value is then the body; empty for a plain object.
-        stamp: orders the writes of an ordered Redis database, in hex. Only a key's highest stamp
-            counts.
-        members: the member count of a large collection, if the body shows only its first members.
-        named_dot: the write that made it.
+        deleted: Whether this is a tombstone.
+        expires_in_ms: The remaining TTL. It is 0 if the value has expired, and null if it never
+            expires.
+        size_bytes: The size of the complete body.
+        is_whole: False if the body is truncated and the metadata is omitted.
+        links: The bucket, key and tag of each link.
+        datatype: The name of the data type, or empty for a plain object. For a data type, the body
+            contains its value.
+        stamp: A hexadecimal stamp that orders writes in an ordered Redis database. Only the value
+            with a key's highest stamp is used.
+        members: The total number of members in a large collection, if the body contains only the
+            first ones.
+        named_dot: The write that created this value.
     """
 
     deleted: bool
@@ -117,18 +120,21 @@ class CopyExcerpt(Struct, frozen=True):
 
 
 class Copy(Struct, frozen=True, kw_only=True):
-    """What one node holds of a key, for itself or for another.
+    """One node's copy of a key, stored either for itself or on behalf of another node.
 
     Attributes:
-        role: a `newcomer` still copies the partition; a `former` replica has yet to hand it over.
-        asked: whether requests for the key go to this node now, as a primary or stand-in. If not,
-            the node only keeps what it got earlier.
-        standing: `newest` if no other copy adds anything to it; `unknown` without an answer.
-        version: a hash of the copy's clock, as in receipts; equal versions mean equal copies.
-        values: the number of siblings, without tombstones.
-        modified_at_ms: when the newest value or tombstone was written.
-        clock: the vector clock of the copy.
-        dots: the dots of its values and tombstones.
+        role: The node's role for this key. A `newcomer` is still receiving the partition, and a
+            `former` replica has not handed it off yet.
+        asked: Whether the node currently receives requests for the key, as a primary or a stand-in.
+            Otherwise, it only retains data that it received earlier.
+        standing: How up to date the copy is. It is `newest` if no other copy contains additional
+            writes, and `unknown` if the node did not respond.
+        version: A hash of the copy's clock, as in request traces. Copies with equal versions are
+            identical.
+        values: The number of siblings, excluding tombstones.
+        modified_at_ms: The time at which the newest value or tombstone was written.
+        clock: The copy's vector clock.
+        dots: The dots of the copy's values and tombstones.
     """
 
     node: NodeId
@@ -144,16 +150,17 @@ class Copy(Struct, frozen=True, kw_only=True):
 
 
 class KeyCopies(Struct, frozen=True, kw_only=True):
-    """All copies of a key, and their merge.
+    """All copies of a key, and the result of merging them.
 
     Attributes:
-        hash: the hash of the key, in hex; its first bits are the partition.
-        copies: the primaries in order, each followed by its stand-ins.
-        siblings: the siblings that remain when all copies are merged, the newest first.
-        allow_mult: whether reads return all siblings, or only the first.
-        context: the `X-Riak-Vclock` with which a write replaces all siblings; null if no copy was
-            found.
-        clock: the vector clock of the merge, which all siblings share.
+        hash: The key's hash in hexadecimal. Its leading bits determine the partition.
+        copies: The copy on each primary, in order, followed by the copies on that primary's
+            stand-ins.
+        siblings: The siblings that remain after merging all copies, newest first.
+        allow_mult: Whether reads return all siblings, rather than only the first.
+        context: The `X-Riak-Vclock` value that a write must send to replace all siblings, or null
+            if no copy was found.
+        clock: The merged vector clock, which all siblings share.
     """
 
     hash: str

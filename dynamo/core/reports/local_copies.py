@@ -14,13 +14,14 @@ from dynamo.core.reports.fields import Amount, Digest, Whole
 
 
 class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
-    """The hints that a node keeps for another.
+    """A summary of the hints that a node stores for one target node.
 
     Attributes:
-        hints: the number of hints.
-        oldest_age_s: the age of the oldest hint; null while that hint is being repaired.
-        reachable: whether the node that keeps the hints can reach their target.
-        removed: the target node was removed, so its hints go to the new replicas.
+        hints: The number of hints.
+        oldest_age_s: The age of the oldest hint, or null while that hint is being repaired.
+        reachable: Whether the target is reachable from the node that stores the hints.
+        removed: Whether the target was removed, in which case its hints are delivered to the new
+            replicas.
     """
 
     target: NodeId
@@ -32,18 +33,18 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
 
 
 class Hints(Struct, frozen=True, kw_only=True):
-    """The hints of one node."""
+    """The hints stored on one node."""
 
     node: NodeId
     hints: Sequence[KeptHints]
 
 
 class HandoffWaitResult(Struct, frozen=True, kw_only=True, rename={"targets": "for"}):
-    """The result of waiting for hinted handoff; `for` counts the remaining hints by target.
+    """The result of waiting for hinted handoff. `for` counts the remaining hints by target.
 
     Attributes:
-        waited_for: the number of hints that the node held when the wait began.
-        held: those of them that are still held.
+        waited_for: The number of hints that the node stored when the wait began.
+        held: The number of those hints that have not been delivered yet.
     """
 
     node: NodeId
@@ -53,14 +54,15 @@ class HandoffWaitResult(Struct, frozen=True, kw_only=True, rename={"targets": "f
 
 
 class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"}):
-    """A value of a key.
+    """One of a key's values, as stored on the responding node.
 
     Attributes:
-        dot: the write that made it: actor and counter.
-        named_dot: the same dot, with its node's name in place of the actor.
-        deleted: whether this is a tombstone.
-        modified_at_ms: when the value was written, by its coordinator's wall clock.
-        expires_in_ms: the time left; 0 if it has expired, null if it never does.
+        dot: The actor and counter of the write that created this value.
+        named_dot: The same dot, with the node's name instead of the actor ID.
+        deleted: Whether this is a tombstone.
+        modified_at_ms: The time of the write, according to the coordinator's wall clock.
+        expires_in_ms: The remaining TTL. It is 0 if the value has expired, and null if it never
+            expires.
     """
 
     dot: str
@@ -81,18 +83,18 @@ class _Copy(Struct, frozen=True, kw_only=True):
 
 
 class HeldHint(_Copy, frozen=True, kw_only=True, rename={"target": "for"}):
-    """A copy that is kept for another node."""
+    """A copy of a key that is stored on behalf of another node."""
 
     target: NodeId
 
 
 class LocalCopyReport(_Copy, frozen=True, kw_only=True):
-    """The asked node's own copy of a key, and its hints for it.
+    """The responding node's own copy of a key, and any hints that it stores for the key.
 
     Attributes:
-        held: whether it has a copy.
-        digest: a hash of the copy; equal digests mean equal copies.
-        clock: the vector clock of the copy, which all its values share.
+        held: Whether the node has a copy.
+        digest: A hash of the copy. Copies with equal digests are identical.
+        clock: The copy's vector clock, which all of its values share.
     """
 
     hints: Sequence[HeldHint]

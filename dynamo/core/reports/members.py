@@ -15,18 +15,20 @@ _STATES = {"enum": [state.name.lower() for state in MemberState]}
 
 
 class Member(Struct, frozen=True, kw_only=True):
-    """One member, as the asked node sees it.
+    """A cluster member, as seen by the responding node.
 
     Attributes:
-        incarnation: rises with each change of its record.
-        rpc: where its peers reach it.
-        http: where it serves HTTP.
-        zone: replicas of a key are spread over zones.
-        machine: the machine that the node shares with other nodes; empty if it shares none.
-        weight: its share of the data, relative to the weights of others.
-        tokens: the number of partitions whose first primary it is.
-        phi: how certain the asked node is that it is down (phi-accrual).
-        duplicate: where a second process runs under the same node_id.
+        incarnation: A number that increases whenever the member's record changes.
+        rpc: The address to which other nodes connect.
+        http: The member's HTTP address.
+        zone: The member's zone. A key's replicas are spread across zones.
+        machine: The machine that the member shares with other nodes, or empty if it does not share
+            one.
+        weight: The member's share of the data, relative to the other members' weights.
+        tokens: The number of partitions for which the member is the first primary.
+        phi: The phi accrual failure detector's suspicion level. The higher it is, the more likely
+            the member is down.
+        duplicate: The address of a second process that uses the same `node_id`, if any.
     """
 
     node: NodeId
@@ -44,11 +46,11 @@ class Member(Struct, frozen=True, kw_only=True):
 
 
 class MemberList(Struct, frozen=True, kw_only=True):
-    """The members of the cluster, also those that were removed.
+    """The members of the cluster, including removed members.
 
     Attributes:
-        node: the asked node.
-        level: the cluster's feature level; null if the node runs version 0.1.0.
+        node: The responding node.
+        level: The cluster's feature level, or null if the node runs version 0.1.0.
     """
 
     node: NodeId
@@ -63,11 +65,11 @@ class MemberList(Struct, frozen=True, kw_only=True):
 
 
 class NodeLoad(Struct, frozen=True, kw_only=True):
-    """How many partitions one node holds.
+    """The number of partitions assigned to a node.
 
     Attributes:
-        partitions: the number of partitions whose first primary is this node.
-        replicas: the number of partitions that have this node as a primary.
+        partitions: The number of partitions for which the node is the first primary.
+        replicas: The number of partitions for which the node is one of the primaries.
     """
 
     partitions: Whole
@@ -75,11 +77,11 @@ class NodeLoad(Struct, frozen=True, kw_only=True):
 
 
 class RingTable(Struct, frozen=True, kw_only=True):
-    """The owner of each partition.
+    """The owner of each ring partition.
 
     Attributes:
-        n_val: the number of replicas that `loads` is for.
-        owners: the first primary of each partition.
+        n_val: The replica count used to calculate `loads`.
+        owners: The first primary of each partition.
     """
 
     partitions: Whole
@@ -92,8 +94,8 @@ class PreferenceListNode(Struct, frozen=True, kw_only=True):
     """A node in a preference list.
 
     Attributes:
-        http: where it serves HTTP.
-        opinion: whether the asked node sees it as up, suspect or down.
+        http: The node's HTTP address.
+        opinion: The node's status, as seen by the responding node.
     """
 
     node: NodeId
@@ -102,14 +104,14 @@ class PreferenceListNode(Struct, frozen=True, kw_only=True):
 
 
 class KeyLocation(Struct, frozen=True, kw_only=True):
-    """Where a key lives.
+    """The partition and the nodes that store a key.
 
     Attributes:
-        primaries: the nodes that hold it, in order.
-        stand_ins: the nodes that replace unreachable primaries, in order.
-        coordinator: the node that now orders the key's commands; null if none does, and outside of
-            Redis databases.
-        term: that node's term, which rises with each new coordinator of the partition.
+        primaries: The key's primaries, in order.
+        stand_ins: The nodes that are standing in for unreachable primaries, in order.
+        coordinator: The node that currently orders the key's commands. It is null if there is no
+            such node, or the key is not in a Redis database.
+        term: The coordinator's term, which increases whenever the partition gets a new coordinator.
     """
 
     partition: Whole
@@ -121,12 +123,13 @@ class KeyLocation(Struct, frozen=True, kw_only=True):
 
 
 class CallerRights(Struct, frozen=True, kw_only=True):
-    """What the caller may do.
+    """The caller's permissions.
 
     Attributes:
-        authentication: `none` if whoever reaches the port may do everything but manage users.
-        may_read: whether the caller may read the keys of at least one bucket.
-        may_write: whether the caller may write the keys of at least one bucket.
+        authentication: The authentication scheme. With `none`, anyone who can connect is permitted
+            to do everything except manage users.
+        may_read: Whether the caller is permitted to read keys in at least one bucket.
+        may_write: Whether the caller is permitted to write keys in at least one bucket.
     """
 
     authentication: Literal["none", "basic"] = "none"

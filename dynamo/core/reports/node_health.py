@@ -28,10 +28,11 @@ A small store is exempt while more than a sixteenth of its space is free.
 
 
 class EventCounts(Struct, frozen=True, kw_only=True):
-    """What a node counted in some period, by the names of its metrics.
+    """A node's event counts over a period. The fields are named after the node's metrics.
 
     Attributes:
-        http_shed: requests refused for overload; they are not among the gets and puts.
+        http_shed: The number of requests rejected because of overload. These are not counted as
+            gets or puts.
     """
 
     node_gets: Whole = 0
@@ -65,7 +66,7 @@ class EventCounts(Struct, frozen=True, kw_only=True):
 
 
 class Latencies(Struct, frozen=True, kw_only=True):
-    """Request latency percentiles over the last 30 to 60 seconds; 0 without requests."""
+    """Request latency percentiles for the last 30 to 60 seconds, or 0 if there were no requests."""
 
     get_p50_ms: Amount = 0
     get_p99_ms: Amount = 0
@@ -77,43 +78,49 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     """A node's report on its own health.
 
     Attributes:
-        uptime_s: the time since the process started; null if the node runs version 0.1.0.
-        unreached: the members that it cannot reach.
-        recent: counts of the last five minutes, or since its start.
-        current: counts of the last ten seconds; null before 0.6.0.
-        requests_s: requests a second in the last minute.
-        cpu_cores: how much of one core its process used in the last minute; null before 0.3.0.
-        memory_bytes: resident memory, without the cached pages of its data; null before 0.3.0.
-        keys: the number of keys on the node, without tombstones; null while it counts them, and
-            from version 0.1.0.
-        held_bytes: the size of its data.
-        room_bytes: the free space for more data.
-        stalled_s: a lower bound on how long a disk flush takes; 0 if no write waits for one.
-        refills: it lost its disk and does not have all its data back.
-        refill_bytes_per_s: how fast that data arrives; 0 if none does, and before 0.4.0.
-        refill_left_s: the estimated time until the refill is complete; null if unknown.
-        is_empty: it surely holds no key.
-        has_redis_use: it holds a Redis key, or has had a Redis client; null before 0.5.0.
-        keys_repaired: the keys fixed by read repair and anti-entropy since the node started.
-        evicted_keys: the keys deleted to free space since the node started; null before 0.4.0.
-        hidden_writes: the concurrent writes that it has counted for `/admin/hidden-writes`; null
-            before 0.6.0.
-        pacing_rate: units of background work that it allows a second.
-        serves: it takes requests of clients; not while it starts or stops.
-        is_level_due: it has founded the cluster, and is about to raise the feature level.
-        duplicates: the node ids that it saw used by a second process, each with that process's
+        uptime_s: The time since the process started, or null if the node runs version 0.1.0.
+        unreached: The members that the node cannot reach.
+        recent: Event counts for the last five minutes, or since startup if that is more recent.
+        current: Event counts for the last ten seconds. Null before version 0.6.0.
+        requests_s: Requests per second over the last minute.
+        cpu_cores: The process's CPU usage over the last minute, in cores. Null before version
+            0.3.0.
+        memory_bytes: Resident memory, excluding cached data pages. Null before version 0.3.0.
+        keys: The number of keys on the node, excluding tombstones. Null while the node is counting
+            them, and in version 0.1.0.
+        held_bytes: The size of the node's data.
+        room_bytes: The free space available for data.
+        stalled_s: A lower bound on the duration of a disk flush, or 0 if no write is waiting for
+            one.
+        refills: Whether the node lost its disk and is still rebuilding its data.
+        refill_bytes_per_s: The rebuild's transfer rate. It is 0 if no data is arriving, and before
+            version 0.4.0.
+        refill_left_s: The estimated time until the rebuild completes, or null if unknown.
+        is_empty: Whether the node is known to store no keys.
+        has_redis_use: Whether the node stores a Redis key or has served a Redis client. Null before
+            version 0.5.0.
+        keys_repaired: The number of keys fixed by read repair and anti-entropy since startup.
+        evicted_keys: The number of keys evicted to free space since startup. Null before version
+            0.4.0.
+        hidden_writes: The number of concurrent writes that the node has counted for
+            `/admin/hidden-writes`. Null before version 0.6.0.
+        pacing_rate: The current limit on background work, in units per second.
+        serves: Whether the node accepts client requests. False during startup and shutdown.
+        is_level_due: Whether the node founded the cluster and is about to raise the feature level.
+        duplicates: The node IDs that a second process was seen using, each with that process's
             address.
-        strangers: members at whose address it met a node of another cluster.
-        rivals: nodes that it met in the last hour from the other side of a network split, in which
-            each side had removed nodes of the other.
-        awaited: the nodes that it still has to reach, as a check against a rolled-back disk, before
-            it votes on placements and is refilled.
-        clock_error_s: how far its wall clock is from that of the majority.
-        is_unprotected: other machines reach a port of it that needs no login or certificate.
-        certificate_left_s: the time until the node's first certificate expires; negative
-            afterwards, and null without a certificate.
-        certificate_is_refused: its new certificate files are not usable.
-        regions: the other regions, as it alone sees them.
+        strangers: The members whose addresses were found to belong to nodes of a different cluster.
+        rivals: The nodes encountered in the last hour from the other side of a network partition,
+            during which each side removed nodes of the other.
+        awaited: The nodes that this node must still contact before it votes on placements and
+            rebuilds its data. This check protects against a rolled-back disk.
+        clock_error_s: The difference between the node's wall clock and that of the majority.
+        is_unprotected: Whether other machines can reach one of the node's ports without credentials
+            or a certificate.
+        certificate_left_s: The time until the first of the node's certificates expires. It is
+            negative after expiry, and null if there is no certificate.
+        certificate_is_refused: Whether the node's new certificate files were rejected as unusable.
+        regions: The other regions, as seen by this node alone.
     """
 
     uptime_s: int | None = None
@@ -166,19 +173,23 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
 
 
 class NodeHealth(Struct, frozen=True, kw_only=True):
-    """One member, as the asked node sees it.
+    """A member's health, as seen by the responding node.
 
     Attributes:
-        state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
-            copies more, `leaving`, a `gateway` without partitions, or just `member`.
-        is_lagging: its disk or network is far slower than most, so others coordinate its keys.
-        machine: the machine that the node shares with other nodes; empty if it shares none.
-        partitions: the number of partitions of which the node serves a replica.
-        away_since_ms: since when the asked node has not reached it.
-        answer_ms: the shortest time that it took to answer lately.
-        duplicate: where a second process runs under its name.
-        version: the node's software version; null without a connection to it.
-        vitals: its own health report; null if it did not answer.
+        state: One of `waiting` (not admitted yet), `joining` (not serving any partition yet),
+            `receiving` (copying additional partitions), `leaving`, `gateway` (stores no partitions)
+            or `member`.
+        is_lagging: Whether the member's disk or network is much slower than that of most nodes, so
+            that other nodes coordinate its keys.
+        machine: The machine that the member shares with other nodes, or empty if it does not share
+            one.
+        partitions: The number of partitions for which the member serves a replica.
+        away_since_ms: The time since which the member has been unreachable from the responding
+            node.
+        answer_ms: The member's shortest recent response time.
+        duplicate: The address of a second process that uses the same node ID, if any.
+        version: The member's software version, or null if there is no connection to it.
+        vitals: The member's own health report, or null if it did not respond.
     """
 
     node: NodeId
@@ -197,12 +208,12 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
 
 
 class MoveSummary(Struct, frozen=True, kw_only=True):
-    """The move of partitions that is under way.
+    """A summary of the rebalance in progress.
 
     Attributes:
-        partitions: how many move.
-        waits: the nodes that hold it up, each with the reason.
-        lacks_majority: too few members can be reached to decide the next placement.
+        partitions: The number of partitions being transferred.
+        waits: The nodes that are blocking the rebalance, each with the reason.
+        lacks_majority: Whether too few members are reachable to decide the next placement.
     """
 
     partitions: int = 0

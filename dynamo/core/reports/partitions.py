@@ -27,11 +27,12 @@ _NAME_CHARS_MAX: Final = 60
 
 
 class Partitions(Struct, frozen=True, kw_only=True):
-    """The nodes of each partition, for buckets with the default `n_val`.
+    """The nodes that serve each partition, for buckets with the default `n_val`.
 
     Attributes:
-        replicas: for each partition the nodes that serve it, its owner first.
-        stand_ins: for each partition, the primaries that are replaced now, and by which node.
+        replicas: The nodes that serve each partition, starting with its owner.
+        stand_ins: For each partition, a mapping from the primaries that are currently replaced to
+            their stand-ins.
     """
 
     epoch: int

@@ -8,15 +8,15 @@ from msgspec.structs import replace
 
 
 class SlowKey(msgspec.Struct, frozen=True, kw_only=True):
-    """A large key that takes long to replicate to another region.
+    """A large key that is taking a long time to replicate to another region.
 
     Attributes:
-        bucket: its bucket type and bucket.
-        key: its name; "" for a caller who may not list all keys.
-        size_bytes: the size of the key's stored state.
-        arrived_bytes: how many of these bytes have reached the other region.
-        waited_ms: the time since the key was written, or since anti-entropy found it.
-        problem: why it is stuck; "" if it makes progress or waits for its turn.
+        bucket: The key's bucket type and bucket.
+        key: The key's name, or "" if the caller is not permitted to list all keys.
+        size_bytes: The size of the key's stored state.
+        arrived_bytes: The number of bytes that have reached the other region.
+        waited_ms: The time since the key was written, or since anti-entropy found it.
+        problem: Why the transfer is stalled, or "" if it is progressing or queued.
     """
 
     bucket: str
@@ -28,24 +28,25 @@ class SlowKey(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Another region, as this one sees it.
+    """The status of a remote region, as seen from this region.
 
     Attributes:
-        name: the name of the region.
-        state: whether operators have linked, paused or removed the region.
-        problem: why a node cannot reach it; "" if all can.
-        lag_ms: the replication lag. Acknowledged writes older than this have arrived there; newer
-            ones may be lost if the reporting region is lost. None if unknown, as after a restart
-            until anti-entropy has run.
-        queued_keys: the number of keys that wait to be sent to the region.
-        compared_ms_ago: the time since all nodes last ran anti-entropy with the region; None if one
-            has not yet.
-        waits_for: why the lag is long or unknown although the region can be reached; else "".
-        slow_key: the large key that has waited longest for replication, if the wait is long.
-        clock_ahead_ms: the least by which its clock is ahead of this region's; negative if it is
-            behind, and None if unknown.
-        authority_left_s: the time until its certificate authority, as known here, expires; None
-            without TLS.
+        name: The region's name.
+        state: Whether the region is linked, paused or removed.
+        problem: Why a node cannot reach the region, or "" if all nodes can.
+        lag_ms: The replication lag, or null if it is unknown, for example between a restart and the
+            next anti-entropy run. Acknowledged writes older than this have reached the remote
+            region. Newer writes may be lost if this region is lost.
+        queued_keys: The number of keys waiting to be sent to the region.
+        compared_ms_ago: The time since all nodes last ran anti-entropy with the region, or null if
+            any node has not done so yet.
+        waits_for: Why the lag is high or unknown even though the region is reachable, or "".
+        slow_key: The large key that has waited longest for replication, if the delay is
+            significant.
+        clock_ahead_ms: A lower bound on how far the region's clock is ahead of this region's, or
+            null if unknown. It is negative if the clock is behind.
+        authority_left_s: The time until this region's copy of the remote CA certificate expires, or
+            null without TLS.
     """
 
     name: str
@@ -61,19 +62,21 @@ class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A shared bucket or bucket type.
+    """The status of a bucket or bucket type that is replicated between regions.
 
     Attributes:
-        bucket_type: the name of the bucket type.
-        bucket: empty for all buckets of the type.
-        among: the names of its regions.
-        claims: the region that decides conditional writes, or "each"; "" if none may.
-        stage: clients get 503 until it is "serving".
-        problem: how another region's configuration differs; "" if no difference is known.
-        keys_received: copies that have come from other regions, since the nodes started.
-        dead_keys: deleted and expired keys that are not collected yet.
-        deletes: whether a delete in this region wins against concurrent updates of what it deletes.
-        other_deletes: the regions whose `deletes` setting differs from this region's.
+        bucket_type: The bucket type's name.
+        bucket: The bucket's name, or empty for all buckets of the type.
+        among: The participating regions.
+        claims: The region that decides conditional writes, "each" if every region decides its own,
+            or "" if no region may decide them.
+        stage: The setup stage. Clients receive status 503 until it is "serving".
+        problem: How another region's configuration differs, or "" if no difference is known.
+        keys_received: The number of key copies received from other regions since the nodes started.
+        dead_keys: The number of deleted and expired keys that have not been garbage-collected yet.
+        deletes: Whether a delete in this region wins against concurrent updates to the deleted
+            data.
+        other_deletes: The regions whose `deletes` setting differs from this region's.
     """
 
     bucket_type: str
@@ -94,12 +97,13 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChannelShareStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Channels that this region shares.
+    """The status of pub/sub channels that this region shares with other regions.
 
     Attributes:
-        prefix: the prefix of the channel names. It is not a pattern.
-        among: the names of the regions, with this one.
-        refused_by: the regions that do not share these channels back, and so drop their messages.
+        prefix: The literal prefix of the channel names. Patterns are not supported.
+        among: The participating regions, including this one.
+        refused_by: The regions that do not share these channels in return, and therefore drop their
+            messages.
     """
 
     prefix: str
@@ -108,16 +112,16 @@ class ChannelShareStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Regions(msgspec.Struct, frozen=True, kw_only=True):
-    """The regions, as one node or all nodes of a region see them.
+    """The status of cross-region replication, as seen by one node or by all nodes in a region.
 
     Attributes:
-        name: the name of this region; "" if the cluster is not a region.
-        regions: the other regions.
-        shares: what this region shares.
-        channels: the channels that it shares; only in the report of all nodes.
-        silent: its nodes that have not answered.
-        fenced: for each bucket that serves no client, why, and what to do.
-        warning: after a change, a warning if the change may be irreversible; otherwise "".
+        name: This region's name, or "" if the cluster is not a region.
+        regions: The other regions.
+        shares: The buckets and bucket types that this region replicates.
+        channels: The channels that this region shares. Reports from a single node omit them.
+        silent: The nodes in this region that did not respond.
+        fenced: The cause and the remedy for each bucket that is rejecting all client requests.
+        warning: A warning if the change just made may be irreversible, and otherwise "".
     """
 
     name: str = ""

@@ -14,10 +14,10 @@ SAMPLE_KEYS_MAX = 5
 
 
 class WaitingKeys(Struct, frozen=True, kw_only=True):
-    """Deleted keys that are kept for the same reason.
+    """A group of deleted keys whose tombstones are retained for the same reason.
 
     Attributes:
-        keys: a sample of the keys.
+        keys: A sample of the keys.
     """
 
     reason: str
@@ -26,10 +26,10 @@ class WaitingKeys(Struct, frozen=True, kw_only=True):
 
 
 class ExpiredKeys(Struct, frozen=True, kw_only=True, rename={"size_bytes": "bytes"}):
-    """The expired keys on one node that are not collected yet.
+    """The expired keys on a node that have not been garbage-collected yet.
 
     Attributes:
-        obstacle: why none can be collected; empty if they only wait for their turn.
+        obstacle: Why collection is blocked, or empty if the keys are only queued for collection.
     """
 
     keys: Whole = 0
@@ -38,15 +38,15 @@ class ExpiredKeys(Struct, frozen=True, kw_only=True, rename={"size_bytes": "byte
 
 
 class Tombstones(Struct, frozen=True, kw_only=True):
-    """The deleted and expired keys that one node holds.
+    """The deleted and expired keys stored on one node.
 
     Attributes:
-        held: the number of tombstones on the node.
-        owned: how many of them this node has to collect. If it holds very many, this is the count
-            from the collector's last pass.
-        oldest_ms: when the oldest of the owned tombstones began to wait.
-        settling_s_max: the longest that collecting one takes if nothing delays it.
-        waits: why the owned ones wait, the most frequent reason first.
+        held: The number of tombstones on the node.
+        owned: The number of tombstones that this node is responsible for collecting. If the node
+            stores a very large number, this is the count from the collector's last pass.
+        oldest_ms: The time at which the oldest owned tombstone started waiting for collection.
+        settling_s_max: The maximum time to collect a tombstone if nothing delays it.
+        waits: The reasons why owned tombstones are waiting, most frequent first.
     """
 
     node: NodeId

@@ -59,19 +59,19 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
 
 
 class HotKey(KeyName, frozen=True):
-    """A key with its reads and writes a second."""
+    """A frequently requested key, with its reads and writes per second."""
 
     gets_s: float
     puts_s: float
 
 
 class NotableRequest(KeyName, frozen=True):
-    """A request that was slow or failed.
+    """A slow or failed request.
 
     Attributes:
-        node: the node that reported it.
-        at_ms: when it ended.
-        receipt: as in `X-Dynamo-Replicas`, with what was known when it ended.
+        node: The node that reported the request.
+        at_ms: The time at which the request ended.
+        receipt: The request trace at the time the request ended, in `X-Dynamo-Replicas` format.
     """
 
     node: NodeId
@@ -86,10 +86,10 @@ class Traffic(Struct, frozen=True, kw_only=True):
     """The cluster's hot keys, and its recent slow and failed requests.
 
     Attributes:
-        requests_s: all requests a second, estimated from the same sample as `hot`.
-        hot: the most requested keys of the last 30 to 60 seconds, the hottest first.
-        notable: the last slow and the last failed requests of the last hour, the newest first.
-        silent: nodes that did not answer; their requests are missing.
+        requests_s: The total requests per second, estimated from the same sample as `hot`.
+        hot: The most requested keys in the last 30 to 60 seconds, busiest first.
+        notable: The most recent slow and failed requests in the last hour, newest first.
+        silent: The nodes that did not respond. Their requests are not included.
     """
 
     requests_s: float

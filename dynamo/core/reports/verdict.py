@@ -18,17 +18,19 @@ from dynamo.core.reports.wording import list_nodes, pluralize
 
 
 class Verdict(Finding, frozen=True, kw_only=True):
-    """The state of a cluster in words: its most urgent finding, and the others.
+    """The cluster's health status: the most urgent finding, followed by any others.
 
     Attributes:
-        clients: a sentence on whether clients are affected.
-        next_failure: the effect on clients if one more machine fails; null from version 0.1.0.
-        also: the other findings, the most urgent first.
-        unknown: what is not known because nodes are silent; empty if all answered.
-        live: how many partitions have 0, 1, ... live replicas, up to the default `n_val`.
-        away: members that no node that answered can reach.
-        troubles: nodes that run but have some trouble, with a word or two for it.
-        removable: the only node that is down, if all its partitions have another live replica.
+        clients: A sentence that states whether clients are affected.
+        next_failure: The effect on clients if one more machine fails. Null in version 0.1.0.
+        also: The other findings, most urgent first.
+        unknown: What could not be determined because nodes did not respond, or empty if all nodes
+            responded.
+        live: The number of partitions with 0, 1, ... live replicas, up to the default `n_val`.
+        away: The members that none of the responding nodes can reach.
+        troubles: The nodes that are running but degraded, each with a short description.
+        removable: The node that is down, if it is the only one and all of its partitions have
+            another live replica.
     """
 
     clients: str
@@ -42,14 +44,15 @@ class Verdict(Finding, frozen=True, kw_only=True):
 
 
 class Health(Struct, frozen=True, kw_only=True):
-    """The verdict on a cluster, and what it follows from.
+    """The cluster's health status, and the node reports on which it is based.
 
     Attributes:
-        node: the asked node.
-        at_ms: its wall clock when the others had answered.
-        epoch: the epoch of the asked node's placement.
-        level: the cluster's feature level; null if the node runs version 0.1.0.
-        can_upgrade: all members know a higher level, which `dynamo cluster upgrade` switches to.
+        node: The responding node.
+        at_ms: The responding node's wall-clock time after it collected the other nodes' reports.
+        epoch: The epoch of the responding node's placement.
+        level: The cluster's feature level, or null if the node runs version 0.1.0.
+        can_upgrade: Whether all members support a higher feature level, which
+            `dynamo cluster upgrade` enables.
     """
 
     node: NodeId

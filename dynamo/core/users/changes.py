@@ -14,17 +14,17 @@ _Grants = Annotated[list[Grant], msgspec.Meta(max_length=1024)]
 
 
 class UserChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Changes of a user, which are made together.
+    """Changes to a user, which are applied together.
 
     Attributes:
-        password: a new password. A new user without one gets a generated password.
-        generate_password: generate a new password, which the answer shows once.
-        keep_old_password: the password so far stays valid beside the new one. Refused while an
-            earlier one is kept.
-        drop_old_password: a password that was kept is not valid any more.
-        grant: permissions to add.
-        revoke: permissions to take away, each exactly as it was granted.
-        requests_per_s: the most requests a second at each node; 0 for no limit.
+        password: The new password. If it is omitted for a new user, a password is generated.
+        generate_password: Generate a new password. It is shown only once, in the response.
+        keep_old_password: Keep the current password valid in addition to the new one. This is
+            rejected if an older password is still being kept.
+        drop_old_password: Revoke the old password that was kept.
+        grant: The permissions to add.
+        revoke: The permissions to remove. Each must exactly match an existing grant.
+        requests_per_s: The maximum number of requests per second on each node, or 0 for no limit.
     """
 
     password: _Chosen | None = None
@@ -40,13 +40,13 @@ class UserChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class UserInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A user, without secrets.
+    """A user's grants and rate limit. It contains no secrets.
 
     Attributes:
-        name: for logging in.
-        grants: the user's permissions. A request needs only one grant that covers it.
-        requests_per_s: the most requests a second at each node; 0 for no limit.
-        has_old_password: the previous password is still valid.
+        name: The username.
+        grants: The user's permissions. A request is allowed if any grant covers it.
+        requests_per_s: The maximum number of requests per second on each node, or 0 for no limit.
+        has_old_password: Whether the previous password is still valid.
     """
 
     name: str
@@ -59,20 +59,21 @@ class UserList(msgspec.Struct, frozen=True, kw_only=True):
     """All users.
 
     Attributes:
-        users: by name.
+        users: The users, sorted by name.
     """
 
     users: list[UserInfo]
 
 
 class UserChanged(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a change of a user.
+    """The result of changing a user.
 
     Attributes:
-        user: as it is now; null if it was removed.
-        password: the generated password, which is not stored and cannot be shown again.
-        unaware: the nodes that have not confirmed the change. They learn it when they are reached.
-        warnings: the parts of the change that probably do not do what was meant.
+        user: The updated user, or null if the user was removed.
+        password: The generated password, if any. It is not stored and cannot be shown again.
+        unaware: The nodes that have not acknowledged the change. They receive it when they become
+            reachable.
+        warnings: Warnings about parts of the change that probably do not have the intended effect.
     """
 
     user: UserInfo | None

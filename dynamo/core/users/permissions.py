@@ -10,7 +10,7 @@ from dynamo.errors import BadRequest
 
 
 class Permission(enum.StrEnum):
-    """One kind of request."""
+    """The permission to make one kind of request."""
 
     GET = "riak_kv.get"
     PUT = "riak_kv.put"
@@ -49,12 +49,12 @@ ANY: Final[Scope] = (b"", b"")
 
 
 class Grant(msgspec.Struct, frozen=True, order=True, forbid_unknown_fields=True):
-    """A permission on everything, on a bucket type, or on one bucket.
+    """A permission that applies to all buckets, to a bucket type, or to one bucket.
 
     Attributes:
-        permission: such as `riak_kv.get`.
-        bucket_type: empty for all types.
-        bucket: empty for all buckets of the type.
+        permission: The permission, such as `riak_kv.get`.
+        bucket_type: The bucket type's name, or empty for all types.
+        bucket: The bucket's name, or empty for all buckets of the type.
     """
 
     permission: Permission
