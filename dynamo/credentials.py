@@ -37,6 +37,7 @@ CA_FILE_VARIABLE: Final = "DYNAMO_CA_FILE"
 _LOGIN_BYTES_MAX: Final = 4096
 
 File = str | os.PathLike[str]
+"""The path of a file."""
 
 
 class CredentialOptions(TypedDict, total=False):

@@ -68,13 +68,13 @@ class ConfigError(DynamoError):
 
 
 class StartupError(DynamoError):
-    """The node cannot start. The text says why, and names the file or port concerned."""
+    """The node cannot start. The message gives the reason, and names the file or port involved."""
 
     definite = True
 
 
 class NodeRemoved(StartupError):
-    """The node has left its cluster or was removed, so no restart helps."""
+    """The node has left its cluster or was removed, so restarting it does not help."""
 
 
 class CodecError(DynamoError):
@@ -84,11 +84,11 @@ class CodecError(DynamoError):
 
 
 class ProtocolError(CodecError):
-    """A peer's bytes break the protocol. Only the connection to that peer is closed."""
+    """A peer violated the protocol. Only the connection to that peer is closed."""
 
 
 class PeerError(DynamoError):
-    """A call to a peer got no answer."""
+    """A call to a peer did not receive a reply."""
 
 
 class PeerUnreachable(PeerError):
@@ -98,18 +98,19 @@ class PeerUnreachable(PeerError):
 
 
 class PeerLost(PeerError):
-    """The connection ended or the deadline passed after sending, so the call may have worked."""
+    """The connection closed or the deadline passed after sending, so the call may have run."""
 
 
 class HandshakeRefused(PeerError):
-    """One side refused the other in the handshake. The text has the reason.
+    """One side rejected the other during the handshake. The message gives the reason.
 
     Attributes:
-        incompatible: settings, version or data differ, so trying again is pointless.
-        name_taken_at: the address of another process with this node's id; "" if that is not the
-            reason.
-        outdated: the peer remembers a startup of this node that this node's data directory does not
-            record. So the directory is a copy, or an older state, of the one the cluster knows.
+        incompatible: The settings, versions or data differ, so retrying does not help.
+        name_taken_at: The address of another process that uses this node's ID, or "" if the reason
+            is different.
+        outdated: The peer remembers a startup of this node that the node's data directory does not
+            record. The directory is therefore a copy or an older state of the one that the cluster
+            knows.
     """
 
     definite = True
@@ -129,11 +130,11 @@ class HandshakeRefused(PeerError):
 
 
 class StorageError(DynamoError):
-    """The disk failed or refused."""
+    """A disk operation failed."""
 
 
 class CommitFailed(StorageError):
-    """A batch did not reach the disk. Nothing of it was acknowledged."""
+    """A batch was not written to disk, and none of its writes were acknowledged."""
 
 
 class NoDiskSpace(CommitFailed):
@@ -175,17 +176,17 @@ class Corrupted(StorageError):
 
 
 class RequestError(DynamoError):
-    """A request was not completed.
+    """A request failed.
 
     Attributes:
-        acks: The number of nodes that acknowledged the write, although the request failed.
+        acks: The number of nodes that acknowledged the write even though the request failed.
     """
 
     acks: int = 0
 
 
 class BadRequest(RequestError):
-    """The request is invalid."""
+    """The client or the server found that the request is invalid."""
 
     definite = True
 
@@ -202,16 +203,16 @@ class UnknownUser(BadRequest):
 
 
 class QuorumTooLarge(BadRequest):
-    """The request asks for more replicas than its bucket has."""
+    """The request's quorum is larger than the bucket's replica count."""
 
 
 class ConditionFailed(BadRequest):
     """The condition of a put or delete does not hold.
 
     Attributes:
-        is_modified: the check that failed is `Condition.if_not_modified`.
-        is_from_stand_ins: only stand-ins answered, so the primaries may hold a different value.
-        is_consistent: it is a consistent bucket, where a write can have an implicit condition.
+        is_modified: The check that failed is `Condition.if_not_modified`.
+        is_from_stand_ins: Only stand-ins responded, so the primaries may store a different value.
+        is_consistent: The bucket is consistent, so the write may have had an implicit condition.
     """
 
     def __init__(
@@ -234,28 +235,28 @@ class NotPresent(BadRequest):
     """A removal without a context names a member or field that does not exist.
 
     Attributes:
-        is_from_stand_ins: no primary has answered, so the member or field may exist anyway.
+        is_from_stand_ins: No primary responded, so the member or field may still exist.
     """
 
     is_from_stand_ins = False
 
 
 class ObjectTooLarge(BadRequest):
-    """The object has more bytes than the setting `object_bytes_max` allows."""
+    """The object is larger than the `object_bytes_max` setting allows."""
 
 
 class AccessRefused(RequestError):
-    """The caller may not make this request."""
+    """The caller is not permitted to make this request."""
 
     definite = True
 
 
 class InsecureConnection(AccessRefused):
-    """A login is needed, and the connection is neither encrypted nor local."""
+    """Authentication is required, but the connection is neither encrypted nor local."""
 
 
 class NotLoggedIn(AccessRefused):
-    """The user or the password is missing or wrong."""
+    """The username or password is missing or incorrect."""
 
 
 class PermissionDenied(AccessRefused):
@@ -263,7 +264,7 @@ class PermissionDenied(AccessRefused):
 
 
 class TooManyRequests(AccessRefused):
-    """A user's rate limit was reached, or too many passwords were wrong."""
+    """A user reached a rate limit, or too many incorrect passwords were sent."""
 
     def __init__(self, text: str, retry_after_s: float) -> None:
         super().__init__(text)
@@ -283,7 +284,7 @@ class NotReady(RequestError):
 
 
 class ChunksMissing(NotReady):
-    """Chunks of a large collection are not at this node, or are damaged."""
+    """Chunks of a large collection are missing or damaged on this node."""
 
     def __init__(
         self,
@@ -302,16 +303,16 @@ class StaleEpoch(RequestError):
 
 
 class UnknownEpoch(RequestError):
-    """The request was routed by a newer placement (epoch) than the asked node knows."""
+    """The request was routed by a newer placement (epoch) than the receiving node knows."""
 
     definite = True
 
 
 class BallotTooLow(RequestError):
-    """A replica refused a read or write, because it has promised a higher Paxos ballot.
+    """A replica rejected a read or write, because it has promised a higher Paxos ballot.
 
     Attributes:
-        node: that replica, if it is known.
+        node: The replica, if known.
     """
 
     definite = True
@@ -322,20 +323,21 @@ class BallotTooLow(RequestError):
 
 
 class Overloaded(RequestError):
-    """A limit was reached. The request was not tried."""
+    """A limit was reached, so the request was not attempted."""
 
     definite = True
 
 
 class QuorumError(RequestError):
-    """Too few replicas answered in time, or too few are reachable.
+    """Too few replicas were reachable, or responded in time, to meet the quorum.
 
     Attributes:
-        what: the requirement that was missed: R, PR, W, PW, DW or node_confirms.
-        needed: the number of answers needed.
-        got: the number of answers that counted.
-        definite: True if no replica was asked to store anything.
-        reason: the errors of replicas that failed, if known.
+        what: The requirement that was not met: `R`, `PR`, `W`, `PW`, `DW` or `node_confirms`.
+        needed: The number of responses required.
+        got: The number of responses that counted towards the requirement.
+        definite: True if the request had no effect, for example because no replica was asked to
+            store anything.
+        reason: The errors reported by the replicas that failed, if known.
     """
 
     reason: str = ""
@@ -364,7 +366,10 @@ def only_stand_ins() -> QuorumError:
 
 
 class OutOfSpace(QuorumError):
-    """A write missed its quorum because nodes have no free disk space. `reason` has the details."""
+    """A write did not reach its quorum because nodes are out of disk space.
+
+    `reason` contains the details. The client does not try another endpoint.
+    """
 
     def __str__(self) -> str:
         return f"{super().__str__()}; {self.reason}"
@@ -380,7 +385,10 @@ def out_of_space(error: QuorumError, reason: str) -> OutOfSpace:
 
 
 class DeadlineExceeded(RequestError):
-    """The request timed out. The error is definite if nothing was sent to any replica."""
+    """The request timed out.
+
+    The error is `definite` for a read, and for a write that was not sent to any replica.
+    """
 
     def __init__(
         self, text: str = "request timed out", *, acks: int = 0, definite: bool = False
@@ -391,7 +399,7 @@ class DeadlineExceeded(RequestError):
 
 
 class OutcomeUnknown(RequestError):
-    """The write may be done or not: its coordinator was lost, or could not finish it."""
+    """The write may or may not have been applied: its coordinator failed or could not finish."""
 
 
 # The names that these errors had up to release 0.5.0.

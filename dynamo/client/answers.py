@@ -37,7 +37,9 @@ from dynamo.client.values import Found, Resolver
 from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
+"""Any JSON value."""
 JsonObject = dict[str, Json]
+"""A JSON object, such as a report or a bucket's properties."""
 
 GATEWAY_STATUSES = (502, 504)
 """Sent only by proxies, when a node fails or does not respond. A write may have been applied."""

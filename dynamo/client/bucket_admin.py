@@ -47,7 +47,7 @@ class BucketAdmin:
         timeout_s: float = LISTING_S,
         sloppy_quorum: bool | None = None,
     ) -> AsyncIterator[str]:
-        """Iterate over the keys that start with `prefix`. Without one, this scans the bucket."""
+        """Iterate over the keys that start with `prefix`, or scan the whole bucket for all keys."""
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
         async for key in self._client_parts.stream_listing(self._path, "keys", timeout_s, *options):
@@ -66,17 +66,23 @@ class BucketAdmin:
         return count
 
     async def flush(self, *, timeout_s: float | None = None) -> None:
-        """Remove all keys, in every region that shares the bucket. The properties are kept."""
+        """Delete all keys, in every region that replicates the bucket. The properties are kept."""
         request = ClientRequest(method="POST", path=f"{self._path}/flush")
         expect_status(await self._client_parts.exchange(request, timeout_s), 204, read=False)
 
     def query(
         self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
     ) -> AsyncIterator[str]:
-        """Iterate over the keys whose term in the index `field` is `first`, or `first` to `last`.
+        """Iterate over the keys that match a secondary index query.
 
         Results are sorted by term and then by key, and a key appears once for each matching term.
-        The field `$key` indexes the keys themselves. `timeout_s` applies to each page.
+
+        Args:
+            field: The index field, such as `user_bin`. The field `$key` indexes the keys
+                themselves.
+            first: The term to match, or the start of a range.
+            last: The inclusive end of the range, or None to match only `first`.
+            timeout_s: The time limit for each page of results.
         """
         return IndexQuery(self._client_parts, self._path, field, first, last).keys(timeout_s)
 
@@ -90,7 +96,10 @@ class BucketAdmin:
         continuation: str | None = None,
         timeout_s: float | None = None,
     ) -> Page:
-        """Return one page of `query` results. Pass its `continuation` to get the next page."""
+        """Return up to `size` results of `query`.
+
+        To get the next page, repeat the call with the result's `continuation`.
+        """
         query = IndexQuery(self._client_parts, self._path, field, first, last)
         return await query.page(size, continuation, timeout_s)
 

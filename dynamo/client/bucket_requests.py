@@ -19,9 +19,9 @@ from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
 
 OnReceipt = Callable[[Receipt], None]
-"""A callback for a request's receipt, which is a trace of what each replica did.
+"""A callback that receives a request's `Receipt`, which records what each replica did.
 
-It is called before the request returns or raises.
+It is called before the request returns or raises an exception.
 """
 
 LISTING_S = 300.0

@@ -39,8 +39,9 @@ KeyName = TypeVar("KeyName", bound=Name)
 class BucketClient(SingleKeyRequests[T]):
     """A client for one bucket, returned by `Client.bucket`. `T` is the type of its values.
 
-    The keyword `options` are described in `ReadOptions`, `PutOptions` and `DeleteOptions`. Any
-    request can raise a `DynamoError`.
+    Methods accept quorums, timeouts and other settings as keyword `options`, which are described in
+    `ReadOptions`, `PutOptions`, `DeleteOptions` and `UpdateOptions`. Any request can raise a
+    `DynamoError`.
     """
 
     async def get_many(
@@ -64,7 +65,8 @@ class BucketClient(SingleKeyRequests[T]):
     ) -> AsyncIterator[tuple[KeyName, Found[T] | DynamoError]]:
         """Like `get_many`, but yield each key with its result or error, in no particular order.
 
-        Memory use does not depend on the number of keys.
+        Keys are yielded as they were passed in, as `str` or `bytes`. Memory use does not depend on
+        the number of keys.
         """
         pages = make_bulk_read_call(
             self._requests, keys, options, self._codec, self._resolve, self.get
@@ -93,10 +95,13 @@ class BucketClient(SingleKeyRequests[T]):
         keys: Iterable[Name | tuple[Name, Context | None]],
         **options: Unpack[DeleteOptions],
     ) -> list[bool]:
-        """Delete keys, each optionally paired with a context. Return `delete`'s result for each.
+        """Delete any number of keys. Each item is a key, or a pair of a key and a context.
 
         A context of None, which a read of a missing key can return, also deletes a value that was
         written after the read. Skip such keys: `[(key, found.context) for ... if found]`.
+
+        Returns:
+            For each key in order, the result that `delete` would return.
 
         Raises:
             BulkError: Some keys failed. The error contains the results of the others.
@@ -251,7 +256,11 @@ class BucketClient(SingleKeyRequests[T]):
         return decode_with(value, self._codec, key)
 
     def counter(self, key: Name) -> CounterKey:
-        """Return the counter at `key`. The bucket type must have the datatype `counter`."""
+        """Return the counter at `key`.
+
+        The bucket type must have the datatype `counter`. An untyped bucket can also store counters,
+        if it has `allow_mult` enabled.
+        """
         return CounterKey(self._requests, key)
 
     def set(self, key: Name) -> SetKey:

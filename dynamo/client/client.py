@@ -56,8 +56,8 @@ class Client:
     a specific node, create a client with only that endpoint.
 
     Attributes:
-        users: Manages users and grants.
-        regions: Manages replication to other regions.
+        users: A `Users` object, which manages users and grants.
+        regions: A `RegionAdmin` object, which manages replication to other regions.
     """
 
     _connections_type: ClassVar[type[Connections]] = LoopConnections
@@ -193,7 +193,7 @@ class Client:
         expect_status(await self._client_parts.exchange(request), 200, read=True)
 
     async def stats(self) -> JsonObject:
-        """Return a node's statistics, under the names that Riak uses."""
+        """Return a node's statistics, using Riak's metric names."""
         return await self._get_report("/stats")
 
     async def members(self) -> JsonObject:
@@ -201,7 +201,7 @@ class Client:
         return await self._get_report("/admin/members")
 
     async def gossip(self) -> JsonObject:
-        """Return a node's view of which members are up, and the latest changes it has learned."""
+        """Return a node's view of which members are up, and the latest gossiped changes."""
         return await self._get_report("/admin/gossip")
 
     async def hints(self) -> JsonObject:
@@ -209,13 +209,19 @@ class Client:
         return await self._get_report("/admin/hints")
 
     async def each(self, report: Literal["stats", "hints", "tombstones", "gossip"]) -> JsonObject:
-        """Return every member's `report` by node name, with None for nodes that did not respond."""
+        """Return one kind of report from every member, keyed by node name.
+
+        The value is None for a node that did not respond.
+        """
         return await self._get_report(f"/admin/each/{report}")
 
     async def wait_for_hints(self, wait_s: float) -> bool:
-        """Wait until a node has delivered its current hints. Return False after `wait_s` seconds.
+        """Wait up to `wait_s` seconds for a node to deliver the hints that it currently stores.
 
         The client's `timeout_s` must be longer than `wait_s`.
+
+        Returns:
+            True if the hints were delivered, or False if the wait timed out.
         """
         option: tuple[Option, ...] = (("timeout_s", f"{wait_s:.3f}"),)
         request = ClientRequest(method="POST", path="/admin/hints/wait", options=option)
@@ -245,7 +251,7 @@ class Client:
         return await self._get_report("/admin/hidden-writes")
 
     async def cluster(self) -> JsonObject:
-        """Return each node's share of the data, and the progress of any rebalancing."""
+        """Return each node's share of the data, and the progress of any rebalance."""
         return await self._get_report("/admin/cluster")
 
     async def plan_changes(self, changes: Mapping[str, object]) -> JsonObject:
@@ -265,7 +271,7 @@ class Client:
         return await self._post("/admin/cluster/commit", {"plan": plan})
 
     async def abort_move(self) -> JsonObject:
-        """Cancel the unfinished partition moves of a rebalancing, and return the `cluster` report.
+        """Cancel a rebalance's unfinished partition transfers, and return the `cluster` report.
 
         Raises:
             Refused: No partition is moving, or a majority of the members is unreachable.

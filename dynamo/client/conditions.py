@@ -8,7 +8,7 @@ from dynamo.client.values import AbsentETag, Context, Found
 from dynamo.errors import BadRequest
 
 Expected = Found[Any] | str
-"""What `if_match` takes: the result of a read, an ETag, or `"*"` for any value."""
+"""A condition for `if_match`: the result of a read, an ETag, or `"*"` for any existing value."""
 
 _ETAG = re.compile(r'"([!#-~]+)"|([!#-~]+)')
 

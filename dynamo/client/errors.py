@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 class ClientError(DynamoError):
-    """A request failed between this client and the cluster."""
+    """The base class for connection failures, unusable responses and other client-side errors."""
 
 
 class Conflict(ClientError):
@@ -61,13 +61,13 @@ class Conflict(ClientError):
 
 
 class BulkError(ClientError):
-    """At least one key of `get_many`, `put_many` or `delete_many` failed.
+    """At least one key failed in `get_many`, `put_many` or `delete_many`.
 
-    It is definite only if it is certain that no key was written.
+    The error is `definite` only if it is certain that no key was written.
 
     Attributes:
-        results: for each key in order, its result or its error.
-        errors: the errors, by their index in `results`.
+        results: The result or error for each key, in the order of the request.
+        errors: Maps the index of each failed key in `results` to its error.
     """
 
     def __init__(self, results: list[Any], *, is_read: bool) -> None:
@@ -188,10 +188,12 @@ class NoAnswer(DeadlineExceeded):
 
 
 class Refused(BadRequest):
-    """The server rejected the request as invalid and did nothing.
+    """The server rejected the request.
+
+    The error is `definite`, unless a proxy may have sent the request twice.
 
     Attributes:
-        status: the HTTP status, 400 to 499.
+        status: The HTTP status, from 400 to 499.
     """
 
     def __init__(self, status: int, text: str) -> None:
@@ -211,14 +213,17 @@ class ConditionFailed(Refused):
 
 
 class Denied(Refused):
-    """The request lacks a valid login (401), a grant (403) or TLS (426). Retrying does not help."""
+    """The request requires valid credentials (status 401), a grant (403) or TLS (426).
+
+    Retrying does not help.
+    """
 
 
 class RateLimited(Refused):
     """The user exceeded a rate limit, or this address sent too many incorrect passwords.
 
     Attributes:
-        retry_after_s: How long to wait before the next request.
+        retry_after_s: The number of seconds to wait before the next request.
     """
 
     def __init__(self, text: str, retry_after_s: float) -> None:

@@ -14,10 +14,11 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
 Term = str | int
+"""A secondary index term: a string for a `_bin` field, or an integer for an `_int` field."""
 Indexes = Mapping[str, Term | Iterable[Term]]
-"""Maps each index field to one term or several.
+"""Maps each secondary index field to one or more terms.
 
-A field ends in `_bin` for text, or in `_int` for integers.
+A field name must end in `_bin` for strings, or in `_int` for integers.
 """
 
 PAGE_RESULTS = 1000
@@ -27,12 +28,13 @@ _NOT_IN_A_HEADER = re.compile(r"\A\Z|\A\s|\s\Z|,\s", re.ASCII)
 
 
 class Page(NamedTuple):
-    """One page of a query, in the order of terms and keys.
+    """One page of query results, sorted by term and then by key.
 
     Attributes:
-        keys: the matching keys. A key appears once for each of its terms that match.
-        terms: the matching term of each key.
-        continuation: asks for the next page, which may be empty; None after the last.
+        keys: The matching keys. A key appears once for each matching term.
+        terms: The matching term for each entry in `keys`.
+        continuation: The token for the next page, or None if this is the last page. The next page
+            may be empty.
     """
 
     keys: list[str]

@@ -26,7 +26,7 @@ class KeyOptions(TypedDict, total=False):
 
 
 class ReadOptions(KeyOptions, total=False):
-    """Keyword options of a read, in addition to `KeyOptions`.
+    """Keyword options of a read.
 
     Attributes:
         r: The number of replicas that must respond.
@@ -44,7 +44,7 @@ class ReadOptions(KeyOptions, total=False):
 
 
 class WriteOptions(KeyOptions, total=False):
-    """Keyword options of a write, in addition to `KeyOptions`.
+    """Keyword options of a write.
 
     Attributes:
         w: The number of replicas that must acknowledge the write.
@@ -60,18 +60,24 @@ class WriteOptions(KeyOptions, total=False):
 
 
 class DeleteOptions(WriteOptions, total=False):
-    """The options of a delete. Without a context it reads the key first, using `r` and `pr`."""
+    """Keyword options of a delete. A delete without a context reads the key first.
+
+    Attributes:
+        r: The number of replicas that must respond to that read.
+        pr: The number of primaries that must respond to that read.
+    """
 
     r: Quorum | None
     pr: Quorum | None
 
 
 class PutOptions(WriteOptions, total=False):
-    """The options of a put: the write quorum and an expiry.
+    """Keyword options of a write that stores a value.
 
     Attributes:
-        ttl_s: the value expires after this many seconds; 0 for never.
-        ttl_jitter: varies `ttl_s` by this fraction: 0.1 turns 60 s into 54 to 66 s.
+        ttl_s: The number of seconds until the value expires, or 0 for no expiry.
+        ttl_jitter: The fraction by which to randomize `ttl_s`. For example, 0.1 turns 60 seconds
+            into a TTL between 54 and 66 seconds.
     """
 
     ttl_s: float | None

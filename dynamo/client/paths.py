@@ -12,7 +12,9 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_bucket, enc
 from dynamo.errors import BadRequest
 
 Name = str | bytes
+"""The name of a key, bucket or bucket type. Strings are encoded as UTF-8."""
 Quorum = int | Literal["one", "quorum", "all", "default"]
+"""A number of replicas. `"quorum"` is a majority, and `"default"` uses the bucket's property."""
 Option = tuple[str, object]
 """A query parameter as (name, value). With the value None it is not sent, so defaults apply."""
 

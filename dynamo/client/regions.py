@@ -19,32 +19,36 @@ _T = TypeVar("_T")
 
 
 class RegionAdmin:
-    """The regions of a cluster; this is `Client.regions`.
+    """Manages replication to other regions. Available as `Client.regions`.
 
-    Each method changes only the region that this client connects to, and returns the new status. An
-    invalid change raises `Refused`, and has no effect.
+    Changes require the `dynamo.admin` permission, and apply only to the region that this client
+    connects to. An invalid change raises `Refused` and has no effect. All methods except `card`
+    return the resulting status.
     """
 
     def __init__(self, shared: SharedClientState) -> None:
         self._client_parts = shared
 
     async def status(self) -> Regions:
-        """Return each other region's replication lag, and what is shared with it."""
+        """Return the replication lag to each other region, and the buckets that are replicated."""
         return await self._ask(ClientRequest(method="GET", path="/admin/regions"), Regions)
 
     async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:
-        """This region's card: the details that other regions pass to `add` to link with it.
+        """Return this region's card, which other regions pass to `add` to link with it.
 
-        The first call names the region.
+        Args:
+            name: The region's name. The first call assigns it.
+            addresses: The `host:port` addresses to list on the card, if other regions cannot
+                connect to the nodes' advertised addresses.
         """
         return await self._ask(_post("card", CardRequest(name=name, addresses=[*addresses])), Card)
 
     async def add(self, card: Card) -> Regions:
-        """Link with another region, or update its addresses and certificate authority."""
+        """Link with the region that `card` describes, or update its addresses and CA."""
         return await self._ask(_post("add", card), Regions)
 
     async def turn(self, region: str, state: State) -> Regions:
-        """Set the link to another region to "paused", "linked", or (permanently) "removed"."""
+        """Pause, resume (`"linked"`) or permanently remove the link to another region."""
         return await self._ask(
             _post("turn", RegionStateChange(region=region, state=state)), Regions
         )
@@ -59,15 +63,21 @@ class RegionAdmin:
         deletes: Deletes | None = None,
         even_if_paused: bool = False,
     ) -> Regions:
-        """Share a bucket type or one bucket among regions. An empty `among` ends the sharing.
+        """Replicate a bucket type or a single bucket between regions.
 
-        With `deletes="win"`, a delete in this region also removes concurrent updates of what it
-        deletes; None keeps the current setting. `claims` names the region that decides conditional
-        writes, or is "each" to let every region decide for itself. `even_if_paused` lets this
-        region take over those decisions, although a paused region may still be making them.
+        Stopping replication or omitting a region can be irreversible. If so, the result contains a
+        `warning`.
 
-        Ending the sharing or leaving a region out can be irreversible. The `warning` of the status
-        says so.
+        Args:
+            bucket_type: The bucket type's name, or `"default"` for untyped buckets.
+            bucket: The bucket's name, or `""` for all buckets of the type.
+            among: The participating regions, including this one. An empty list stops replication.
+            claims: The region that decides conditional writes, `"each"` if every region decides its
+                own, or `""` if no region may decide them.
+            deletes: With `"win"`, a delete in this region also discards concurrent updates to the
+                deleted data. None keeps the current setting, which is initially `"lose"`.
+            even_if_paused: Take over conditional writes even if a paused region may still be
+                deciding them.
         """
         asked = ShareRequest(
             bucket_type=bucket_type,
@@ -80,12 +90,20 @@ class RegionAdmin:
         return await self._ask(_post("share", asked), Regions)
 
     async def share_channels(self, prefix: str, *, among: Sequence[str]) -> Regions:
-        """Share the Redis channels with this prefix. An empty `among` ends the sharing."""
+        """Share the Redis pub/sub channels whose names start with `prefix` between regions.
+
+        `among` lists the participating regions, including this one. An empty list stops the
+        sharing.
+        """
         asked = ChannelSharing(prefix=prefix, among=[*among])
         return await self._ask(_post("channels", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:
-        """Wait until another region has all writes that were acknowledged here before the call."""
+        """Wait until `region` has received all writes acknowledged here before this call.
+
+        Raises:
+            Unavailable: The region did not catch up within `timeout_s`.
+        """
         request = _post(
             "wait", WaitRequest(region=region, timeout_s=timeout_s), is_idempotent=False
         )

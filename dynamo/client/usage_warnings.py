@@ -21,7 +21,7 @@ _IGNORED_TIMEOUT: Final = ("ignored-parameter: timeout ", "unknown-parameter: ti
 
 
 class UsageWarning(UserWarning):
-    """The request is valid, but probably does not do what its author meant."""
+    """A call is valid, but probably does not have the intended effect."""
 
 
 class StandInWarning(UserWarning):

@@ -20,8 +20,11 @@ _T = TypeVar("_T")
 class Users:
     """Manages the users of a cluster. Available as `Client.users`.
 
+    The caller must authenticate as a user with the `dynamo.admin` permission, even if the cluster
+    does not otherwise require authentication.
+
     Methods that change a user return a `UserChanged`, which contains the user, any generated
-    `password`, and the nodes that have not confirmed the change (`unaware`). All methods raise
+    `password`, and the nodes that have not confirmed the change (`unaware`). Methods raise
     `Refused` if the user does not exist (`status` is 404) or the change is invalid.
     """
 
@@ -39,14 +42,21 @@ class Users:
     async def add(
         self, name: str, *, password: str | None = None, permissions: Iterable[str] = ()
     ) -> UserChanged:
-        """Create a user with `permissions` on everything. Without a password, one is generated."""
+        """Create a user with `permissions` that apply globally.
+
+        If `password` is omitted, one is generated and returned in the result.
+        """
         change = UserChange(password=password, grant=grants_of(permissions))
         return await self._change(name, change, "PUT")
 
     async def set_password(
         self, name: str, password: str | None = None, *, keep_old: bool = False
     ) -> UserChanged:
-        """Set or generate a password. With `keep_old`, both work until `drop_old_password`."""
+        """Set a user's password, or generate one if `password` is omitted.
+
+        With `keep_old`, the previous password also remains valid until you call
+        `drop_old_password`.
+        """
         change = UserChange(
             password=password, generate_password=password is None, keep_old_password=keep_old
         )
@@ -63,7 +73,7 @@ class Users:
     async def grant(
         self, name: str, permissions: Iterable[str], bucket_type: str = "", bucket: str = ""
     ) -> UserChanged:
-        """Grant permissions such as `riak_kv.get` on everything, a bucket type, or one bucket."""
+        """Grant permissions, such as `riak_kv.get`, globally or on a bucket type or bucket."""
         grants = grants_of(permissions, bucket_type, bucket)
         return await self._change(name, UserChange(grant=grants))
 
@@ -75,7 +85,7 @@ class Users:
         return await self._change(name, UserChange(revoke=grants))
 
     async def remove(self, name: str) -> UserChanged:
-        """Remove a user with its passwords and grants."""
+        """Remove a user, including the user's passwords and grants."""
         return await self._ask(ClientRequest(method="DELETE", path=_path(name)), UserChanged)
 
     async def _change(self, name: str, change: UserChange, method: str = "POST") -> UserChanged:

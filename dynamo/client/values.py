@@ -18,10 +18,10 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
 Resolver = Callable[[Sequence[T]], T]
-"""Merges two or more concurrent values, in no particular order.
+"""A function that merges two or more concurrent values, which it receives in no particular order.
 
-It never gets tombstones: if a write and a delete are concurrent, the write wins. An application in
-which deletes should win must use `Found.siblings` and no resolver.
+It never receives tombstones, so a write wins against a concurrent delete. If deletes should win,
+use `Found.siblings` instead of a resolver.
 """
 
 

@@ -36,23 +36,25 @@ class Outcome(enum.StrEnum):
     MISSING = "missing"
     STORED = "stored"
     FAILED = "failed"
-    """The node refused, or the request did not reach it."""
+    """The node rejected the request, or did not receive it."""
 
     NO_ANSWER = "no answer"
-    """No reply came in time; a write may still be stored there."""
+    """The node did not reply in time. It may still have stored a write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaAnswer:
-    """The answer of one node.
+    """One node's reply to the coordinator.
 
     Attributes:
-        stands_in_for: the primary that this node replaces; in `QuorumTrace.hints`, the node that
-            the hint is for.
-        version: tag of the version it holds; reads only.
-        reason: why it failed.
-        took_ms: time until its answer; None if there is none yet.
-        asked_ms: time until it was asked.
+        node: The node's ID.
+        outcome: The result of the request to this node.
+        stands_in_for: The primary for which this node is standing in, if any. In
+            `QuorumTrace.hints`, it is the hint's target.
+        version: For a read, a tag that identifies the version stored on the node.
+        reason: Why the request failed, if it did.
+        took_ms: The time until the node replied, or None if it has not replied yet.
+        asked_ms: The time until the request was sent to the node.
     """
 
     node: NodeId
@@ -66,20 +68,21 @@ class ReplicaAnswer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumTrace:
-    """The trace of one read or write. Times count from its start at the coordinator.
+    """The trace of one read or write. Times are measured from its start on the coordinator.
 
     Attributes:
-        version: tag of the version that a read returned or a write stored; "" if none.
-        met_ms: when the quorum was met; a request without a receipt is answered then. None if the
-            quorum was not met.
-        took_ms: when the last node had answered or was given up.
-        replicas: the nodes asked, in order.
-        repairs: primaries that were behind and got a read repair.
-        hints: hints that the coordinator keeps itself because no stand-in was available.
-        forwarded_by: the node that received the request, if not the coordinator.
-        hop_ms: time that forwarding to the coordinator and back added.
-        term: the coordinator's Paxos term, if the write was linearizable. It rises with each new
-            coordinator.
+        coordinator: The node that coordinated the request.
+        version: A tag that identifies the version that was read or written, or "" if there is none.
+        met_ms: The time until the quorum was met, or None if it was not met. An untraced request
+            returns at this point.
+        took_ms: The time until the last node replied or the coordinator stopped waiting.
+        replicas: The nodes that were contacted, in order.
+        repairs: The stale primaries that received a read repair.
+        hints: The hints that the coordinator stored itself because no stand-in was available.
+        forwarded_by: The node that received the request, if it was not the coordinator.
+        hop_ms: The round-trip time added by forwarding the request to the coordinator.
+        term: The coordinator's Paxos term, if the write was linearizable. It increases whenever the
+            coordinator changes.
     """
 
     coordinator: NodeId
@@ -95,17 +98,22 @@ class QuorumTrace:
 
     @property
     def acks(self) -> int:
-        """The number of nodes that confirmed a write, without the coordinator's own hints."""
+        """The number of nodes that acknowledged a write, excluding the coordinator's own hints."""
         return sum(answer.outcome is Outcome.STORED for answer in self.replicas)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receipt:
-    """The receipt of one request. A delete without a context has both a read and a write.
+    """A request trace, which records how each replica handled one request.
+
+    To receive traces, pass `on_receipt` to `Client.bucket`. A delete without a context includes
+    both a read and a write.
 
     Attributes:
-        read: the last read, if there were several.
-        stragglers: the nodes that the request stopped waiting for, because others were faster.
+        read: The trace of the request's last read, if any.
+        write: The trace of the request's write, if any.
+        stragglers: The nodes that the request stopped waiting for, because other nodes replied
+            sooner.
     """
 
     read: QuorumTrace | None = None

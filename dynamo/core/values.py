@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 Link = tuple[bytes, bytes, bytes]
-"""Bucket, key and tag of a link to another object (Riak's `Link` header)."""
+"""The bucket, key and tag of a link to another object, as in Riak's `Link` header."""
 
 VALUE_ENTRIES_MAX = 4096
 """The most metadata entries, links and index entries of a value, each. Bounds the memory that a
@@ -22,39 +22,40 @@ _ENTRY_BYTES = 4  # about what the encoding of a value adds to each text
 
 
 class Conflicts(enum.IntEnum):
-    """How a bucket treats concurrent values of a key. Nodes send each other these numbers."""
+    """How a bucket handles concurrent writes to a key. The numbers are part of the wire format."""
 
     SIBLINGS = 0
-    """All are kept and returned (`allow_mult`)."""
+    """All values are kept and returned as siblings (`allow_mult`)."""
 
     LATEST = 1
-    """All are kept, the newest by wall clock is returned, and the next write replaces all."""
+    """All values are kept until the next write, but reads return only the newest by wall clock."""
 
     LAST_WRITE_WINS = 2
-    """As `LATEST`, and a write gets a later time than every value its coordinator holds. Lossy."""
+    """Like `LATEST`, but a write is timestamped after every value on its coordinator. Lossy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Value:
-    """One stored value.
+    """A stored value and its metadata.
+
+    Strings that come from HTTP headers are decoded with `surrogateescape`.
 
     Attributes:
-        body: the bytes stored.
-        content_type: as the client sent it, `charset` parameter included.
-        content_encoding: as the client sent it; "" if it sent none.
-        meta: the client's own metadata, as names in lower case and texts.
-        links: links to other objects.
-        indexes: secondary index entries, as fields in lower case with their suffix and terms.
-        modified_at_ms: the coordinator's wall clock at the write. Orders writes only in buckets
-            with `last_write_wins` or `allow_mult=false`.
-        expires_at_ms: the cluster time from which it counts as deleted; None if never.
-        datatype_state: the encoded state of a data type; empty in plain objects. No client can
-            write it.
-        deleted: this is a tombstone; the body and metadata are empty.
-        policy: whether its bucket kept siblings or showed the latest value when it was written
-            (`objects/conflicts.py`). None if unknown: releases up to 0.5.0 did not record it.
-
-    Texts hold header bytes decoded with `surrogateescape`.
+        body: The stored bytes.
+        content_type: The content type as the client sent it, including any `charset` parameter.
+        content_encoding: The content encoding as the client sent it, or "" if there is none.
+        meta: User metadata, as pairs of a lowercase name and a value.
+        links: Links to other objects.
+        indexes: Secondary index entries, as pairs of a lowercase field name (including its suffix)
+            and a term.
+        modified_at_ms: The coordinator's wall-clock time at the write. It orders writes only in
+            buckets with `last_write_wins` or `allow_mult=false`.
+        expires_at_ms: The cluster time at which the value expires, or None if it does not expire.
+        datatype_state: The encoded state of a data type, or empty for a plain object. Clients
+            cannot write it.
+        deleted: Whether this is a tombstone, in which case the body and metadata are empty.
+        policy: The bucket's conflict policy when the value was written, or None if unknown.
+            Releases up to 0.5.0 did not record it.
     """
 
     body: bytes

@@ -27,13 +27,15 @@ _Delete = Name | tuple[Name, Context | None]
 
 
 class Put(NamedTuple):
-    """One write of `put_many`.
+    """One write in a `BucketClient.put_many` call.
 
     Attributes:
-        value: as for `put`.
-        context: the context of an earlier read; the write replaces the values that read returned.
-        ttl_s: overrides the `ttl_s` of the call.
-        indexes: as for `put`.
+        key: The key to write.
+        value: An object for the bucket's codec, or a `Value`, which is stored unchanged.
+        context: The context of an earlier read. The write replaces the values that the read
+            returned.
+        ttl_s: The TTL for this value, which overrides the `ttl_s` of the call.
+        indexes: Secondary index terms, as for `BucketClient.put`.
     """
 
     key: Name

@@ -59,16 +59,19 @@ _INVALID = re.compile(rb"Invalid operation on datatype '(?P<kind>\w+)': (?P<star
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fetched(Generic[_V]):
-    """The result of a read of a data type. It is true if the key `exists`, whatever its value is.
+    """The result of reading a data type. It is truthy if the key exists, regardless of its value.
 
     Attributes:
-        value: all concurrent updates merged; 0 or empty if the key does not exist.
-        exists: False if it was never written, was deleted or has expired.
-        context: the causal context of a set or map; pass it to a removal based on this read.
-        ttl_s: the seconds until the key expires; None if it does not.
-        reached_primary: see `Found`.
-        count: the key's total number of members or fields, if `value` has only some.
-        continuation: pass it to `page` to get the next page; None after the last.
+        value: The value after merging all concurrent updates. It is 0 or empty if the key does not
+            exist.
+        exists: False if the key was never written, was deleted or has expired.
+        context: The causal context of a set or map. Pass it to a removal that is based on this
+            read.
+        ttl_s: The number of seconds until the key expires, or None if it does not expire.
+        reached_primary: False if only stand-ins responded, so the value may be incomplete.
+        count: The total number of members or fields, if `value` contains only some of them.
+        continuation: The token to pass to `page` for the next page, or None if this is the last
+            page.
     """
 
     value: _V
@@ -212,7 +215,7 @@ class CounterKey(DataTypeKey[int]):
 
 
 class CollectionKey(DataTypeKey[_V]):
-    """A set or map. `get` is refused for one with more than 10,000 members or fields."""
+    """The base class of `SetKey` and `MapKey`."""
 
     async def count(self, **options: Unpack[ReadOptions]) -> int:
         """Return the number of members or fields."""
@@ -228,9 +231,10 @@ class CollectionKey(DataTypeKey[_V]):
         max_results: int = 1000,
         **options: Unpack[ReadOptions],
     ) -> Fetched[_V]:
-        """Return one page of members or fields, in no particular order.
+        """Return up to `max_results` members or fields, in no particular order.
 
-        Every member that exists throughout the iteration appears on one of the pages.
+        To get the next page, pass the result's `continuation`. Every member that exists throughout
+        the iteration appears on one of the pages.
         """
         return await self._get(
             [("max_results", max_results), ("continuation", continuation)], options
@@ -238,7 +242,10 @@ class CollectionKey(DataTypeKey[_V]):
 
 
 class SetKey(CollectionKey[frozenset[str]]):
-    """A set of strings, returned by `BucketClient.set`. A `gset` does not support removal."""
+    """A set of strings, returned by `BucketClient.set`. A `gset` does not support removal.
+
+    `get` is rejected for a set with more than 10,000 members. Use `page` to read a larger set.
+    """
 
     _kinds = ("set", "gset")
     _empty: ClassVar[Json] = []
@@ -259,10 +266,10 @@ class SetKey(CollectionKey[frozenset[str]]):
     async def remove(
         self, *members: str, context: Context | None = None, **options: Unpack[UpdateOptions]
     ) -> None:
-        """Remove members, undoing the adds that `context` covers.
+        """Remove members, undoing the additions that `context` covers.
 
         Without a context, the client reads the key first. A member that is added again concurrently
-        stays. A missing member is not an error.
+        remains in the set. Removing a missing member does not raise an exception.
         """
         operation = set_operation(Members(remove=_require_strings("remove", members)))
         if context is None:
@@ -274,7 +281,10 @@ class SetKey(CollectionKey[frozenset[str]]):
 
 
 class HllKey(DataTypeKey[int]):
-    """A HyperLogLog, which estimates the number of distinct strings in constant space."""
+    """A HyperLogLog, returned by `BucketClient.hll`.
+
+    It estimates the number of distinct strings that were added, using constant space.
+    """
 
     _kinds = ("hll",)
     _empty = 0
@@ -288,9 +298,13 @@ class HllKey(DataTypeKey[int]):
 
 
 class MapKey(CollectionKey[dict[str, Any]]):
-    """Named fields: registers (text), flags, counters, sets and nested maps.
+    """A map of named fields, returned by `BucketClient.map`.
 
-    If fields of different types share a name, `get` shows them as `name_counter`, `name_set`, ...
+    A field is a register (a string), a flag, a counter, a set or a nested map. If fields of
+    different types have the same name, reads add a suffix, as in `name_counter` and `name_set`.
+
+    `get` is rejected for a map with more than 10,000 fields. Use `page` or `fields` to read a
+    larger map.
     """
 
     _kinds = ("map",)
@@ -308,11 +322,15 @@ class MapKey(CollectionKey[dict[str, Any]]):
     async def update(
         self, changes: Changes, *, context: Context | None = None, **options: Unpack[UpdateOptions]
     ) -> None:
-        """Change some fields, all or none of them, and keep the others.
+        """Change the given fields atomically, and keep the others.
 
-        For example `{"name": "Alice", "admin": True, "visits": Increment(1), "tags":
-        Members(add=["new"]), "address": {"city": "Oslo"}, "phone": None}`. None removes a field.
-        Removals undo the updates that `context` covers. Without it, the client reads the key first.
+        Args:
+            changes: The change for each field, such as `{"name": "Alice", "admin": True, "visits":
+                Increment(1), "tags": Members(add=["new"]), "address": {"city": "Oslo"}, "phone":
+                None}`. None removes a field.
+            context: The context of a read. Removals undo only the updates that it covers. Without a
+                context, the client reads the key before a removal.
+            **options: The quorums, TTL and other options.
         """
         operation = map_operation(changes)
         if context is None and has_removals(changes):

@@ -13,14 +13,23 @@ _FIELD_TYPES = ("counter", "flag", "map", "register", "set")
 
 @dataclass(frozen=True, slots=True)
 class Increment:
-    """Adds to a counter in a map; a negative number subtracts."""
+    """A change to a counter field, for `MapKey.update`.
+
+    Attributes:
+        by: The amount to add, which may be negative.
+    """
 
     by: int = 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Members:
-    """Adds members to a set in a map, and removes others."""
+    """A change to a set field, for `MapKey.update`.
+
+    Attributes:
+        add: The members to add.
+        remove: The members to remove.
+    """
 
     add: Collection[str] = ()
     remove: Collection[str] = ()
@@ -29,8 +38,8 @@ class Members:
 Changes = Mapping[str, "str | bool | Increment | Members | Changes | None"]
 """The changes to a map, by field name.
 
-Each is text for a register, True or False for a flag, `Increment` for a counter, `Members` for a
-set, more changes for a nested map, or None to remove the field.
+Use a string for a register, a boolean for a flag, `Increment` for a counter, `Members` for a set,
+another mapping for a nested map, or None to remove the field.
 """
 
 

@@ -49,7 +49,7 @@ ANY: Final[Scope] = (b"", b"")
 
 
 class Grant(msgspec.Struct, frozen=True, order=True, forbid_unknown_fields=True):
-    """A permission that applies to all buckets, to a bucket type, or to one bucket.
+    """A permission that applies globally, to a bucket type, or to one bucket.
 
     Attributes:
         permission: The permission, such as `riak_kv.get`.
