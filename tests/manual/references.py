@@ -1,4 +1,4 @@
-"""Makes the references of commands, settings and metrics: `python -m tests.manual.references`."""
+"""Generates the reference pages. Run it with `python -m tests.manual.references`."""
 
 import asyncio
 import dataclasses
@@ -20,6 +20,7 @@ from dynamo.credentials import read_login_file
 from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.manual.http_reference import http_reference_page, openapi_file
+from tests.manual.python_reference import python_reference_page
 from tests.support.processes import free_base_port
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -284,6 +285,7 @@ def metrics_page(scraped):
 
 PAGES = {
     "reference/http-api.md": http_reference_page,
+    "reference/python-api.md": python_reference_page,
     "reference/openapi.json": openapi_file,
     "reference/commands.md": commands_page,
     "reference/settings.md": settings_page,

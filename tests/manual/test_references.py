@@ -1,10 +1,13 @@
 """The pages for looking things up say what the code says."""
 
 import re
+from collections import Counter
 
 import click
 import pytest
 
+import dynamo
+from tests.manual.python_source import Docstring, parse_docstring
 from tests.manual.references import DOCS, PAGES, command_contexts, commands_page
 
 pytestmark = pytest.mark.quick
@@ -42,3 +45,40 @@ def test_the_reference_names_every_option_of_every_command():
         for option in context.command.params:
             if isinstance(option, click.Option) and not option.hidden:
                 assert max(option.opts, key=len) in page, (context.command_path, option.opts)
+
+
+def test_python_reference_documents_every_exported_name():
+    page = (DOCS / "reference/python-api.md").read_text()
+    # A name has a heading, is in the list of type aliases, or is in the table of blocking classes.
+    documented = re.findall(r"^(?:### `(?=\w+`)|\* `(?=\w+ = )|\| .* \| `)(\w+)", page, re.M)
+    assert set(dynamo.__all__) - set(documented) == set()
+
+
+def test_python_reference_headings_have_unique_anchors():
+    headings = re.findall(r"^#+ (.*)", (DOCS / "reference/python-api.md").read_text(), re.M)
+    anchors = Counter(re.sub(r"[^\w ]", "", heading.lower()) for heading in headings)
+    assert [anchor for anchor, count in anchors.items() if count > 1] == []
+
+
+def test_parse_docstring_joins_wrapped_lines_and_separates_items():
+    text = """Store a value.
+
+    Args:
+        key: The key, for
+            example: `a`.
+        **options: The quorum.
+
+    Returns:
+        True if the value
+        was stored.
+
+    A closing
+    paragraph.
+    """
+    assert parse_docstring(text) == Docstring(
+        ["Store a value.", "A closing paragraph."],
+        {
+            "Args": ["key: The key, for example: `a`.", "**options: The quorum."],
+            "Returns": ["True if the value was stored."],
+        },
+    )
