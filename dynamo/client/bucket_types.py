@@ -9,7 +9,8 @@ with an inactive definition is retried, because that definition may still lose t
 
 import random
 import time
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final, Protocol
 
 from dynamo.client.answers import Json, JsonObject
 from dynamo.client.errors import BadAnswer, BucketTypeConflict, Denied, Refused, Unreachable
@@ -19,9 +20,6 @@ from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError
 
-if TYPE_CHECKING:
-    from dynamo.client.client import Client
-
 _PAUSE_S_MIN: Final = 0.05
 _PAUSE_S_MAX: Final = 1.0
 
@@ -29,10 +27,22 @@ _FIXED_DEFAULTS: Final[JsonObject] = {"consistent": False, "datatype": None, "wr
 """Properties that decide what kind of data a type holds. They are compared even if omitted."""
 
 
+class _BucketTypeAdmin(Protocol):
+    """The methods of `Client` that the setup uses."""
+
+    async def bucket_type(self, name: str) -> JsonObject: ...
+
+    async def create_bucket_type(
+        self, name: str, properties: Mapping[str, Json], *, allow_unknown: bool
+    ) -> None: ...
+
+    async def activate_bucket_type(self, name: str) -> object: ...
+
+
 class BucketTypeSetup:
     """One call of `Client.ensure_bucket_type`."""
 
-    def __init__(self, client: "Client", name: str, properties: JsonObject) -> None:
+    def __init__(self, client: _BucketTypeAdmin, name: str, properties: JsonObject) -> None:
         self._client = client
         self._name = name
         self._properties = properties

@@ -45,7 +45,7 @@ SHOWN_BY = {
         ("unit/rpc/test_handshake.py", "only_the_first_release_may_leave_out_its_standing"),
         (
             "simulation/membership/test_removal.py",
-            "a_removed_node_that_has_not_heard_of_it_cannot_write_or",
+            "peers_reject_requests_from_unaware_removed_node",
         ),
     ],
     "log in without a password": [_NO_OTHER_LOGIN],
