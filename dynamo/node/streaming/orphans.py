@@ -26,7 +26,7 @@ from operator import xor
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
-from dynamo.node.calls import Send, await_commit, call, send_state
+from dynamo.node.calls import Send, await_commit, await_commit_after_reads, call, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handler
@@ -34,6 +34,7 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.partition_inventory import durable_digests, partition_root_digest
 from dynamo.node.streaming.primaries import primaries_of
 from dynamo.rpc.messages.anti_entropy import DigestsReply, ReadDigests, ReadPartitionDigest
+from dynamo.storage.engine import OnCommit
 from dynamo.storage.ranges import (
     DROP_KEYS_MAX,
     DroppedPage,
@@ -155,13 +156,18 @@ class OrphanCleaner(Part):
 
         They cannot be sent to their primaries, and are never repaired on a former replica.
         """
+
+        def drop_if_due(partition: int, on_commit: OnCommit) -> None:
+            ring = self._view.ring  # it may have changed while the step waited for the disk
+            is_placed = ring.placement is not None and partition < ring.partitions
+            if is_placed and self._is_due(partition, self._view.placement.n_max):
+                start, stop = range_with_prefix(partition_prefix(partition))
+                self._objects.drop_lost_records(start, stop, on_commit)
+            else:
+                on_commit(None)
+
         for partition in self._objects.partitions_with_lost_records():
-            ring = self._view.ring
-            if ring.placement is None or partition >= ring.partitions:
-                return
-            if self._is_due(partition, ring.placement.n_max):
-                bounds = range_with_prefix(partition_prefix(partition))
-                await await_commit(partial(self._objects.drop_lost_records, *bounds))
+            await await_commit_after_reads(self._objects.steps, partial(drop_if_due, partition))
 
     def partitions_with_orphans(self) -> list[tuple[int, int]]:
         """The (partition, `n_val`) pairs in which this node may hold keys that belong elsewhere."""

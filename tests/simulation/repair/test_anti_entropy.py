@@ -21,6 +21,7 @@ from dynamo.node.calls import Send, await_commit
 from dynamo.node.node import Node
 from dynamo.node.streaming import orphans
 from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
@@ -399,6 +400,20 @@ def test_damaged_orphan_is_dropped():
         assert not world.machines["n1"].disk.scan(Table.OBJECTS, b"", None, 1)
 
     in_world(1, FOUR, scenario)
+
+
+def test_dropping_damaged_orphan_reads_no_cold_page_on_the_event_loop():
+    async def scenario(world):
+        await damaged_orphan(world)
+        stores, stalls = world.node("n1").stores, []
+        stores.terms.is_kept = stores.terms._is_used = True  # as on a node with secondary indexes
+        await await_commit(partial(stores.engine.commit, [PutRow(Table.TERMS, b"t", b"")]))
+        stores.engine.cache.evict_all()
+        stores.engine.on_stall = stalls.append
+        await until(lambda: not stores.objects.has_lost_records, within_s=60)
+        assert stalls == []
+
+    in_world(1, replace(FOUR, read_s=(0.001, 0.001)), scenario)
 
 
 def test_dropping_damaged_orphan_keeps_concurrent_write():
