@@ -89,9 +89,9 @@ def test_traced_write_counts_each_relayed_replica_once_after_a_placement_change(
         world.network.link(first, second).base_s = world.network.link(first, third).base_s = 0.4
         world.machines[third].stall_s = lambda: 0.6
         monkeypatch.setattr(world.node(second).replica, "put", reject_as_stale)
-        writing = asyncio.create_task(world.call(first, traced_write))
-        await asyncio.sleep(0.85)
-        writing.cancel()
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.85):
+                await world.call(first, traced_write)
         await asyncio.sleep(2)
         assert answers.count(third) == requests.count(third) > 0
 
