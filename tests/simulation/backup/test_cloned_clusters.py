@@ -65,9 +65,7 @@ def known(world: World, at: str) -> dict[str, tuple[str, int]]:
 
 @pytest.mark.parametrize("down", [None, "n1", "n3"])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_copy_is_refused_by_its_original_whoever_of_that_is_up(
-    seed: int, down: str | None
-) -> None:
+def test_original_cluster_rejects_cloned_nodes(seed: int, down: str | None) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await stop_all(world)
@@ -88,7 +86,7 @@ def test_a_copy_is_refused_by_its_original_whoever_of_that_is_up(
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("at_work", [False, True])
-def test_a_detached_copy_and_its_original_are_two_clusters(seed: int, *, at_work: bool) -> None:
+def test_detached_clone_is_independent_of_original_cluster(seed: int, *, at_work: bool) -> None:
     """`at_work`: the copy was made of running nodes, which have not started since."""
 
     async def scenario(world: World) -> None:
@@ -131,7 +129,7 @@ def test_a_detached_copy_and_its_original_are_two_clusters(seed: int, *, at_work
 
 @pytest.mark.slow
 @pytest.mark.parametrize("down", [None, "n2"])
-def test_a_new_node_of_a_detached_copy_does_not_join_the_original(down: str | None) -> None:
+def test_new_node_of_detached_clone_does_not_join_original(down: str | None) -> None:
     """The copy of n3 does not run, so the newcomer hears of n3 where the original has it."""
 
     async def scenario(world: World) -> None:
@@ -160,7 +158,7 @@ def test_a_new_node_of_a_detached_copy_does_not_join_the_original(down: str | No
 
 
 @pytest.mark.parametrize("detach_all", [False, True])
-def test_a_whole_cluster_goes_on_from_copies_once_its_original_is_gone(*, detach_all: bool) -> None:
+def test_cloned_cluster_serves_data_after_original_stops(*, detach_all: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await write(world, "n1", "old")
@@ -177,7 +175,7 @@ def test_a_whole_cluster_goes_on_from_copies_once_its_original_is_gone(*, detach
     in_world(1, THREE, scenario)
 
 
-def test_copies_made_one_after_the_other_of_restarting_nodes_need_to_be_detached() -> None:
+def test_clones_taken_during_rolling_restart_form_cluster_after_detach() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         twins = []
@@ -196,7 +194,7 @@ def test_copies_made_one_after_the_other_of_restarting_nodes_need_to_be_detached
     in_world(1, THREE, scenario)
 
 
-def test_a_node_restored_alone_is_refused_by_those_that_have_the_original_data() -> None:
+def test_cluster_rejects_single_detached_node() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         machine = world.machines[NodeId("n1")]
@@ -213,7 +211,7 @@ def test_a_node_restored_alone_is_refused_by_those_that_have_the_original_data()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_node_may_move_and_two_may_swap_places(seed: int) -> None:
+def test_nodes_can_change_and_swap_addresses(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await world.stop("n3")

@@ -75,7 +75,7 @@ async def collected(world, key=KEY):
 
 
 @pytest.mark.parametrize("seed", range(sized(1, thorough=40)))
-def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
+def test_dump_during_rebalance_restores_into_smaller_cluster(seed):
     acknowledged = {key_of(f"k{number}"): set() for number in range(30)}
 
     async def source(world):
@@ -121,7 +121,7 @@ def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(20))
-def test_a_restore_that_is_repeated_outlasts_crashes_and_a_move(seed):
+def test_retried_restore_survives_crashes_and_rebalance(seed):
     keys = [key_of(f"k{number}") for number in range(60)]
 
     async def target(world):
@@ -145,7 +145,7 @@ def test_a_restore_that_is_repeated_outlasts_crashes_and_a_move(seed):
 
 
 @pytest.mark.slow
-def test_a_write_that_only_stand_ins_hold_is_waited_for():
+def test_dump_waits_for_write_held_only_by_stand_ins():
     async def scenario(world):
         await world.start_all()
         owners = primaries(world.node("n1"), KEY)
@@ -169,7 +169,7 @@ def test_a_write_that_only_stand_ins_hold_is_waited_for():
     in_world(0, replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)), scenario)
 
 
-def test_one_node_may_be_down_unless_a_bucket_takes_writes_with_one_copy():
+def test_dump_tolerates_one_down_node_unless_a_bucket_has_w_1():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "v", W2)
@@ -183,7 +183,7 @@ def test_one_node_may_be_down_unless_a_bucket_takes_writes_with_one_copy():
     in_world(0, THREE, scenario)
 
 
-def test_a_gateway_that_is_down_counts_as_silent_until_it_is_declared_dead():
+def test_dump_counts_down_gateway_as_unavailable_until_declared_dead():
     async def scenario(world):
         world.machines["n4"].settings = {"weight": 0}
         await world.start_all()
@@ -202,7 +202,7 @@ def test_a_gateway_that_is_down_counts_as_silent_until_it_is_declared_dead():
     in_world(0, replace(THREE, nodes=4), scenario)
 
 
-def test_damaged_records_count_as_silent_nodes():
+def test_dump_counts_damaged_records_as_unavailable_replicas():
     def rot(world, name):
         encoded = encode_key(KEY)
         storage_key = storage_key_of(
@@ -225,7 +225,7 @@ def test_damaged_records_count_as_silent_nodes():
 
 
 @pytest.mark.slow
-def test_a_selection_has_exactly_its_keys_however_long_and_large_they_are():
+def test_selective_dump_handles_long_keys_and_large_values():
     long = b"x" * 600
     names = [b"a", b"ab", b"abc", b"b", long, *(long + b"%d" % number for number in range(40))]
 
@@ -252,7 +252,7 @@ def test_a_selection_has_exactly_its_keys_however_long_and_large_they_are():
 
 
 @pytest.mark.slow
-def test_deleted_and_expired_keys_are_left_out_and_others_keep_their_instant():
+def test_dump_omits_deleted_and_expired_keys_and_preserves_expiry():
     async def fill(world):
         await put(world, "n1", KEY, "v", W3)
         await delete(world, "n1", KEY, R2, W2)
@@ -279,7 +279,7 @@ def test_deleted_and_expired_keys_are_left_out_and_others_keep_their_instant():
     in_world(0, OTHER, target)
 
 
-def test_in_another_cluster_contexts_hold_and_concurrent_values_become_siblings():
+def test_restore_into_other_cluster_preserves_contexts_and_siblings():
     async def target(world):
         await world.start_all()
         await put(world, "n2", KEY, "theirs", W2)
@@ -293,7 +293,7 @@ def test_in_another_cluster_contexts_hold_and_concurrent_values_become_siblings(
     in_world(0, OTHER, target)
 
 
-def test_a_key_with_a_tombstone_stays_deleted_unless_the_operator_wants_it_back():
+def test_restore_skips_deleted_key_unless_undelete_is_set():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "one", W3)
@@ -311,7 +311,7 @@ def test_a_key_with_a_tombstone_stays_deleted_unless_the_operator_wants_it_back(
     in_world(0, THREE, scenario)
 
 
-def test_a_running_actor_uses_no_dot_twice_after_its_collected_key_is_restored():
+def test_dots_are_not_reused_after_restoring_collected_key():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "dumped", W3)
@@ -329,7 +329,7 @@ def test_a_running_actor_uses_no_dot_twice_after_its_collected_key_is_restored()
 
 
 @pytest.mark.parametrize(("writer", "outcome"), [("n1", "kept"), ("n2", "conflict")])
-def test_a_collected_key_that_was_written_anew_is_left_alone(writer, outcome):
+def test_restore_does_not_overwrite_recreated_key(writer, outcome):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "dumped", W3)
@@ -343,7 +343,7 @@ def test_a_collected_key_that_was_written_anew_is_left_alone(writer, outcome):
     in_world(0, THREE, scenario)
 
 
-def test_data_types_come_back_whole_and_count_nothing_twice():
+def test_restoring_data_types_is_complete_and_idempotent():
     counter, members = Key(b"redis", b"0", b"counter"), Key(b"redis", b"0", b"set")
 
     async def update(world, at, key, operation):
@@ -382,7 +382,7 @@ def test_data_types_come_back_whole_and_count_nothing_twice():
     in_world(0, OTHER, target)
 
 
-def test_a_restore_needs_w_primaries_and_the_others_catch_up():
+def test_restore_requires_w_primaries_and_others_catch_up():
     async def target(world):
         await world.start_all()
         world.crash("n3")
@@ -400,7 +400,7 @@ def test_a_restore_needs_w_primaries_and_the_others_catch_up():
     in_world(0, OTHER, target, excused=["a write could not be stored"])
 
 
-def test_types_and_properties_are_made_to_fit_a_smaller_cluster_while_its_keys_move():
+def test_restore_adapts_bucket_properties_to_smaller_cluster():
     wide, own = Key(b"wide", b"b", b"k"), Key(b"default", b"own", b"k")
 
     async def fill(world):
@@ -427,7 +427,7 @@ def test_types_and_properties_are_made_to_fit_a_smaller_cluster_while_its_keys_m
     in_world(0, OTHER, target)
 
 
-def test_a_cluster_at_level_1_takes_only_what_it_can_store():
+def test_restore_at_level_1_rejects_unsupported_values():
     async def fill(world):
         asked = KEY, Value(body=b"v"), None, RequestOptions(ttl_s=100), 5
         await world.ask("n1", lambda api: api.objects.put(*asked))

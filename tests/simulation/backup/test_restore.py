@@ -32,7 +32,7 @@ async def first_answer(world, key, quorum):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("joiners", "n"), [(3, 3), (1, 1)])
-def test_backups_made_around_a_move_restore_every_key_and_no_read_misses_one(joiners, n):
+def test_backups_taken_during_rebalance_restore_all_keys(joiners, n):
     async def scenario(world):
         await world.start_all()
         bucket = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
@@ -69,7 +69,7 @@ async def with_one_old_backup(world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", [["n3"], ["n1", "n2"], []], ids=["old", "new", "together"])
-def test_a_backup_from_another_day_stops_its_node_and_brings_no_key_back(first):
+def test_outdated_backup_stops_node_without_resurrecting_keys(first):
     async def scenario(world):
         await with_one_old_backup(world)
         await asyncio.gather(*map(world.start, first))

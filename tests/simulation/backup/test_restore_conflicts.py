@@ -60,7 +60,7 @@ async def restore(world, dump, **how):
     ],
     ids=lambda one: f"{one!s:.12}",
 )
-def test_a_key_of_another_cluster_is_merged_or_named(old, new, outcome, read, shown):
+def test_restore_merges_existing_key_or_reports_conflict(old, new, outcome, read, shown):
     [dump] = dumps_after(old)
 
     async def scenario(world):
@@ -76,7 +76,7 @@ def test_a_key_of_another_cluster_is_merged_or_named(old, new, outcome, read, sh
 
 
 @pytest.mark.parametrize("old", ["RPUSH k a b", JOBS], ids=["small", "large"])
-def test_a_queue_that_a_worker_has_emptied_is_named(old):
+def test_restore_reports_conflict_for_drained_queue(old):
     [dump] = dumps_after(old)
 
     async def scenario(world):
@@ -91,7 +91,7 @@ def test_a_queue_that_a_worker_has_emptied_is_named(old):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("properties", [{"r": 2}, {"r": 1}], ids=["ordered", "merged"])
-def test_large_keys_are_merged_although_a_primary_has_missed_the_chunks(properties):
+def test_restore_merges_large_key_when_primary_missed_chunks(properties):
     [(header, pages)] = dumps_after(BOARD)
     [page] = [page for page in pages if page.keys]
 
@@ -113,7 +113,7 @@ def test_large_keys_are_merged_although_a_primary_has_missed_the_chunks(properti
 
 
 @pytest.mark.parametrize("mistake", ["FLUSHDB", "DEL k"])
-def test_a_key_that_has_begun_anew_is_not_taken_for_a_newer_one(mistake):
+def test_restore_reports_conflict_for_recreated_key(mistake):
     async def scenario(world):
         await redis(world, "n1", BOARD)
         dump = await dumped(world)
@@ -127,7 +127,7 @@ def test_a_key_that_has_begun_anew_is_not_taken_for_a_newer_one(mistake):
     run(scenario)
 
 
-def test_a_later_dump_replaces_a_list_only_until_that_has_changed():
+def test_newer_dump_replaces_list_only_if_unmodified():
     monday, tuesday, friday = dumps_after("RPUSH k a", "RPUSH k b", "RPUSH k c")
 
     async def scenario(world):
@@ -142,7 +142,7 @@ def test_a_later_dump_replaces_a_list_only_until_that_has_changed():
 
 
 @pytest.mark.slow
-def test_a_push_that_races_with_a_restore_comes_before_or_after_it():
+def test_concurrent_push_and_restore_are_serialized():
     [dump], found = dumps_after("RPUSH k a b"), set()
 
     async def scenario(world):

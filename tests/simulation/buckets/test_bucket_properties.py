@@ -38,7 +38,7 @@ def everywhere(world: World) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_changes_of_different_properties_at_the_same_moment_all_hold(seed: int) -> None:
+def test_concurrent_changes_to_different_properties_are_all_kept(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.gather(
@@ -57,7 +57,7 @@ def test_changes_of_different_properties_at_the_same_moment_all_hold(seed: int) 
     in_world(seed, WorldOptions(nodes=3), scenario)
 
 
-def test_changes_made_on_both_sides_of_a_cut_hold_even_if_they_contradict_each_other() -> None:
+def test_conflicting_property_changes_merge_after_partition() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         cut_off(world, "n1")
@@ -83,7 +83,7 @@ def test_changes_made_on_both_sides_of_a_cut_hold_even_if_they_contradict_each_o
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_delete_is_refused_where_a_write_would_be() -> None:
+def test_delete_requires_write_quorum() -> None:
     """W=all lets clients read from any one replica, and a deleted value must be gone there too."""
 
     async def scenario(world: World) -> None:

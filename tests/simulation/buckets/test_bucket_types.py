@@ -90,7 +90,7 @@ class Watch:
         self._task.cancel()
 
 
-def test_a_type_is_used_by_nobody_before_it_is_activated_and_then_by_all() -> None:
+def test_type_is_usable_on_all_nodes_only_after_activation() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
@@ -109,7 +109,7 @@ def test_a_type_is_used_by_nobody_before_it_is_activated_and_then_by_all() -> No
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_node_that_is_down_stands_in_the_way_until_it_is_back_or_removed(seed: int) -> None:
+def test_down_node_blocks_activation_until_restarted_or_removed(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
@@ -133,7 +133,7 @@ def test_a_node_that_is_down_stands_in_the_way_until_it_is_back_or_removed(seed:
     in_world(seed, FOUR, scenario)
 
 
-def test_a_cut_stands_in_the_way_as_well() -> None:
+def test_partition_blocks_activation() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
@@ -155,7 +155,7 @@ def test_a_cut_stands_in_the_way_as_well() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -> None:
+def test_type_confirmation_survives_power_loss(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         fact = world.node("n1").properties.type_creation_fact(NAME, {}, NodeId("n1"))
@@ -175,7 +175,7 @@ def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -
     in_world(seed, SLOW_DISKS, scenario)
 
 
-def test_a_node_that_only_a_confirming_one_knows_of_stands_in_the_way_as_well() -> None:
+def test_member_known_only_to_a_peer_blocks_activation() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await create(world, "n1")
@@ -191,7 +191,7 @@ def test_a_node_that_only_a_confirming_one_knows_of_stands_in_the_way_as_well() 
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
-def test_what_was_in_use_for_a_moment_is_never_made_anew_as_something_else(seed: int) -> None:
+def test_briefly_active_type_cannot_be_redefined(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
@@ -218,7 +218,7 @@ async def activated_by_a_node_that_dies_of_it(world: World, name: str) -> None:
         await task
 
 
-def test_a_disk_of_the_day_before_is_told_of_the_type_before_its_node_serves() -> None:
+def test_node_with_lost_disk_writes_learns_type_before_serving() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
@@ -236,7 +236,7 @@ def test_a_disk_of_the_day_before_is_told_of_the_type_before_its_node_serves() -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_nodes_that_join_meanwhile_know_the_type_before_they_serve(seed: int) -> None:
+def test_nodes_joining_during_activation_learn_type_before_serving(seed: int) -> None:
     """Three nodes join while two of the others create and activate; at moments drawn anew."""
 
     async def scenario(world: World) -> None:
@@ -263,7 +263,7 @@ def test_nodes_that_join_meanwhile_know_the_type_before_they_serve(seed: int) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_a_node_that_only_one_other_knows_of_serves_no_sooner_than_it_knows_all_types(
+def test_joining_node_with_slow_links_learns_all_types_before_serving(
     seed: int,
 ) -> None:
     """One activation after the other, while a node joins that cannot be asked."""
@@ -323,7 +323,7 @@ async def until_activated(world: World, at: NodeId, rng: random.Random) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_whoever_activates_first_decides_what_the_type_is(seed: int) -> None:
+def test_concurrent_activations_agree_on_one_definition(seed: int) -> None:
     """All nodes create and activate at once, among crashes and cuts."""
 
     async def scenario(world: World) -> None:
@@ -359,7 +359,7 @@ def test_whoever_activates_first_decides_what_the_type_is(seed: int) -> None:
     in_world(seed, FOUR, scenario)
 
 
-def test_a_bucket_whose_name_is_too_long_gets_no_properties_of_its_own() -> None:
+def test_property_change_rejects_overlong_bucket_name() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         bucket = Bucket(b"default", b"b" * 401)
@@ -370,7 +370,7 @@ def test_a_bucket_whose_name_is_too_long_gets_no_properties_of_its_own() -> None
 
 
 @pytest.mark.parametrize("wait_ms", range(0, 32, 2))
-def test_a_creation_that_was_acknowledged_is_not_lost_to_an_activation_of_what_was_before(
+def test_acknowledged_redefinition_survives_concurrent_activation(
     wait_ms: int,
 ) -> None:
     """One node creates a type anew at some moment of its activation by another."""
@@ -400,9 +400,7 @@ def test_a_creation_that_was_acknowledged_is_not_lost_to_an_activation_of_what_w
     in_world(1, FOUR, scenario)
 
 
-def test_a_type_is_not_said_to_be_activated_where_another_node_activated_it_as_something_else() -> (
-    None
-):
+def test_activation_fails_if_peer_activated_different_definition() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await create(world, "n1", 3)
@@ -422,7 +420,7 @@ def test_a_type_is_not_said_to_be_activated_where_another_node_activated_it_as_s
     in_world(1, FOUR, scenario)
 
 
-def test_a_type_is_created_anew_only_where_all_hear_of_it() -> None:
+def test_redefining_type_requires_all_nodes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await create(world, "n1", 3)

@@ -73,7 +73,7 @@ async def winners(world, nodes, key, condition):
 
 
 @in_each_bucket
-def test_one_of_five_racing_writes_wins_and_is_shown_whatever_the_clocks_say(key):
+def test_exactly_one_concurrent_write_wins_despite_clock_skew(key):
     @story(key)
     async def _(world, *nodes):
         for number in range(4):
@@ -85,7 +85,7 @@ def test_one_of_five_racing_writes_wins_and_is_shown_whatever_the_clocks_say(key
 
 
 @in_each_bucket
-def test_of_a_put_and_a_delete_of_one_version_one_wins(key):
+def test_exactly_one_of_concurrent_put_and_delete_wins(key):
     @story(key)
     async def _(world, first, second, third, *_):
         await write(world, first, key, b"old", w=3)
@@ -97,7 +97,7 @@ def test_of_a_put_and_a_delete_of_one_version_one_wins(key):
         assert bodies(await read(world, first, key, r=3)) == [b"new"] * put
 
 
-def test_a_write_wins_over_a_value_from_a_fast_clock_that_its_coordinator_has_missed():
+def test_conditional_write_replaces_missed_value_with_future_timestamp():
     key = Key(b"newest", b"b", b"k")
 
     @story(key)
@@ -114,7 +114,7 @@ def test_a_write_wins_over_a_value_from_a_fast_clock_that_its_coordinator_has_mi
 
 @pytest.mark.parametrize("key", [KEY, Key(b"ones", b"b", b"k")], ids=["quorum", "one"])
 @pytest.mark.parametrize("full_count", [1, 2, 3])
-def test_one_write_wins_although_the_disks_of_its_primaries_are_full(key, full_count):
+def test_exactly_one_write_wins_when_primary_disks_are_full(key, full_count):
     @story(key, excused=["a write could not be stored"])
     async def _(world, *nodes):
         for node in nodes[:full_count]:
@@ -125,7 +125,7 @@ def test_one_write_wins_although_the_disks_of_its_primaries_are_full(key, full_c
             assert not await winners(world, nodes, key, ONLY_CREATES)
 
 
-def test_only_a_condition_that_names_the_version_replaces_siblings():
+def test_only_version_specific_condition_replaces_siblings():
     @story()
     async def _(world, first, second, *_):
         await write(world, first, KEY, b"a")
@@ -136,7 +136,7 @@ def test_only_a_condition_that_names_the_version_replaces_siblings():
         assert bodies(await read(world, first, KEY)) == [b"c"]
 
 
-def test_a_condition_that_fails_stores_nothing():
+def test_failed_condition_stores_nothing():
     @story()
     async def _(world, *nodes):
         assert not await winners(world, nodes, KEY, Condition(if_match=(ANY_TAG,)))
@@ -144,7 +144,7 @@ def test_a_condition_that_fails_stores_nothing():
 
 
 @pytest.mark.parametrize("bucket", [(b"sets", b"b"), (b"redis", b"0")], ids=["set", "redis"])
-def test_a_data_type_is_deleted_only_in_the_version_that_was_read(bucket):
+def test_conditional_delete_of_data_type_requires_current_version(bucket):
     key = Key(*bucket, b"k")
 
     @story(key)
@@ -162,7 +162,7 @@ def test_a_data_type_is_deleted_only_in_the_version_that_was_read(bucket):
         assert await redis(world, first, "SCARD k") == [1]
 
 
-def test_each_side_of_a_split_has_one_winner_also_without_a_primary():
+def test_each_partition_side_has_one_winner_even_without_primary():
     @story()
     async def _(world, *nodes):
         split(world, nodes[3:], Cut.REFUSE)
@@ -179,7 +179,7 @@ def test_each_side_of_a_split_has_one_winner_also_without_a_primary():
         assert bodies(await read(world, "n1", KEY, r=3)) == sorted(won)
 
 
-def test_stand_ins_alone_create_no_key_in_a_bucket_without_siblings():
+def test_stand_ins_alone_cannot_create_key_in_bucket_without_siblings():
     key = Key(b"newest", b"b", b"k")
 
     @story(key)
@@ -193,7 +193,7 @@ def test_stand_ins_alone_create_no_key_in_a_bucket_without_siblings():
 
 
 @pytest.mark.parametrize("cut", list(Cut))
-def test_a_split_refuses_no_more_conditional_writes_than_at_level_5(cut):
+def test_partition_rejects_no_more_conditional_writes_than_at_level_5(cut):
     async def refusals(world, *_):
         async def sign_up(number):
             await asyncio.sleep(number * 0.05)
@@ -210,7 +210,7 @@ def test_a_split_refuses_no_more_conditional_writes_than_at_level_5(cut):
 
 
 @pytest.mark.parametrize("cut", [Cut.REFUSE, Cut.DROP])
-def test_a_write_whose_answer_is_lost_is_not_sent_to_a_second_coordinator(cut):
+def test_conditional_write_is_not_resent_after_lost_reply(cut):
     @story()
     async def _(world, first, second, *_):
         writing = asyncio.create_task(write(world, second, KEY, b"once", ONLY_CREATES))
@@ -224,7 +224,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_to_a_second_coordinator(cut):
         assert bodies(await read(world, first, KEY, r=3)) == [b"once"]
 
 
-def test_a_write_gets_the_new_object_and_advances_its_session():
+def test_conditional_write_returns_object_and_advances_session():
     @story()
     async def _(world, first, *others):
         async def create(api):
@@ -248,7 +248,7 @@ def test_a_write_gets_the_new_object_and_advances_its_session():
         assert view.context == (await read(world, first, KEY)).context
 
 
-def test_below_level_6_a_condition_is_checked_by_a_read_and_nothing_is_forwarded():
+def test_condition_is_checked_without_forwarding_below_level_6():
     @story(level=5)
     async def _(world, first, second, *_):
         assert await write(world, second, KEY, b"a", ONLY_CREATES)

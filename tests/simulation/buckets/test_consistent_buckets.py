@@ -115,7 +115,7 @@ async def increment(world, node, times):
 # -- what a write needs --------------------------------------------------------------------------
 
 
-def test_a_write_needs_the_current_version_or_else_only_creates():
+def test_write_without_current_version_can_only_create():
     @story()
     async def _(world, first, second, third):
         old = await created(world, second)
@@ -129,7 +129,7 @@ def test_a_write_needs_the_current_version_or_else_only_creates():
         assert await write(world, first, KEY, b"again")
 
 
-def test_the_context_of_another_key_names_no_version():
+def test_context_of_different_key_does_not_match():
     @story()
     async def _(world, first, *_):
         foreign, other = context_in(await created(world, first)), Key(*BUCKET, b"other")
@@ -138,7 +138,7 @@ def test_the_context_of_another_key_names_no_version():
         assert not await remove(world, first, other, context=foreign)
 
 
-def test_the_context_in_the_report_of_a_key_names_its_version_or_its_tombstone():
+def test_key_report_context_identifies_version_or_tombstone():
     @story()
     async def _(world, first, second, _):
         async def reported():
@@ -153,7 +153,7 @@ def test_the_context_in_the_report_of_a_key_names_its_version_or_its_tombstone()
         assert await write(world, second, KEY, b"new", ONLY_CREATES, await reported())
 
 
-def test_sixteen_clients_that_contend_for_a_key_all_finish():
+def test_sixteen_contending_clients_all_finish():
     @story(FIVE)
     async def _(world, *nodes):
         await created(world, "n1", b"0")
@@ -164,7 +164,7 @@ def test_sixteen_clients_that_contend_for_a_key_all_finish():
 @pytest.mark.parametrize(
     "asked", [{"r": 1}, {"w": "one"}, {"rw": 1}, {"n_val": 1}, {"sloppy_quorum": True}], ids=str
 )
-def test_a_request_cannot_weaken_the_quorum(asked):
+def test_request_cannot_weaken_quorum(asked):
     @story()
     async def _(world, first, *_):
         [name] = asked
@@ -174,7 +174,7 @@ def test_a_request_cannot_weaken_the_quorum(asked):
             await read(world, first, KEY, **asked)
 
 
-def test_only_the_side_with_most_primaries_answers():
+def test_only_side_with_majority_of_primaries_serves_requests():
     @story(FIVE)
     async def _(world, first, second, third, fourth, fifth):
         old = await created(world, first)
@@ -193,7 +193,7 @@ def test_only_the_side_with_most_primaries_answers():
 # -- versions ------------------------------------------------------------------------------------
 
 
-def test_a_new_stamp_changes_neither_the_etag_nor_the_context():
+def test_restamping_preserves_etag_and_context():
     @story()
     async def _(world, first, second, _):
         old = await created(world, first)
@@ -219,7 +219,7 @@ async def flush(world, node):
 
 @pytest.mark.parametrize("end", [collect, flush])
 @pytest.mark.parametrize("by_restore", [False, True])
-def test_a_version_does_not_return_with_its_value(end, by_restore):
+def test_old_version_stays_stale_after_value_is_recreated(end, by_restore):
     @story()
     async def _(world, first, *_):
         old, dump = await created(world, first), await dumped(world)
@@ -238,7 +238,7 @@ def test_a_version_does_not_return_with_its_value(end, by_restore):
 
 
 @pytest.mark.parametrize("cut", [Cut.REFUSE, Cut.DROP])
-def test_a_forwarder_that_loses_the_answer_does_not_report_a_failed_condition(cut):
+def test_lost_forwarding_reply_is_reported_as_unknown_outcome(cut):
     @story()
     async def _(world, first, second, third):
         old = await created(world, first)
@@ -256,7 +256,7 @@ def test_a_forwarder_that_loses_the_answer_does_not_report_a_failed_condition(cu
 
 
 @pytest.mark.parametrize("answer", ["read", "refusal", "repeat"])
-def test_a_stranded_write_cannot_replace_the_state_that_an_answer_rests_on(answer):
+def test_stranded_write_cannot_override_observed_state(answer):
     @story()
     async def _(world, first, second, _):
         old = await created(world, first)
@@ -272,7 +272,7 @@ def test_a_stranded_write_cannot_replace_the_state_that_an_answer_rests_on(answe
         assert bodies(await read(world, first, KEY, r=3)) == [expected]
 
 
-def test_a_refusal_because_of_a_stranded_write_makes_that_write_final():
+def test_condition_failure_caused_by_stranded_write_commits_it():
     @story()
     async def _(world, first, second, third):
         old = await created(world, first)
@@ -290,7 +290,7 @@ def test_a_refusal_because_of_a_stranded_write_makes_that_write_final():
         assert bodies(await read(world, third, KEY)) == [b"stranded"]
 
 
-def test_a_write_that_a_flush_overtakes_is_not_judged_a_second_time():
+def test_write_overtaken_by_flush_is_not_evaluated_twice():
     @story(replace(THREE, commit_s=(0.02, 0.02)))
     async def _(world, first, second, third):
         copies, overtaken = world.node(first).stores.objects, 0
@@ -315,7 +315,7 @@ def test_a_write_that_a_flush_overtakes_is_not_judged_a_second_time():
 # -- the other ways to write ---------------------------------------------------------------------
 
 
-def test_a_touch_keeps_the_version_and_an_expiry_ends_it():
+def test_touch_preserves_version_and_expiry_invalidates_it():
     @story()
     async def _(world, first, second, _):
         def touch(ttl_s):
@@ -332,7 +332,7 @@ def test_a_touch_keeps_the_version_and_an_expiry_ends_it():
         assert await write(world, first, KEY, b"new")
 
 
-def test_a_value_that_was_seen_expired_stays_so_when_the_clocks_go_back():
+def test_expired_value_stays_expired_when_clocks_go_back():
     @story()
     async def _(world, *nodes):
         await created(world, nodes[0], ttl_s=1)
@@ -344,7 +344,7 @@ def test_a_value_that_was_seen_expired_stays_so_when_the_clocks_go_back():
         assert not (await read(world, nodes[2], KEY)).exists
 
 
-def test_each_key_of_a_bulk_request_is_ordered():
+def test_bulk_request_checks_version_of_each_key():
     @story()
     async def _(world, first, second, _):
         def bulk(name, items):
@@ -364,7 +364,7 @@ def test_each_key_of_a_bulk_request_is_ordered():
 
 
 @pytest.mark.parametrize("size_bytes", [1000, 3 * 2**20])
-def test_a_value_keeps_its_metadata_and_is_compressed_and_listed(size_bytes):
+def test_values_support_metadata_compression_and_key_count(size_bytes):
     @story()
     async def _(world, first, second, _):
         value = Value(body=b"x" * size_bytes, meta=(("a", "b"),), indexes=(("user_bin", "ann"),))
@@ -375,7 +375,7 @@ def test_a_value_keeps_its_metadata_and_is_compressed_and_listed(size_bytes):
         assert await world.ask(second, lambda api: api.buckets.count_keys(BUCKET, 5)) == 1
 
 
-def test_a_data_type_is_refused():
+def test_data_type_update_is_rejected():
     @story()
     async def _(world, first, *_):
         update = Update((Add(Kind.SET, (b"a",)),))
@@ -385,7 +385,7 @@ def test_a_data_type_is_refused():
             )
 
 
-def test_a_restore_takes_its_place_in_the_order_in_another_cluster_too():
+def test_restore_into_other_cluster_is_ordered_with_writes():
     async def source(world, first, *_):
         return await created(world, first), await dumped(world)
 
@@ -402,7 +402,7 @@ def test_a_restore_takes_its_place_in_the_order_in_another_cluster_too():
         assert not (await read(world, "n3", KEY)).exists
 
 
-def test_siblings_outlast_a_time_in_which_the_settings_call_their_type_consistent():
+def test_siblings_survive_type_being_temporarily_consistent():
     ordinary = replace(CLUSTER, bucket_types={"one": {}})
 
     async def restart(world, cluster):
@@ -425,7 +425,7 @@ def test_siblings_outlast_a_time_in_which_the_settings_call_their_type_consisten
         assert bodies(await read(world, "n2", KEY, r=3)) == [b"a", b"b"]
 
 
-def test_a_restore_hides_no_sibling():
+def test_restore_rejects_key_with_siblings():
     async def source(world, *_):
         for body in (b"a", b"b"):
             await write(world, "n1", KEY, body)
@@ -442,7 +442,7 @@ def test_a_restore_hides_no_sibling():
 
 
 @pytest.mark.parametrize("change", ["join", "leave", 5, 1])
-def test_no_increment_is_lost_while_the_replicas_change(change):
+def test_no_increment_is_lost_while_replicas_change(change):
     @story(FIVE)
     async def _(world, first, *others):
         await created(world, first, b"0")
@@ -463,7 +463,7 @@ def test_no_increment_is_lost_while_the_replicas_change(change):
         assert bodies(await read(world, others[0], KEY)) == [b"%d" % count]
 
 
-def test_a_consistent_bucket_is_not_shared_with_a_region():
+def test_consistent_bucket_cannot_be_shared_across_regions():
     async def sharing(globe):
         await globe.link("eu", "us")
         types = globe.worlds["eu"].node("eu1").bucket_types
@@ -479,7 +479,7 @@ def test_a_consistent_bucket_is_not_shared_with_a_region():
 # -- levels --------------------------------------------------------------------------------------
 
 
-def test_below_level_6_a_consistent_bucket_is_neither_created_nor_written():
+def test_consistent_buckets_require_level_6():
     @story(level=5)
     async def _(world, first, *_):
         touch = RequestOptions(ttl_s=5)
@@ -518,7 +518,7 @@ def test_reading_a_settled_key_needs_no_disk_space(options):
         assert bodies(await read(world, second, KEY)) == [b"old"]
 
 
-def test_a_read_that_must_rewrite_its_key_leaves_the_last_of_the_reserve_for_deletes():
+def test_read_needing_rewrite_leaves_disk_reserve_for_deletes():
     @story()
     async def _(world, first, _second, third):
         old = await created(world, first)

@@ -92,7 +92,7 @@ async def settled(world: World, names: Sequence[str]) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_what_a_strict_quorum_has_is_listed_by_all_while_nodes_die_and_return(seed: int) -> None:
+def test_strict_listing_is_complete_while_nodes_crash_and_restart(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         rng = world.rng("test")
@@ -130,7 +130,7 @@ def test_what_a_strict_quorum_has_is_listed_by_all_while_nodes_die_and_return(se
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_all_is_listed_while_a_node_joins(seed: int) -> None:
+def test_listing_is_complete_while_node_joins(seed: int) -> None:
     async def scenario(world: World) -> None:
         for name in world.names[:4]:
             await world.start(name)
@@ -152,7 +152,7 @@ def test_all_is_listed_while_a_node_joins(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_each_side_of_a_cut_lists_what_its_stand_ins_took_and_all_list_it_all_afterwards() -> None:
+def test_listing_includes_sloppy_writes_during_and_after_partition() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         before = [f"before-{number}" for number in range(40)]
@@ -187,7 +187,7 @@ def test_each_side_of_a_cut_lists_what_its_stand_ins_took_and_all_list_it_all_af
     in_world(1, FIVE, scenario)
 
 
-def test_what_only_stand_ins_took_is_listed_where_none_of_the_primaries_can_be_reached(
+def test_listing_includes_hinted_keys_when_all_primaries_are_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(scans, "PAGE_KEYS", 3)
@@ -214,7 +214,7 @@ def test_what_only_stand_ins_took_is_listed_where_none_of_the_primaries_can_be_r
     in_world(1, FIVE, scenario)
 
 
-def test_a_deleted_key_is_not_listed_by_the_replica_that_has_not_heard_of_it() -> None:
+def test_listing_omits_deleted_key_despite_stale_replica() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = [f"k{number}" for number in range(30)]
@@ -236,7 +236,7 @@ def test_a_deleted_key_is_not_listed_by_the_replica_that_has_not_heard_of_it() -
 
 
 @pytest.mark.slow
-def test_a_replica_that_dies_in_the_middle_is_followed_by_another() -> None:
+def test_listing_fails_over_when_replica_crashes() -> None:
     """Pages of three keys, so that every partition takes several."""
 
     async def scenario(world: World) -> None:
@@ -260,7 +260,7 @@ def test_a_replica_that_dies_in_the_middle_is_followed_by_another() -> None:
 
 
 @pytest.mark.parametrize("name", ["k", "k" * 600], ids=["short", "long"])
-def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_be_read(
+def test_listing_includes_key_with_one_damaged_copy(
     name: str,
 ) -> None:
     """A storage key tells which key it is of; of a long one it does not, and others tell."""
@@ -287,7 +287,7 @@ def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.slow
-def test_all_is_listed_while_two_nodes_join_at_the_same_time(seed: int) -> None:
+def test_listing_is_complete_while_two_nodes_join(seed: int) -> None:
     """Two of the three primaries of a key are new then, and hold nothing yet."""
 
     async def scenario(world: World) -> None:

@@ -59,7 +59,7 @@ async def cut_off_n1(world):
 
 
 @pytest.mark.parametrize("end", ["delete", "expiry"])
-def test_a_value_that_was_beaten_while_its_node_was_down_stays_away(end):
+def test_superseded_value_is_not_resurrected_by_policy_change(end):
     @story
     async def _(world):
         await cut_off_n1(world)
@@ -78,7 +78,7 @@ def test_a_value_that_was_beaten_while_its_node_was_down_stays_away(end):
         await until(lambda: not holders(world, KEY), within_s=300, every_s=1)
 
 
-def test_a_write_with_siblings_survives_the_delete_of_a_node_that_has_not_heard_of_them():
+def test_sibling_survives_delete_by_node_with_stale_policy():
     @story
     async def _(world):
         await cut_off_n1(world)
@@ -92,7 +92,7 @@ def test_a_write_with_siblings_survives_the_delete_of_a_node_that_has_not_heard_
             assert await bodies(world) == [b"kept"]
 
 
-def test_the_scan_lets_a_key_be_collected_whose_writes_have_recorded_no_policy():
+def test_scrub_enables_collection_of_key_without_recorded_policy():
     @story
     async def _(world):
         node = world.node(primaries(world.node("n1"), KEY)[0])
@@ -119,7 +119,7 @@ def test_the_scan_lets_a_key_be_collected_whose_writes_have_recorded_no_policy()
     ],
 )
 @pytest.mark.parametrize("seed", range(4))
-def test_the_rules_hold_in_the_swarm(seed, feature, counted):
+def test_invariants_hold_in_swarm(seed, feature, counted):
     result = runner.run(seed, only=feature)
     assert not result.violations, f"{result.trace}\n{result}"
     assert result.seen[counted]

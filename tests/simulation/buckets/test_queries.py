@@ -64,7 +64,7 @@ def entries(world, name):
     return world.node(name).stores.engine.keys(Table.TERMS, b"", None, 10_000)
 
 
-def test_a_replica_that_lags_neither_hides_a_new_term_nor_shows_an_old_one():
+def test_query_returns_current_terms_despite_lagging_replica():
     async def scenario(world):
         await world.start_all()
         await store(world, "k", "ann", w=3)
@@ -77,7 +77,7 @@ def test_a_replica_that_lags_neither_hides_a_new_term_nor_shows_an_old_one():
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_with_too_few_primaries_a_query_fails_and_a_prefix_is_listed_as_the_bucket_is():
+def test_term_query_needs_primaries_but_prefix_listing_does_not():
     async def scenario(world):
         await world.start_all()
         names = [f"a{number}" for number in range(10)]
@@ -97,7 +97,7 @@ def test_with_too_few_primaries_a_query_fails_and_a_prefix_is_listed_as_the_buck
     in_world(1, replace(THREE, nodes=5), scenario)
 
 
-def test_a_page_costs_one_message_for_each_node_and_no_read():
+def test_query_page_costs_one_message_per_node_and_no_reads():
     async def scenario(world):
         await world.start_all()
         for number in range(30):
@@ -113,7 +113,7 @@ def test_a_page_costs_one_message_for_each_node_and_no_read():
         in_world(1, replace(THREE, read_s=(0.001, 0.002)), scenario)
 
 
-def test_a_row_at_the_end_of_a_page_is_listed_once(monkeypatch):
+def test_row_at_page_boundary_is_listed_once(monkeypatch):
     """One node's page ends before a row that another node's page has."""
 
     async def scenario(world):
@@ -128,7 +128,7 @@ def test_a_row_at_the_end_of_a_page_is_listed_once(monkeypatch):
 
 
 @pytest.mark.parametrize("is_written_again", [False, True])
-def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_again):
+def test_stale_index_entry_is_removed_unless_pending_write_needs_it(is_written_again):
     async def scenario(world):
         await world.start_all()
         await until(
@@ -172,7 +172,7 @@ def test_index_build_finishes_soon_after_the_last_damaged_record_is_repaired():
     in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
 
 
-def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_short():
+def test_query_finds_all_values_written_before_upgrade():
     async def slowly(it):
         await asyncio.sleep(5)
         await index_all(it)
@@ -206,7 +206,7 @@ def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_
 
 
 @pytest.mark.slow
-def test_entries_follow_their_keys_to_a_new_node_and_go_with_expired_keys():
+def test_index_entries_move_and_expire_with_their_keys():
     async def scenario(world):
         await world.start_all()
         names = [f"k{number:02}" for number in range(20)]
@@ -229,7 +229,7 @@ def test_entries_follow_their_keys_to_a_new_node_and_go_with_expired_keys():
     in_world(1, replace(THREE, cluster=cluster, settings=calm), scenario)
 
 
-def test_a_damaged_record_leaves_no_entries_when_a_state_without_any_replaces_it():
+def test_overwriting_damaged_record_removes_its_index_entries():
     async def scenario(world):
         await world.start_all()
         await store(world, "k", "ann", w=3)
@@ -244,7 +244,7 @@ def test_a_damaged_record_leaves_no_entries_when_a_state_without_any_replaces_it
     in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
 
 
-def test_replacing_a_damaged_record_reads_no_cold_index_page_on_the_loop():
+def test_overwriting_damaged_record_does_not_block_loop_on_index_read():
     async def scenario(world):
         await world.start_all()
         await store(world, "k", "ann", w=3)
@@ -265,7 +265,7 @@ def test_replacing_a_damaged_record_reads_no_cold_index_page_on_the_loop():
     in_world(1, cold, scenario, excused=["own copy cannot be read"])
 
 
-def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_again():
+def test_query_tolerates_damaged_record_and_scrub_restores_entries():
     async def scenario(world):
         await world.start_all()
         await store(world, "k", "ann", w=3)

@@ -79,7 +79,7 @@ def slow_pacers(monkeypatch):
     return HUGE_BYTES / UNIT_BYTES / pacing.RATE_MAX
 
 
-def test_after_the_hints_a_restarted_node_has_the_collections_of_all_types():
+def test_hinted_handoff_delivers_all_collection_types():
     commands = f"HSET a f {LONG}", f"SADD b {LONG}", f"ZADD c 1 {LONG}", f"RPUSH d {LONG}"
     keys = [*(Key(b"redis", b"0", name) for name in (b"a", b"b", b"c", b"d")), key_of("set")]
     strict = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
@@ -99,7 +99,7 @@ def test_after_the_hints_a_restarted_node_has_the_collections_of_all_types():
 
 @pytest.mark.parametrize("then", [f"HSET h f y{LONG}", "SET h small", "DEL h", "FLUSHDB"])
 @pytest.mark.parametrize("is_hinted", [True, False], ids=["hinted", "no space for its hint"])
-def test_a_hint_whose_chunks_are_gone_brings_the_later_state(then, is_hinted):
+def test_hint_with_freed_chunks_delivers_newer_state(then, is_hinted):
     @story()
     async def _(world):
         await down(world, "n3")
@@ -114,7 +114,7 @@ def test_a_hint_whose_chunks_are_gone_brings_the_later_state(then, is_hinted):
         assert not await lasting_wrong_chunks(world)
 
 
-def test_a_hint_stays_small_and_is_shown_to_no_read():
+def test_collection_hint_is_small_and_invisible_to_reads():
     @story()
     async def _(world):
         await down(world, "n3")
@@ -127,7 +127,7 @@ def test_a_hint_stays_small_and_is_shown_to_no_read():
 
 
 @pytest.mark.parametrize("is_sloppy", [False, True])
-def test_a_node_that_leaves_passes_its_hint_on(is_sloppy):
+def test_leaving_node_forwards_collection_hint(is_sloppy):
     @story(replace(ONLY_HINTS, nodes=5))
     async def _(world):
         await redis(world, "n1", HUGE)
@@ -143,7 +143,7 @@ def test_a_node_that_leaves_passes_its_hint_on(is_sloppy):
         assert not unsettled(world, [KEY])
 
 
-def test_a_hint_stays_while_its_target_is_full():
+def test_hint_is_kept_while_target_disk_is_full():
     @story(excused=["a write could not be stored"])
     async def _(world):
         await down(world, "n3")
@@ -158,7 +158,7 @@ def test_a_hint_stays_while_its_target_is_full():
         assert not unsettled(world, [KEY])
 
 
-def test_a_hint_stays_while_a_node_may_have_its_chunks_and_no_longer():
+def test_hint_is_kept_only_while_its_chunks_may_exist():
     @story()
     async def _(world):
         await down(world, "n3")
@@ -175,7 +175,7 @@ def test_a_hint_stays_while_a_node_may_have_its_chunks_and_no_longer():
         await hints_wait(world)
 
 
-def test_a_hint_does_not_wait_for_a_primary_that_lags():
+def test_hint_delivery_does_not_wait_for_lagging_primary():
     @story(replace(ONLY_HINTS, nodes=5))
     async def _(world):
         first, slow, target = replicas(world)
@@ -188,7 +188,7 @@ def test_a_hint_does_not_wait_for_a_primary_that_lags():
         await until(lambda: not hints(world, KEY), within_s=ONLY_HINTS.settings.replica_timeout_s)
 
 
-def test_below_level_5_no_hint_has_a_head():
+def test_large_collection_is_not_hinted_below_level_5():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 4
@@ -202,7 +202,7 @@ def test_below_level_5_no_hint_has_a_head():
 
 
 @pytest.mark.parametrize("by", ["hint", "anti-entropy", "refill", "move"])
-def test_background_copies_keep_the_pace_at_both_ends(slow_pacers, by):
+def test_background_copies_are_paced_on_sender_and_receiver(slow_pacers, by):
     settings = replace(
         ONLY_HINTS.settings,
         anti_entropy=by in ("anti-entropy", "refill"),
@@ -235,7 +235,7 @@ def test_background_copies_keep_the_pace_at_both_ends(slow_pacers, by):
         assert sent > HUGE_BYTES / UNIT_BYTES
 
 
-def test_neither_a_small_hint_nor_a_write_waits_for_a_paced_copy(slow_pacers):
+def test_paced_copy_does_not_block_small_hints_or_writes(slow_pacers):
     @story()
     async def _(world):
         await down(world, "n3")
@@ -251,7 +251,7 @@ def test_neither_a_small_hint_nor_a_write_waits_for_a_paced_copy(slow_pacers):
         assert await redis(world, "n1", "HSET h new v") == [1]
 
 
-def test_a_flush_is_waiting_until_its_chunks_are_freed():
+def test_flush_is_reported_as_waiting_until_chunks_are_freed():
     @story()
     async def _(world):
         await redis(world, "n1", HUGE, "FLUSHDB", HSET)

@@ -80,7 +80,7 @@ async def increments(world, at, pause_s=0.02):
     assert [reply for reply in replies if not isinstance(reply, int)] == []
 
 
-def test_a_write_takes_its_chunks_along():
+def test_write_replicates_its_chunks_inline():
     @story()
     async def _(world):
         before = chunks_copied(world)
@@ -89,7 +89,7 @@ def test_a_write_takes_its_chunks_along():
         assert chunks_copied(world) == before
 
 
-def test_a_node_that_returns_is_sent_only_what_differs():
+def test_restarted_node_receives_only_differing_chunks():
     @story()
     async def _(world):
         world.crash("n3")
@@ -103,7 +103,7 @@ def test_a_node_that_returns_is_sent_only_what_differs():
 
 
 @pytest.mark.parametrize("rank", [0, 2])
-def test_a_wiped_node_is_refilled_while_every_write_succeeds(rank):
+def test_writes_succeed_while_wiped_node_is_refilled(rank):
     @story(replace(THREE, commit_s=(0.06, 0.08)))
     async def _(world):
         wiped, other = replicas(world)[rank], replicas(world)[1]
@@ -116,7 +116,7 @@ def test_a_wiped_node_is_refilled_while_every_write_succeeds(rank):
         assert sum(await values(world, wiped)) == len(replies + more)
 
 
-def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than_a_pin_lasts():
+def test_slow_copy_keeps_fetched_chunks_beyond_pin_timeout():
     @story(replace(THREE, nodes=4))
     async def _(world):
         source, key = replicas(world)[0], encode_key(KEY)
@@ -145,7 +145,7 @@ def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than
         assert await world.call(new, fetch) == len(differing) < FIELDS / 2
 
 
-def test_a_half_copied_key_is_not_stored_and_is_freed_after_a_crash():
+def test_partly_copied_key_is_not_stored_and_is_freed_after_crash():
     @story()
     async def _(world):
         world.crash("n3")
@@ -160,14 +160,14 @@ def test_a_half_copied_key_is_not_stored_and_is_freed_after_a_crash():
 
 
 @pytest.mark.parametrize("command", ["DEL h", "PEXPIRE h 200", "SET h small", "FLUSHDB"])
-def test_all_chunks_of_a_key_that_has_ended_are_freed(command):
+def test_chunks_of_deleted_or_expired_key_are_freed(command):
     @story()
     async def _(world):
         await redis(world, "n1", command)
         await until(lambda: not any(chunks_at(world, n) for n in world.names), within_s=120)
 
 
-def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
+def test_expired_key_keeps_chunks_for_late_ttl_extension():
     @story()
     async def _(world):
         await change(world, r=1, w=1, dw=1)
@@ -187,7 +187,7 @@ def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
 
 @pytest.mark.parametrize("slice_steps", [4000, 10**6], ids=["long join", "short join"])
 @pytest.mark.parametrize(("late", "left"), [("HDEL h f1", []), ("HSET h late v", ["late"])])
-def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, late, left):
+def test_scrub_frees_chunks_deleted_by_sibling(monkeypatch, slice_steps, late, left):
     monkeypatch.setattr("dynamo.core.chunks.workspace.SLICE_STEPS", slice_steps)
 
     @story()
@@ -204,7 +204,7 @@ def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, la
         assert await redis(world, "n3", "HKEYS h") == [left]
 
 
-def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():
+def test_eviction_counts_chunks_and_evicts_only_as_needed():
     @story()
     async def _(world):
         await redis(world, "n1", "DEL h")
@@ -217,7 +217,7 @@ def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():
         assert await redis(world, "n2", f"EXISTS {' '.join(names)}") == [3]
 
 
-def test_a_key_moves_to_a_new_replica_and_leaves_the_old_one():
+def test_large_key_moves_from_old_replica_to_new_one():
     @story(replace(THREE, nodes=4))
     async def _(world):
         old, other, _ = replicas(world)
@@ -229,7 +229,7 @@ def test_a_key_moves_to_a_new_replica_and_leaves_the_old_one():
 
 
 @pytest.mark.parametrize("n", [1, 4])
-def test_another_n_val_loses_nothing(n):
+def test_changing_n_val_preserves_large_key(n):
     @story(replace(THREE, nodes=4))
     async def _(world):
         await change(world, n_val=n)
@@ -239,7 +239,7 @@ def test_another_n_val_loses_nothing(n):
         assert sum(await values(world, "n3")) == 5
 
 
-def test_with_sloppy_quorums_stand_ins_take_a_key_that_fits_its_value():
+def test_stand_ins_count_toward_sloppy_quorum_for_small_collection():
     @story(replace(THREE, nodes=5))
     async def _(world):
         await change(world, sloppy_quorum=True)
@@ -254,7 +254,7 @@ def test_with_sloppy_quorums_stand_ins_take_a_key_that_fits_its_value():
         assert sum(await values(world, third)) == 5
 
 
-def test_with_sloppy_quorums_only_primaries_count_for_a_large_key(monkeypatch):
+def test_only_primaries_count_toward_sloppy_quorum_for_large_key(monkeypatch):
     monkeypatch.setattr(updates, "MEMBERS_MAX", FIELDS - 1)
 
     @story(replace(THREE, nodes=5))
@@ -291,7 +291,7 @@ def test_damaged_chunks_are_replaced(found_by):
             await world.start_all()
 
 
-def test_a_copy_whose_damaged_chunk_nobody_else_has_is_replaced_by_theirs():
+def test_copy_with_unrecoverable_chunk_is_replaced_from_peers():
     @story(excused=DAMAGE)
     async def _(world):
         await change(world, r=1, w=1, dw=1)
@@ -334,7 +334,7 @@ def restored_values(dump):
     return in_world(2, other, target)
 
 
-def test_a_key_that_is_written_all_the_time_is_dumped_as_it_was_at_one_moment():
+def test_dump_of_continuously_written_key_is_a_snapshot():
     @story()
     async def dump(world):
         async def between():
@@ -353,7 +353,7 @@ def test_a_key_that_is_written_all_the_time_is_dumped_as_it_was_at_one_moment():
         check([replace_fields(page, pieces=page.pieces[1:]) for page in dump[1]])
 
 
-def test_a_dump_that_is_resumed_late_begins_its_key_again():
+def test_dump_restarts_key_when_resumed_too_late():
     @story()
     async def dump(world):
         async def between():
@@ -372,7 +372,7 @@ def test_a_dump_that_is_resumed_late_begins_its_key_again():
     assert all(restored_values(dump))
 
 
-def test_a_deleted_key_is_undeleted_from_a_dump():
+def test_restore_undeletes_large_key():
     @story()
     async def _(world):
         dump = await dumped(world)
@@ -382,7 +382,7 @@ def test_a_deleted_key_is_undeleted_from_a_dump():
         assert not any(await values(world, "n2"))
 
 
-def test_no_dump_leaves_members_out_silently():
+def test_dump_never_omits_members_silently():
     @story(excused=DAMAGE)
     async def _(world):
         begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
@@ -418,7 +418,7 @@ async def linked_after_a_cut(globe, text="0"):
     return globe.worlds["eu"], globe.worlds["us"]
 
 
-def test_a_region_catches_up_and_then_gets_only_the_chunks_of_each_write():
+def test_region_receives_only_new_chunks_after_catching_up():
     async def told(globe):
         eu, us = await linked_after_a_cut(globe)
         async with increments(eu, "eu2", 0.3) as replies:
@@ -437,7 +437,7 @@ def test_a_region_catches_up_and_then_gets_only_the_chunks_of_each_write():
 
 
 @pytest.mark.thorough
-def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
+def test_slowly_replicated_key_is_not_resurrected_after_delete():
     async def told(globe):
         eu, us = await linked_after_a_cut(globe, "v" * 2000)
         globe.narrow("eu", "us", 5000)
@@ -458,15 +458,15 @@ def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
     [
         (
             bugs.frees_expired_incarnations,
-            test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension,
+            test_expired_key_keeps_chunks_for_late_ttl_extension,
         ),
-        (bugs.sends_only_what_is_asked, test_a_write_takes_its_chunks_along),
+        (bugs.sends_only_what_is_asked, test_write_replicates_its_chunks_inline),
         (
             bugs.source_pins_nothing,
-            test_a_key_that_is_written_all_the_time_is_dumped_as_it_was_at_one_moment,
+            test_dump_of_continuously_written_key_is_a_snapshot,
         ),
     ],
 )
-def test_a_wrong_rule_is_caught(bug, test):
+def test_planted_bug_is_detected(bug, test):
     with bug(), pytest.raises(AssertionError):
         test()

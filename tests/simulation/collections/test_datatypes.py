@@ -61,7 +61,7 @@ def without_hints():
     return replaced(HintStore, "merge", lambda _: lambda *_: None)
 
 
-def test_both_sides_of_a_split_count_also_the_one_without_a_primary():
+def test_increments_count_on_both_partition_sides_even_without_primary():
     async def scenario(world):
         await world.start_all()
         owners = primaries(world.node("n1"), KEY)
@@ -78,7 +78,7 @@ def test_both_sides_of_a_split_count_also_the_one_without_a_primary():
 
 
 @pytest.mark.parametrize("has_context", [True, False])
-def test_an_add_beside_a_delete_survives_alone(has_context):
+def test_only_concurrent_add_survives_delete(has_context):
     async def scenario(world):
         await world.start_all()
         await update(world, "n1", KEY, *ALL, Add(Kind.SET, (b"old",)))
@@ -93,7 +93,7 @@ def test_an_add_beside_a_delete_survives_alone(has_context):
 
 
 @pytest.mark.parametrize(("bug", "left"), [(nullcontext, 1), (bugs.updates_skip_the_read, None)])
-def test_an_increment_at_a_replica_that_missed_the_delete_before_it_counts(bug, left):
+def test_increment_counts_on_replica_that_missed_earlier_delete(bug, left):
     async def scenario(world):
         await world.start_all()
         await update(world, "n3", KEY, *ALL, PLUS_ONE)
@@ -108,7 +108,7 @@ def test_an_increment_at_a_replica_that_missed_the_delete_before_it_counts(bug, 
     assert in_world(1, NO_REPAIR, scenario) == left
 
 
-def test_ordered_increments_through_all_nodes_get_numbers_of_their_own():
+def test_ordered_increments_return_unique_values_across_nodes():
     async def scenario(world):
         await world.start_all()
         work = [
@@ -124,7 +124,7 @@ def test_ordered_increments_through_all_nodes_get_numbers_of_their_own():
 @pytest.mark.parametrize(
     ("bug", "winners_max"), [(nullcontext, 1), (bugs.winner_is_not_confirmed, 2)]
 )
-def test_a_claim_at_two_coordinators_has_at_most_one_winner(claim, bug, winners_max):
+def test_claim_through_two_coordinators_has_at_most_one_winner(claim, bug, winners_max):
     async def scenario(world):
         async def wins(at, key, after_s):
             await asyncio.sleep(after_s)
@@ -151,7 +151,7 @@ def test_a_claim_at_two_coordinators_has_at_most_one_winner(claim, bug, winners_
         assert max(in_world(seed, THREE, scenario) for seed in (1, 2, 3)) == winners_max
 
 
-def test_a_minority_refuses_a_claim_whatever_its_quorum():
+def test_minority_rejects_claim_regardless_of_quorum():
     async def scenario(world):
         await world.start_all()
         await split(world, ["n1"])
@@ -163,7 +163,7 @@ def test_a_minority_refuses_a_claim_whatever_its_quorum():
     in_world(1, THREE, scenario)
 
 
-def test_an_update_that_changes_nothing_stores_no_key_but_spreads_what_it_found():
+def test_no_op_update_creates_no_key_but_replicates_existing_state():
     async def scenario(world):
         await world.start_all()
         await update(world, "n1", KEY, *TWO, Delete())
@@ -180,7 +180,7 @@ def test_an_update_that_changes_nothing_stores_no_key_but_spreads_what_it_found(
     in_world(1, NO_REPAIR, scenario)
 
 
-def test_a_removal_waits_for_a_replica_that_has_seen_its_context():
+def test_remove_requires_replica_that_has_seen_its_context():
     async def scenario(world):
         await world.start_all()
         await split(world, ["n1"])
@@ -198,7 +198,7 @@ def test_a_removal_waits_for_a_replica_that_has_seen_its_context():
     assert in_world(1, NO_REPAIR, scenario) == [b"b"]
 
 
-def test_what_was_read_too_long_ago_is_not_written():
+def test_update_times_out_if_its_read_is_too_old():
     """Its values may have been deleted and collected since."""
 
     def slow(right):
@@ -219,7 +219,7 @@ def test_what_was_read_too_long_ago_is_not_written():
     in_world(1, replace(THREE, cluster=cluster, settings=settings), scenario)
 
 
-def test_a_counter_of_which_a_delete_left_nothing_is_neither_read_nor_listed():
+def test_fully_deleted_counter_is_not_read_or_listed():
     async def scenario(world):
         await world.start_all()
         await update(world, "n1", KEY, *ALL, PLUS_ONE)
@@ -243,7 +243,7 @@ def test_a_counter_of_which_a_delete_left_nothing_is_neither_read_nor_listed():
     assert in_world(1, THREE, scenario) == (2, False, [])
 
 
-def test_a_cluster_of_level_1_refuses_data_types_and_writes_tombstones_as_it_did():
+def test_level_1_rejects_data_types_and_keeps_old_tombstone_format():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 1

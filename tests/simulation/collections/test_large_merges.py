@@ -37,7 +37,7 @@ def adding(numbers):
     ],
     ids=["delete and add", "delete and remove", "long split"],
 )
-def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, one, other, left):
+def test_large_merge_converges_without_leaking_chunks(monkeypatch, one, other, left):
     monkeypatch.setattr(workspace, "LEAF_BYTES", 128)
     monkeypatch.setattr(workspace, "SLICE_STEPS", 500)
     monkeypatch.setattr(rewrite, "_BATCHES_PER_FLUSH", 2)
@@ -66,7 +66,7 @@ def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, 
         await until(lambda: not wrong_chunks(world), within_s=90, every_s=1)
 
 
-def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypatch):
+def test_write_waits_for_chunk_transfer_beyond_replica_timeout(monkeypatch):
     monkeypatch.setattr(workspace, "LEAF_BYTES", 128)
     monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 1024)
 
@@ -80,7 +80,7 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
 
 
 @pytest.mark.parametrize("properties", [{}, {"r": 1, "w": 1, "dw": 1}], ids=["strict", "merging"])
-def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypatch, properties):
+def test_large_command_is_sliced_and_interleaves_with_other_writes(monkeypatch, properties):
     monkeypatch.setattr(workspace, "LEAF_BYTES", 256)
     monkeypatch.setattr(rewrite, "BATCH_MEMBERS", 2)
     made_in_a_turn, make = [0], workspace.ChunkWorkspace.make_chunk
@@ -114,7 +114,7 @@ def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypa
     assert max(made_in_a_turn) < 250
 
 
-def test_a_command_with_thousands_of_members_gets_more_time(monkeypatch):
+def test_large_command_gets_extended_timeout(monkeypatch):
     monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 4096)
 
     @story(WorldOptions(nodes=3, commit_s=(0.05, 0.05)))

@@ -37,7 +37,7 @@ def few_members_are_many():
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_write_of_the_whole_object_needs_no_local_chunk(write):
+def test_whole_object_write_needs_no_local_chunks(write):
     @story(excused=DAMAGE)
     async def _(world):
         at, other, _ = replicas(world)
@@ -52,7 +52,7 @@ def test_a_write_of_the_whole_object_needs_no_local_chunk(write):
         assert held(world, KEY).get(other) != before
 
 
-def test_a_damaged_copy_is_kept_while_a_primary_that_may_have_its_chunk_is_down():
+def test_damaged_copy_is_kept_while_possible_chunk_source_is_down():
     @story(excused=["a chunk is damaged"])
     async def _(world):
         world.crash("n3")

@@ -45,7 +45,7 @@ async def fill(world, names, *, reserve_bytes=2**20):
 
 @pytest.mark.parametrize("size", [1, 500])
 @pytest.mark.parametrize("full", [(0, 1, 2), (1, 2), (0, 1)], ids=str)
-def test_a_queue_is_drained_while_its_producer_keeps_trying(full, size):
+def test_queue_can_be_drained_while_pushes_fail_with_oom(full, size):
     @story
     async def _(world, nodes):
         await say(world, "RPUSH", "k", *jobs(0, 20, size))
@@ -57,7 +57,7 @@ def test_a_queue_is_drained_while_its_producer_keeps_trying(full, size):
         assert await say(world, "LLEN", "k") == (0 if first.startswith("OOM") else 5)
 
 
-def test_a_pop_that_a_quorum_cannot_store_takes_no_job():
+def test_pop_rejected_with_oom_does_not_remove_element():
     @story
     async def _(world, nodes):
         await say(world, "RPUSH", "k", *jobs(0, 20))
@@ -72,7 +72,7 @@ def test_a_pop_that_a_quorum_cannot_store_takes_no_job():
 
 
 @pytest.mark.parametrize(("reserve_bytes", "is_kept"), [(2**20, True), (5000, False)])
-def test_a_pin_gives_way_to_removals_only_when_the_reserve_is_used_up(reserve_bytes, is_kept):
+def test_pin_is_released_for_removals_only_when_reserve_is_exhausted(reserve_bytes, is_kept):
     @story
     async def _(world, nodes):
         await say(world, "SADD", "k", *jobs(0, 200))
@@ -84,7 +84,7 @@ def test_a_pin_gives_way_to_removals_only_when_the_reserve_is_used_up(reserve_by
         assert (pins[0] in keys[0].pins.values()) is is_kept
 
 
-def test_a_delete_of_a_missing_key_leaves_its_tombstone_on_full_disks():
+def test_deleting_missing_key_stores_tombstone_on_full_disks():
     @story
     async def _(world, nodes):
         await fill(world, nodes)
@@ -92,7 +92,7 @@ def test_a_delete_of_a_missing_key_leaves_its_tombstone_on_full_disks():
         assert sum(bool(world.node(n).stores.objects.get(encode_key(KEY))) for n in nodes) >= 2
 
 
-def test_long_commands_work_through_a_full_node_that_is_behind():
+def test_long_list_commands_succeed_through_stale_full_node():
     @story
     async def _(world, nodes):
         await say(world, "RPUSH", "k", *jobs(0, 900))
@@ -102,7 +102,7 @@ def test_long_commands_work_through_a_full_node_that_is_behind():
         assert await say(world, "LREM", "k", "1", *jobs(1198, 1199)) == 1
 
 
-def test_a_long_merge_is_read_and_shrunk_on_full_disks():
+def test_large_merged_set_can_be_read_and_shrunk_on_full_disks():
     @story
     async def _(world, nodes):
         merging = {"r": 1, "w": 1, "dw": 1}
@@ -116,7 +116,7 @@ def test_a_long_merge_is_read_and_shrunk_on_full_disks():
         assert 799 in [await say(world, "SCARD", "k", at=at) for at in nodes]
 
 
-def test_a_repeated_search_does_not_keep_a_deleted_list():
+def test_repeated_lpos_does_not_retain_deleted_list():
     @story
     async def _(world, _nodes):
         await say(world, "RPUSH", "k", *jobs(0, 900))
@@ -128,7 +128,7 @@ def test_a_repeated_search_does_not_keep_a_deleted_list():
         assert world.machines["n1"].disk.held_bytes < 100_000
 
 
-def test_a_cache_is_not_told_to_set_the_eviction_that_it_has():
+def test_oom_error_suggests_different_eviction_policy():
     @story
     async def _(world, nodes):
         policy = {"eviction": "volatile-ttl"}
@@ -137,6 +137,6 @@ def test_a_cache_is_not_told_to_set_the_eviction_that_it_has():
         assert "allkeys-random" in await say(world, "SET", "k", "v")
 
 
-def test_the_swarm_removes_from_full_disks():
+def test_swarm_passes_with_removals_on_full_disks():
     result = runner.run(177, only="keys")
     assert not result.violations, str(result)

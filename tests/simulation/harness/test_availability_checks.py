@@ -14,7 +14,7 @@ pytestmark = pytest.mark.simulation
 OPTIONS = with_slow_heartbeats(WorldOptions(partitions=8))
 
 
-def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
+def test_availability_is_required_in_steady_state_with_quorum():
     async def scenario(world):
         async def states():
             assert world.service.state("n1", world.loop.time(), ANY) is None
@@ -35,7 +35,7 @@ def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
     in_world(0, OPTIONS, scenario)
 
 
-def test_each_kind_of_request_needs_its_own_fraction_of_answers():
+def test_failure_rate_is_checked_per_request_kind():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(SETTLED_S + 0.1)

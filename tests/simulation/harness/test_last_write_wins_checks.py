@@ -53,67 +53,67 @@ def rules(writes, shown, kept=None, reads=(), **options):
         ([write("a", 1), write("b", 2, "a", outcome=INFO)], "a"),
     ],
 )
-def test_a_good_history_passes(writes, shown):
+def test_valid_history_passes(writes, shown):
     assert rules(writes, shown) == []
 
 
 @pytest.mark.parametrize("shown", ["a", "b"])
-def test_of_writes_at_the_same_moment_either_may_stay(shown):
+def test_either_concurrent_write_may_win(shown):
     assert rules([write("a", 1), write("b", 1.2)], shown) == []
 
 
-def test_a_write_may_replace_what_its_coordinator_held_though_its_clock_is_behind():
+def test_later_write_may_win_despite_slow_clock():
     assert rules([write("a", 1), write("b", 2, stamp=500)], "b") == []
 
 
-def test_a_fast_clock_may_win_over_what_did_not_see_it():
+def test_write_with_fast_clock_may_beat_later_blind_write():
     assert rules([write("a", 1, stamp=9000), write("b", 2)], "a") == []
 
 
-def test_a_time_may_be_raised_above_what_it_replaced():
+def test_timestamp_may_be_raised_above_replaced_value():
     """c replaced a, whose clock was fast, and so wins over b."""
     writes = [write("a", 1, stamp=9000), write("c", 2, "a"), write("b", 3)]
     assert rules(writes, "c") == []
 
 
-def test_a_later_write_may_have_taken_away_one_that_would_have_won():
+def test_older_write_may_win_if_newest_was_replaced():
     writes = [write("a", 1, stamp=2000), write("b", 2, stamp=9000), write("c", 3, "b", stamp=1000)]
     assert rules(writes, "a") == []
 
 
-def test_what_was_replaced_by_its_context_stays_away_whatever_the_clocks_say():
+def test_replaced_value_must_not_reappear_regardless_of_timestamps():
     writes = [write("a", 1, stamp=9000), write("b", 2, "a")]
     assert rules(writes, "a") == [("resurrected", "a")]
     assert rules([write("a", 1, stamp=9000), delete("d", 2, "a")], "a") == [("resurrected", "a")]
 
 
-def test_what_was_replaced_stays_away_where_nobody_is_shown_it_too():
+def test_replaced_value_must_not_remain_as_hidden_sibling():
     assert rules([write("a", 1), write("b", 2, "a")], "b", kept="a b") == [("resurrected", "a")]
 
 
-def test_what_somebody_read_supersedes_even_if_its_writer_never_knew():
+def test_observed_unknown_write_supersedes_its_predecessor():
     writes = [write("a", 1), write("b", 2, "a", outcome=INFO)]
     assert rules(writes, "a", reads=["b"]) == [("resurrected", "a")]
 
 
-def test_an_older_write_does_not_win_over_a_later_one_by_a_right_clock():
+def test_older_write_must_not_beat_later_write_with_correct_clocks():
     assert rules([write("a", 1), write("b", 2)], "a", kept="a b") == [("lost", "b")]
 
 
-def test_an_older_write_does_not_win_over_a_later_delete():
+def test_older_write_must_not_beat_later_delete():
     assert rules([write("a", 1), delete("d", 2)], "a") == [("lost", "d")]
 
 
-def test_a_key_is_empty_only_where_somebody_deleted():
+def test_key_may_be_empty_only_after_delete():
     assert rules([write("a", 1)], "") == [("lost", "a")]
     assert rules([write("a", 1), delete("d", 2, outcome=FAIL)], "") == [("lost", "a")]
 
 
-def test_an_older_delete_takes_no_later_write_away():
+def test_older_delete_must_not_remove_later_write():
     assert rules([delete("d", 1), write("a", 2)], "") == [("lost", "a")]
 
 
-def test_a_failed_write_and_a_strange_one_are_seen_by_nobody():
+def test_failed_and_unwritten_values_must_not_be_visible():
     assert rules([write("a", 1), write("b", 2, outcome=FAIL)], "b") == [("failed", "b")]
     assert rules([write("a", 1)], "z") == [("stranger", "z")]
 
@@ -127,6 +127,6 @@ def test_a_failed_write_and_a_strange_one_are_seen_by_nobody():
         (delete("d", 3, "b", outcome=FAIL), ["k"], [("lost", "b")]),
     ],
 )
-def test_an_older_sibling_is_shown_after_the_newer_was_deleted(last, with_siblings, broken):
+def test_older_sibling_visible_after_newer_is_deleted(last, with_siblings, broken):
     writes = [write("a", 1), write("b", 2), last]
     assert rules(writes, "a", changing=["k"], with_siblings=with_siblings) == broken

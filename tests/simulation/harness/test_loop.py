@@ -23,7 +23,7 @@ from chaos.simulation.process import Process, ProcessDied
 from tests.simulation.applications.signatures import assert_takes_the_same
 
 
-def test_an_hour_passes_at_once() -> None:
+def test_sleep_advances_virtual_time() -> None:
     async def main(loop: VirtualLoop) -> float:
         await asyncio.sleep(3600)
         return loop.time()
@@ -31,7 +31,7 @@ def test_an_hour_passes_at_once() -> None:
     assert simulate(main, limit_s=4000) == 3600
 
 
-def test_timers_run_by_time_and_then_by_age() -> None:
+def test_timers_run_in_deadline_then_creation_order() -> None:
     async def main(loop: VirtualLoop) -> list[str]:
         ran: list[str] = []
         for name, delay_s in [("b1", 2.0), ("a", 1.0), ("b2", 2.0), ("now", 0.0), ("b3", 2.0)]:
@@ -43,7 +43,7 @@ def test_timers_run_by_time_and_then_by_age() -> None:
     assert simulate(main) == ["now", "a", "b1", "b2", "b3"]
 
 
-def test_many_cancelled_timers_disturb_nobody() -> None:
+def test_mass_cancellation_does_not_affect_remaining_timers() -> None:
     async def main(loop: VirtualLoop) -> list[int]:
         ran: list[int] = []
         for number in range(5000):
@@ -70,7 +70,7 @@ def test_timeouts_and_task_groups_work() -> None:
     assert simulate(main) == 5
 
 
-def test_a_deadlock_is_reported_with_who_waits() -> None:
+def test_deadlock_error_names_waiting_tasks() -> None:
     async def wait_for_ever() -> None:
         await asyncio.Event().wait()
 
@@ -81,7 +81,7 @@ def test_a_deadlock_is_reported_with_who_waits() -> None:
         simulate(main)
 
 
-def test_a_simulation_past_its_limit_is_stuck() -> None:
+def test_exceeding_time_limit_raises_simulation_stuck() -> None:
     async def main(loop: VirtualLoop) -> None:
         for _ in range(1000):
             await asyncio.sleep(1)
@@ -90,7 +90,7 @@ def test_a_simulation_past_its_limit_is_stuck() -> None:
         simulate(main, limit_s=100)
 
 
-def test_an_endless_loop_in_one_instant_is_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_loop_raises_simulation_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("chaos.simulation.loop.CALLBACKS_PER_INSTANT_MAX", 1000)
 
     async def main(loop: VirtualLoop) -> None:
@@ -101,7 +101,7 @@ def test_an_endless_loop_in_one_instant_is_stuck(monkeypatch: pytest.MonkeyPatch
         simulate(main)
 
 
-def test_an_error_that_nobody_retrieves_fails_the_simulation() -> None:
+def test_unretrieved_task_exception_fails_simulation() -> None:
     async def fail() -> None:
         raise KeyError("lost")
 
@@ -115,7 +115,7 @@ def test_an_error_that_nobody_retrieves_fails_the_simulation() -> None:
     assert isinstance(caught.value.__cause__, KeyError)
 
 
-def test_a_callback_that_fails_fails_the_simulation() -> None:
+def test_callback_exception_fails_simulation() -> None:
     async def main(loop: VirtualLoop) -> None:
         loop.call_soon(int, "no number")
         await asyncio.sleep(1)
@@ -125,7 +125,7 @@ def test_a_callback_that_fails_fails_the_simulation() -> None:
     assert isinstance(caught.value.__cause__, ValueError)
 
 
-def test_sets_of_tasks_and_futures_keep_their_order() -> None:
+def test_sets_of_tasks_and_futures_iterate_deterministically() -> None:
     async def main(loop: VirtualLoop) -> tuple[list[int], list[int]]:
         async def answer(number: int) -> int:
             return number
@@ -145,7 +145,7 @@ def test_sets_of_tasks_and_futures_keep_their_order() -> None:
 # -- what asyncio's loop offers ------------------------------------------------------------------
 
 
-def test_each_overridden_method_takes_all_that_asyncios_does():
+def test_overridden_methods_match_asyncio_signatures():
     overridden = [
         name
         for name, method in vars(VirtualLoop).items()
@@ -174,7 +174,7 @@ async def order_of_starts(**options):
 
 @pytest.mark.parametrize("options", [{}, {"eager_start": True}, {"eager_start": False}], ids=str)
 @pytest.mark.parametrize("factory_name", ["no factory", "eager_task_factory"])
-def test_a_task_starts_when_asyncio_would_start_it(factory_name, options):
+def test_task_start_order_matches_asyncio(factory_name, options):
     async def main(_=None):
         asyncio.get_running_loop().set_task_factory(getattr(asyncio, factory_name, None))
         return await order_of_starts(**options)
@@ -183,7 +183,7 @@ def test_a_task_starts_when_asyncio_would_start_it(factory_name, options):
         assert simulate(main) == real.run_until_complete(main())
 
 
-def test_eager_tasks_keep_their_order_in_a_set():
+def test_set_of_eager_tasks_iterates_in_creation_order():
     async def main(loop):
         loop.set_task_factory(getattr(asyncio, "eager_task_factory", None))
         tasks = {loop.create_task(asyncio.sleep(0, number)) for number in range(50)}
@@ -192,7 +192,7 @@ def test_eager_tasks_keep_their_order_in_a_set():
     assert simulate(main) == list(range(50))
 
 
-def test_a_task_factory_makes_the_tasks_of_the_application_and_not_of_nodes():
+def test_task_factory_applies_to_application_tasks_only():
     made = []
 
     def factory(loop, coroutine, **options):
@@ -210,7 +210,7 @@ def test_a_task_factory_makes_the_tasks_of_the_application_and_not_of_nodes():
     simulate(main)
 
 
-def test_debug_mode_is_off_until_it_is_set(monkeypatch):
+def test_debug_mode_is_off_until_enabled(monkeypatch):
     monkeypatch.setenv("PYTHONASYNCIODEBUG", "1")
 
     async def main(loop):
@@ -255,7 +255,7 @@ REAL_WORLD: dict[str, Callable[[], Any]] = {
         for what in REAL_WORLD
     ],
 )
-def test_the_real_world_is_out_of_reach(what: str) -> None:
+def test_real_io_raises_inside_simulation(what: str) -> None:
     async def main(loop: VirtualLoop) -> None:
         REAL_WORLD[what]()
 
@@ -277,7 +277,7 @@ LOOP_CALLS: dict[str, Callable[[VirtualLoop], Any]] = {
 
 
 @pytest.mark.parametrize("name", LOOP_CALLS)
-def test_the_loop_itself_leads_nowhere_outside(name: str) -> None:
+def test_real_io_methods_of_loop_raise(name: str) -> None:
     async def main(loop: VirtualLoop) -> None:
         await LOOP_CALLS[name](loop)
 
@@ -285,7 +285,7 @@ def test_the_loop_itself_leads_nowhere_outside(name: str) -> None:
         simulate(main)
 
 
-def test_an_escape_that_is_swallowed_is_found_all_the_same() -> None:
+def test_suppressed_real_io_error_still_fails_simulation() -> None:
     async def main(loop: VirtualLoop) -> None:
         with contextlib.suppress(Exception):
             time.monotonic()
@@ -294,7 +294,7 @@ def test_an_escape_that_is_swallowed_is_found_all_the_same() -> None:
         simulate(main)
 
 
-def test_other_threads_may_use_the_real_world_but_not_the_loop() -> None:
+def test_other_threads_may_use_real_io_but_not_the_loop() -> None:
     begin, seen = threading.Event(), list[Any]()
     loops: list[VirtualLoop] = []
 
@@ -321,7 +321,7 @@ def test_other_threads_may_use_the_real_world_but_not_the_loop() -> None:
     assert len(seen) == 2
 
 
-def test_log_records_may_have_their_time(caplog: pytest.LogCaptureFixture) -> None:
+def test_logging_is_allowed_inside_simulation(caplog: pytest.LogCaptureFixture) -> None:
     async def main(loop: VirtualLoop) -> None:
         logging.getLogger("dynamo.test").warning("noted")
 
@@ -330,7 +330,7 @@ def test_log_records_may_have_their_time(caplog: pytest.LogCaptureFixture) -> No
 
 
 @given(st.lists(st.floats(0, 100), max_size=5))
-def test_a_simulation_runs_inside_a_property(delays_s: list[float]) -> None:
+def test_simulation_runs_under_hypothesis(delays_s: list[float]) -> None:
     async def main(loop: VirtualLoop) -> float:
         await asyncio.gather(*map(asyncio.sleep, delays_s))
         gc.collect()  # Hypothesis measures it, on the real clock
@@ -351,7 +351,7 @@ async def _tick(loop: VirtualLoop, ticks: list[float]) -> None:
         ticks.append(-1.0)
 
 
-def test_a_frozen_process_stands_still_and_then_goes_on() -> None:
+def test_paused_process_does_not_run_until_resumed() -> None:
     async def main(loop: VirtualLoop) -> list[float]:
         ticks: list[float] = []
         process = Process(loop, "n1")
@@ -367,7 +367,7 @@ def test_a_frozen_process_stands_still_and_then_goes_on() -> None:
     assert simulate(main) == [1.0, 2.0, 5.5, 6.5]
 
 
-def test_nothing_of_a_killed_process_runs_again() -> None:
+def test_killed_process_stops_running() -> None:
     async def main(loop: VirtualLoop) -> tuple[list[float], list[float]]:
         ticks: list[float] = []
         other: list[float] = []
@@ -404,7 +404,7 @@ def test_tasks_and_timers_inherit_their_process() -> None:
     assert simulate(main) == []
 
 
-def test_who_waits_for_a_killed_process_is_told() -> None:
+def test_call_into_killed_process_raises_process_died() -> None:
     async def main(loop: VirtualLoop) -> float:
         process = Process(loop, "n1")
         loop.call_later(2, process.kill)
@@ -417,7 +417,7 @@ def test_who_waits_for_a_killed_process_is_told() -> None:
     assert simulate(main) == 2
 
 
-def test_a_call_into_a_process_returns_or_raises() -> None:
+def test_process_call_propagates_result_and_exception() -> None:
     async def double(number: int) -> int:
         await asyncio.sleep(1)
         return number * 2
@@ -434,7 +434,7 @@ def test_a_call_into_a_process_returns_or_raises() -> None:
     assert simulate(main) == 42
 
 
-def test_a_simulation_leaves_no_task_behind() -> None:
+def test_simulation_cleans_up_all_tasks() -> None:
     async def main(loop: VirtualLoop) -> list[float]:
         ticks: list[float] = []
         process = Process(loop, "n1")
@@ -448,7 +448,7 @@ def test_a_simulation_leaves_no_task_behind() -> None:
     assert "chaos.simulation.loop" in sys.modules
 
 
-def test_a_killed_process_logs_nothing_when_the_simulation_ends(caplog) -> None:
+def test_killed_process_does_not_log_during_cleanup(caplog) -> None:
     log = logging.getLogger("of a process")
 
     async def work() -> None:

@@ -91,7 +91,7 @@ def with_pair(
     return simulate(main, limit_s=limit_s)
 
 
-def test_bytes_arrive_in_order_in_other_pieces() -> None:
+def test_bytes_arrive_in_order_despite_fragmentation() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         sent = b""
@@ -108,7 +108,7 @@ def test_bytes_arrive_in_order_in_other_pieces() -> None:
     with_pair(scenario, LatencyProfile(split_share=0.5))
 
 
-def test_a_split_piece_arrives_in_two() -> None:
+def test_split_share_controls_fragmentation() -> None:
     async def scenario(pair: Pair) -> int:
         client = await pair.dial()
         client.transport.write(b"0123456789")
@@ -120,7 +120,7 @@ def test_a_split_piece_arrives_in_two() -> None:
     assert with_pair(scenario, LatencyProfile(split_share=0.0)) == 1
 
 
-def test_each_direction_takes_its_latency() -> None:
+def test_latency_applies_in_each_direction() -> None:
     async def scenario(pair: Pair) -> tuple[float, float]:
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
@@ -136,7 +136,7 @@ def test_each_direction_takes_its_latency() -> None:
     assert echo_s == pytest.approx(1.0)
 
 
-def test_connections_take_turns_on_a_thin_line() -> None:
+def test_connections_share_limited_bandwidth() -> None:
     async def scenario(pair: Pair) -> None:
         loop, large, small = pair.network.loop, await pair.dial(), await pair.dial()
         pair.network.link("a", "b").bottleneck = BandwidthLimit(loop, bytes_per_s=1_000_000)
@@ -151,7 +151,7 @@ def test_connections_take_turns_on_a_thin_line() -> None:
     with_pair(scenario, LatencyProfile(spike_share=0.0))
 
 
-def test_the_same_seed_gives_the_same_bytes_at_the_same_times() -> None:
+def test_same_seed_produces_same_trace() -> None:
     async def scenario(pair: Pair) -> str:
         client = await pair.dial()
         for number in range(50):
@@ -165,7 +165,7 @@ def test_the_same_seed_gives_the_same_bytes_at_the_same_times() -> None:
     assert with_pair(scenario, LatencyProfile(jitter_s=0.0006)) != digest
 
 
-def test_closing_delivers_first_and_ends_both_sides() -> None:
+def test_close_flushes_data_and_closes_both_ends() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         client.transport.write(b"last words")
@@ -180,7 +180,7 @@ def test_closing_delivers_first_and_ends_both_sides() -> None:
     with_pair(scenario)
 
 
-def test_a_side_that_has_sent_its_end_still_reads() -> None:
+def test_half_closed_connection_can_still_read() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -193,7 +193,7 @@ def test_a_side_that_has_sent_its_end_still_reads() -> None:
     with_pair(scenario)
 
 
-def test_aborting_resets_the_other_side() -> None:
+def test_abort_resets_peer() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -207,7 +207,7 @@ def test_aborting_resets_the_other_side() -> None:
     with_pair(scenario)
 
 
-def test_nobody_listening_is_refused() -> None:
+def test_connection_is_refused_without_listener() -> None:
     async def scenario(pair: Pair) -> None:
         with pytest.raises(ConnectionRefusedError):
             await pair.a.call(pair.wire_a.dial(Address("b", 1), Recorder))
@@ -217,7 +217,7 @@ def test_nobody_listening_is_refused() -> None:
     with_pair(scenario)
 
 
-def test_an_address_is_taken_until_it_is_closed_and_has_to_be_ones_own() -> None:
+def test_listen_rejects_address_in_use_and_foreign_address() -> None:
     async def scenario(pair: Pair) -> None:
         wire = pair.wire_a
         listener = await wire.listen(Address("a", PORT), Recorder)
@@ -234,7 +234,7 @@ def test_an_address_is_taken_until_it_is_closed_and_has_to_be_ones_own() -> None
 # -- flow control --------------------------------------------------------------------------------
 
 
-def test_a_reader_that_pauses_gets_nothing_and_then_everything() -> None:
+def test_paused_reader_receives_buffered_data_on_resume() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -254,7 +254,7 @@ def test_a_reader_that_pauses_gets_nothing_and_then_everything() -> None:
     with_pair(scenario)
 
 
-def test_a_writer_is_paused_when_nobody_reads_and_resumed_when_somebody_does() -> None:
+def test_writer_is_paused_while_peer_does_not_read() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -278,7 +278,7 @@ def test_a_writer_is_paused_when_nobody_reads_and_resumed_when_somebody_does() -
     with_pair(scenario, LatencyProfile(split_share=0.0))
 
 
-def test_a_paused_writer_is_resumed() -> None:
+def test_paused_writer_is_resumed() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -293,7 +293,7 @@ def test_a_paused_writer_is_resumed() -> None:
 # -- cuts ----------------------------------------------------------------------------------------
 
 
-def test_refusing_resets_and_refuses() -> None:
+def test_refuse_cut_resets_connections_and_refuses_new_ones() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         pair.network.cut("a", "b", Cut.REFUSE)
@@ -308,7 +308,7 @@ def test_refusing_resets_and_refuses() -> None:
 
 
 @pytest.mark.parametrize(("source", "target", "arrived"), [("a", "b", b""), ("b", "a", b"x")])
-def test_dropping_one_way_is_silent_and_the_connection_never_recovers(
+def test_one_way_drop_silently_breaks_connection_permanently(
     source: str, target: str, arrived: bytes
 ) -> None:
     async def scenario(pair: Pair) -> None:
@@ -328,7 +328,7 @@ def test_dropping_one_way_is_silent_and_the_connection_never_recovers(
     with_pair(scenario)
 
 
-def test_a_cut_in_which_nothing_was_sent_is_not_noticed() -> None:
+def test_idle_connection_survives_drop_cut() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         pair.network.cut("a", "b", Cut.DROP)
@@ -341,7 +341,7 @@ def test_a_cut_in_which_nothing_was_sent_is_not_noticed() -> None:
     with_pair(scenario)
 
 
-def test_stalled_bytes_arrive_after_the_heal_in_order() -> None:
+def test_stalled_bytes_arrive_in_order_after_heal() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         pair.network.cut("a", "b", Cut.STALL)
@@ -361,9 +361,7 @@ def test_stalled_bytes_arrive_after_the_heal_in_order() -> None:
 
 @pytest.mark.parametrize("mode", [Cut.DROP, Cut.STALL])
 @pytest.mark.parametrize(("source", "target"), [("a", "b"), ("b", "a")])
-def test_dialling_through_a_silent_cut_waits_for_the_heal(
-    mode: Cut, source: str, target: str
-) -> None:
+def test_dial_through_silent_cut_waits_for_heal(mode: Cut, source: str, target: str) -> None:
     async def scenario(pair: Pair) -> None:
         loop = asyncio.get_running_loop()
         pair.network.cut(source, target, mode)
@@ -379,7 +377,7 @@ def test_dialling_through_a_silent_cut_waits_for_the_heal(
     with_pair(scenario)
 
 
-def test_a_reset_between_two_leaves_others_alone() -> None:
+def test_reset_affects_only_given_hosts() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         pair.network.reset("c", "b")
@@ -400,7 +398,7 @@ def kill(pair: Pair, *, silent: bool) -> None:
     pair.network.kill("b", silent=silent)
 
 
-def test_a_killed_process_closes_its_connections_and_says_no_more() -> None:
+def test_killing_process_closes_its_connections() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -416,7 +414,7 @@ def test_a_killed_process_closes_its_connections_and_says_no_more() -> None:
     with_pair(scenario)
 
 
-def test_what_a_process_sent_before_it_was_killed_arrives_and_so_does_its_end() -> None:
+def test_data_sent_before_kill_is_delivered_before_eof() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         await asyncio.sleep(SETTLE_S)
@@ -433,7 +431,7 @@ def test_what_a_process_sent_before_it_was_killed_arrives_and_so_does_its_end() 
     with_pair(scenario)
 
 
-def test_a_host_without_power_is_silent_until_it_is_on_again() -> None:
+def test_powered_off_host_is_silent_until_restarted() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         kill(pair, silent=True)
@@ -451,7 +449,7 @@ def test_a_host_without_power_is_silent_until_it_is_on_again() -> None:
     with_pair(scenario)
 
 
-def test_a_frozen_process_takes_connections_and_bytes_but_does_nothing_with_them() -> None:
+def test_paused_process_buffers_connections_and_data() -> None:
     async def scenario(pair: Pair) -> None:
         pair.b.pause()
         client = await pair.dial()
@@ -465,7 +463,7 @@ def test_a_frozen_process_takes_connections_and_bytes_but_does_nothing_with_them
     with_pair(scenario)
 
 
-def test_a_connection_broken_before_it_was_accepted_is_made_and_lost() -> None:
+def test_reset_before_accept_calls_connection_made_and_lost() -> None:
     async def scenario(pair: Pair) -> None:
         pair.b.pause()
         await pair.dial()
@@ -478,7 +476,7 @@ def test_a_connection_broken_before_it_was_accepted_is_made_and_lost() -> None:
     with_pair(scenario)
 
 
-def test_a_protocol_that_fails_fails_the_simulation() -> None:
+def test_protocol_exception_fails_simulation() -> None:
     class Failing(Recorder):
         def data_received(self, data: bytes) -> None:
             raise KeyError("data")

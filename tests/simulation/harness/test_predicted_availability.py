@@ -52,7 +52,7 @@ async def _answers(world: World, at: str, key: Key, mode: ConsistencyMode, actio
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "kind"), list(enumerate(Cut)))
-def test_every_request_fares_as_the_ring_says(seed: int, kind: Cut) -> None:
+def test_request_outcomes_match_predicted_availability(seed: int, kind: Cut) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         ways = random.Random(seed).sample(list(permutations(world.names, 2)), 4 + seed)

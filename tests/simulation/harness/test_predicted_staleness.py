@@ -52,7 +52,7 @@ def delay_links(world, rng):
 
 @pytest.mark.parametrize("r", [1, 2])
 @pytest.mark.slow
-def test_reads_of_the_quickest_replicas_are_as_stale_as_predicted(r):
+def test_stale_read_rate_matches_prediction(r):
     async def scenario(world):
         await world.start_all()
         rng = world.rng("delays")

@@ -19,14 +19,14 @@ def rules(changes, *reads):
     return [rule for rule, _ in reference.broken()]
 
 
-def test_it_may_show_late_and_take_what_was_added_before_its_deadline():
+def test_unknown_del_may_later_remove_members_added_before_deadline():
     assert rules([added("b", 5)], (6, "ab"), (20, "")) == []
 
 
-def test_it_takes_nothing_that_was_added_after_its_deadline():
+def test_unknown_del_must_not_remove_members_added_after_deadline():
     assert rules([added("b", 11)], (12, "b")) == []
     assert rules([added("b", 11)], (12, "")) == ["lost"]
 
 
-def test_it_takes_nothing_that_was_added_after_it_has_shown():
+def test_unknown_del_must_not_remove_members_added_after_it_is_observed():
     assert rules([added("b", 3)], (2, ""), (4, "")) == ["lost"]

@@ -162,7 +162,7 @@ def test_restarted_nodes_can_replace_dead_node():
 
 
 @pytest.mark.slow
-def test_a_removed_node_does_not_refill_an_empty_disk():
+def test_removed_node_does_not_refill_empty_disk():
     async def scenario(world):
         await filled(world)
         world.crash("n4")

@@ -73,7 +73,7 @@ def test_stand_in_is_chosen_on_failed_nodes_machine():
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("lost", [("n1", "n4", "n7"), ("n3", "n6", "n9")])
-def test_a_machine_that_lost_its_disk_is_refilled(lost):
+def test_machine_is_refilled_after_disk_loss(lost):
     async def scenario(world):
         await world.start_all()
         for key in KEYS:
@@ -178,7 +178,7 @@ def test_down_gateway_blocks_tombstone_collection_until_declared_dead():
 
 
 @pytest.mark.thorough
-def test_a_member_becomes_a_gateway_and_leaves():
+def test_member_can_become_gateway_and_leave():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEYS[0], "v", WriteQuorum(n=3, w=3))

@@ -47,7 +47,7 @@ def messages(world):
     return sum(node.links.server.requests_in for node in world.running_nodes())
 
 
-def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_for_each_push():
+def test_waiters_are_served_fifo_across_nodes():
     @story(FOUR)
     async def _(world, *nodes):
         tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
@@ -57,7 +57,7 @@ def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_f
         assert sum(one.read() for one in metrics if one.name == "wake_ups_sent") <= 3 * len(tasks)
 
 
-def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
+def test_served_multi_key_waiter_does_not_block_waiters_on_other_key():
     @story()
     async def _(world, first, second, third):
         for number in range(4):
@@ -70,7 +70,7 @@ def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
+def test_waiter_survives_coordinator_crash(is_silent):
     @story(FOUR)
     async def _(world, *nodes):
         task = await waiting(world, without_copy(world, nodes))
@@ -82,7 +82,7 @@ def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
         assert await is_served(world, task, nodes[2])
 
 
-def test_a_waiter_survives_a_restart_of_all_primaries():
+def test_waiter_survives_restart_of_all_primaries():
     @story(FOUR)
     async def _(world, *nodes):
         task = await waiting(world, without_copy(world, nodes))
@@ -92,7 +92,7 @@ def test_a_waiter_survives_a_restart_of_all_primaries():
         assert await is_served(world, task, nodes[0], within_s=3)
 
 
-def test_a_waiter_follows_its_key_to_other_nodes():
+def test_waiter_is_served_after_its_key_moves():
     @story(replace(THREE, nodes=5))
     async def _(world, first, second, third):
         task = await waiting(world, third)
@@ -103,7 +103,7 @@ def test_a_waiter_follows_its_key_to_other_nodes():
         assert await is_served(world, task, third, within_s=2)
 
 
-def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
+def test_push_wakes_waiter_when_first_primary_is_unreachable():
     @story()
     async def _(world, first, second, third):
         task = await waiting(world, third)
@@ -113,7 +113,7 @@ def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
         assert await is_served(world, task, second, within_s=1)
 
 
-def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
+def test_waiter_on_paused_node_does_not_block_others_and_resumes():
     @story(FOUR)
     async def _(world, *nodes):
         paused = without_copy(world, nodes)
@@ -126,7 +126,7 @@ def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
         assert await is_served(world, older, nodes[0], within_s=3)
 
 
-def test_a_waiter_survives_a_flush():
+def test_waiter_survives_flush():
     @story()
     async def _(world, first, second, third):
         task = await waiting(world, third)
@@ -134,7 +134,7 @@ def test_a_waiter_survives_a_flush():
         assert await is_served(world, task, second)
 
 
-def test_idle_waiters_cost_no_messages_of_their_own():
+def test_idle_waiters_send_no_per_waiter_messages():
     @story()
     async def _(world, first, *_):
         async def in_ten_seconds():
@@ -150,14 +150,14 @@ def test_idle_waiters_cost_no_messages_of_their_own():
         assert await pops == [None] * 300
 
 
-def test_below_level_4_there_are_no_lists_and_no_pop_blocks():
+def test_lists_and_blocking_pops_require_level_4():
     @story(level=3)
     async def _(world, first, *_):
         for command in "BZPOPMIN k 1", "RPUSH k 1":
             assert "needs level 4" in await say(world, first, command)
 
 
-def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
+def test_blocking_pop_is_not_retried_after_lost_reply():
     lost = []
 
     def losing_one_reply(send):
@@ -178,7 +178,7 @@ def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
             assert await say(world, first, "LRANGE k 0 -1") == ["two"]
 
 
-def test_a_waiter_whose_node_reaches_no_majority_of_its_key_gets_an_error():
+def test_waiter_gets_tryagain_when_majority_is_unreachable():
     @story(replace(THREE, nodes=5))
     async def _(world, first, *others):
         task = await waiting(world, first)
@@ -202,7 +202,7 @@ async def waiting_on_a_slow_disk(world, node):
     return tasks, queues
 
 
-def test_waiters_survive_a_damaged_record_that_their_check_finds_on_a_cold_disk():
+def test_waiters_survive_damaged_record_on_cold_disk():
     @story()
     async def _(world, first, second, _third):
         tasks, queues = await waiting_on_a_slow_disk(world, first)
@@ -215,7 +215,7 @@ def test_waiters_survive_a_damaged_record_that_their_check_finds_on_a_cold_disk(
         tasks[1].cancel()
 
 
-def test_a_failed_commit_has_all_queues_checked_also_while_a_check_waits_for_the_disk():
+def test_failed_commit_rechecks_all_queues_during_pending_disk_read():
     @story()
     async def _(world, first, *_others):
         tasks, queues = await waiting_on_a_slow_disk(world, first)

@@ -42,7 +42,7 @@ async def repeating(world, *commands):
     assert not [one for one in replies.values() if isinstance(one, Error)]
 
 
-def test_a_pipeline_that_runs_out_of_time_loses_no_job():
+def test_timed_out_pipeline_loses_no_elements():
     @story(apart(0.018))
     async def _(world, _first, second, _third):
         await say(world, second, ("RPUSH", "k", *JOBS))
@@ -57,7 +57,7 @@ def test_a_pipeline_that_runs_out_of_time_loses_no_job():
 # Forwarding takes two round trips: the probe and the command.
 @pytest.mark.parametrize(("through", "round_trips"), [(0, 2), (1, 4)], ids=["direct", "forwarded"])
 @pytest.mark.parametrize("spare_s", [-0.05, 0.05])
-def test_a_pop_is_stored_only_if_its_answer_can_come_in_time(through, round_trips, spare_s):
+def test_pop_is_applied_only_if_reply_can_meet_deadline(through, round_trips, spare_s):
     async def pop(api):
         timeout_s = round_trips * 0.2 + spare_s
         [done] = await api.operations.run([(KEY, [Pop(Kind.LIST, 1)])], timeout_s, None)
@@ -74,7 +74,7 @@ def test_a_pop_is_stored_only_if_its_answer_can_come_in_time(through, round_trip
 @pytest.mark.parametrize("padding", ["", "." * 3000], ids=["small", "chunked"])
 @pytest.mark.parametrize(("add", "take"), [("RPUSH", "LPOP"), ("SADD", "SPOP")])
 @pytest.mark.sample_combinations
-def test_renames_beside_steady_additions_take_each_member_once(add, take, padding):
+def test_rename_moves_each_member_once_during_concurrent_adds(add, take, padding):
     @story()
     async def _(world, *nodes):
         found = []
@@ -87,7 +87,7 @@ def test_renames_beside_steady_additions_take_each_member_once(add, take, paddin
         assert sorted(one.rstrip(".") for one in found) == sorted(added)
 
 
-def test_steady_sets_do_not_starve_a_rename():
+def test_continuous_sets_do_not_starve_rename():
     @story()
     async def _(world, *nodes):
         async with repeating(world, "SET k {}"):
@@ -105,9 +105,7 @@ def test_steady_sets_do_not_starve_a_rename():
         ([], ["FLUSHDB", "RPUSH k c"], "OK", "c", ""),
     ],
 )
-def test_a_rename_that_stalls_at_its_copy_deletes_nothing_else(
-    monkeypatch, before, after, reply, old, new
-):
+def test_stalled_rename_does_not_delete_other_writes(monkeypatch, before, after, reply, old, new):
     @story()
     async def _(world, first, second, _third):
         async def stall(*given):
@@ -127,7 +125,7 @@ def test_a_rename_that_stalls_at_its_copy_deletes_nothing_else(
 
 
 @pytest.mark.parametrize("padding", ["", "." * 5000], ids=["small", "chunked"])
-def test_a_flush_repeats_no_push_and_fails_no_command(padding):
+def test_flush_does_not_duplicate_pushes_or_fail_commands(padding):
     @story()
     async def _(world, *nodes):
         async with repeating(world, "RPUSH k {}" + padding, "LPOP k") as replies:
@@ -138,7 +136,7 @@ def test_a_flush_repeats_no_push_and_fails_no_command(padding):
         assert len(popped) == len({*popped}) > 20
 
 
-def test_watch_notices_a_key_that_was_set_and_flushed():
+def test_watch_detects_set_followed_by_flush():
     @story()
     async def _(world, first, second, _third):
         watcher = RedisConnection(world, second)

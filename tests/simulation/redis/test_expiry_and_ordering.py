@@ -59,7 +59,7 @@ def size_bytes(world, key=KEY):
     [(lambda _: AddInteger(Kind.COUNTER, 1), int), (lambda n: Add(Kind.SET, (b"%d" % n,)), len)],
     ids=["counter", "set"],
 )
-def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count):
+def test_replica_that_missed_ttl_extension_loses_no_updates(operation, count):
     @story(replace(HASTY, nodes=5))
     async def _(world, *_):
         first, second, third = primaries(world.node("n1"), SLIDING)
@@ -85,7 +85,7 @@ def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count
 
 
 @pytest.mark.parametrize(("split_s", "count"), [(0, 111), (4, 101)])
-def test_what_a_cut_off_node_began_anew_is_extended_only_if_the_split_ends_in_time(split_s, count):
+def test_recreated_key_is_extended_only_if_partition_heals_in_time(split_s, count):
     @story(HASTY)
     async def _(world, near, _second, far):
         async def add(node, number, w=1):
@@ -118,7 +118,7 @@ def test_what_a_cut_off_node_began_anew_is_extended_only_if_the_split_ends_in_ti
 
 
 @at_each_level
-def test_an_increment_that_was_paused_undoes_no_persist(level):
+def test_paused_incr_does_not_undo_persist(level):
     @story(level=level)
     async def _(world, first, second, third):
         await say(world, first, "SET k 1000 PX 3000")
@@ -132,7 +132,7 @@ def test_an_increment_that_was_paused_undoes_no_persist(level):
 
 
 @at_each_level
-def test_one_fast_clock_wipes_no_hash(level):
+def test_one_fast_clock_does_not_expire_hash(level):
     @story(level=level)
     async def _(world, first, second, third):
         await redis(world, second, "HSET k user alice", "EXPIRE k 1800")
@@ -147,7 +147,7 @@ def test_one_fast_clock_wipes_no_hash(level):
         assert await say(world, second, "HGETALL k") == ["seen", "1", "user", "alice"]
 
 
-def test_a_fast_clock_that_nobody_contradicts_only_hides():
+def test_isolated_fast_clock_does_not_destroy_members():
     @story(HASTY)
     async def _(world, *_):
         def add(member, **options):
@@ -170,7 +170,7 @@ def test_a_fast_clock_that_nobody_contradicts_only_hides():
 
 
 @pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
-def test_an_extension_that_arrives_late_is_not_acknowledged(level):
+def test_late_ttl_extension_is_not_acknowledged(level):
     @story(level=level)
     async def _(world, first, second, _third):
         await say(world, first, "SET k v PX 200")
@@ -187,7 +187,7 @@ def test_an_extension_that_arrives_late_is_not_acknowledged(level):
 
 
 @at_each_level
-def test_an_increment_beside_a_set_leaves_it_its_ttl_and_the_key_is_collected(level):
+def test_incr_concurrent_with_set_preserves_ttl(level):
     @story(HASTY, level)
     async def _(world, first, second, third):
         await asyncio.gather(say(world, second, "SET k 10 EX 2"), say(world, first, "INCR k"))
@@ -195,7 +195,7 @@ def test_an_increment_beside_a_set_leaves_it_its_ttl_and_the_key_is_collected(le
         await until(lambda: not holders(world, KEY), within_s=40, every_s=0.5)
 
 
-def test_an_expired_hash_does_not_return_with_a_node_that_was_away():
+def test_expired_hash_is_not_resurrected_by_restarted_node():
     @story(excused=["a write could not be stored"])
     async def _(world, first, *others):
         await say(world, first, "HSET k user alice role admin")
@@ -219,7 +219,7 @@ def test_an_expired_hash_does_not_return_with_a_node_that_was_away():
 @pytest.mark.parametrize(
     ("claim", "read"), [("SET k {} NX PX 30000", "GET k"), ("HSETNX k f {}", "HGET k f")]
 )
-def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, read):
+def test_losing_claim_does_not_overwrite_winner_or_its_expiry(claim, read):
     @story()
     async def _(world, first, second, third):
         answers = []
@@ -240,7 +240,7 @@ def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, rea
 
 @at_each_level
 @pytest.mark.usefixtures("without_hedging")
-def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
+def test_one_claim_wins_when_delayed_beyond_ttl(level):
     @story(level=level)
     async def _(world, first, *others):
         world.pause(first)
@@ -252,13 +252,13 @@ def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
 
 
 @pytest.mark.parametrize(("level", "reply"), [(MERGING, None), (LEVEL_MAX, "OK")])
-def test_a_claim_that_would_store_nothing_succeeds_only_if_it_is_ordered(level, reply):
+def test_already_expired_claim_succeeds_only_if_ordered(level, reply):
     @story(level=level)
     async def _(world, first, *_):
         assert await say(world, first, "SET k v NX PXAT 1") == reply
 
 
-def test_time_stands_still_within_an_exec():
+def test_time_is_frozen_during_exec():
     @story()
     async def _(world, _first, second, _third):
         replies = await redis(world, second, "MULTI", "SET k v PX 1", "GET k", "PTTL k", "EXEC")
@@ -269,7 +269,7 @@ def test_time_stands_still_within_an_exec():
 
 
 @pytest.mark.slow
-def test_gateways_have_no_vote_on_the_time_and_a_machine_has_one():
+def test_cluster_time_ignores_gateways_and_counts_each_machine_once():
     @story()
     async def _(world, *_):
         gateways = [world.add_machine(weight=0) for _ in range(2)]
@@ -284,7 +284,7 @@ def test_gateways_have_no_vote_on_the_time_and_a_machine_has_one():
 
 @pytest.mark.parametrize("is_alone", [False, True], ids=["all machines", "one machine"])
 @pytest.mark.slow
-def test_after_a_suspend_no_ttl_is_set_or_judged_by_the_old_time(is_alone):
+def test_ttls_do_not_use_stale_time_after_suspend(is_alone):
     @story()
     async def _(world, *_):
         await say(world, "n1", "SET old v EX 1800")
@@ -302,7 +302,7 @@ def test_after_a_suspend_no_ttl_is_set_or_judged_by_the_old_time(is_alone):
             assert await say(world, "n2", f"TTL new{number}") == (1799 if new == "OK" else -2)
 
 
-def test_clocks_are_compared_before_the_switch_that_brings_expiry():
+def test_clocks_are_synchronized_before_upgrade_enables_expiry():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 1
@@ -319,7 +319,7 @@ def test_clocks_are_compared_before_the_switch_that_brings_expiry():
     in_world(1, THREE, scenario)
 
 
-def test_two_machines_whose_clocks_disagree_refuse_only_what_has_a_ttl():
+def test_clock_disagreement_between_two_nodes_rejects_only_ttl_writes():
     @story(replace(THREE, nodes=2))
     async def _(world, *_):
         def put(**options):
@@ -333,7 +333,7 @@ def test_two_machines_whose_clocks_disagree_refuse_only_what_has_a_ttl():
             await put(ttl_s=10)
 
 
-def test_a_dump_leaves_out_no_key_by_a_clock_that_is_not_synchronised():
+def test_dump_does_not_expire_keys_using_unsynchronized_clock():
     @story(replace(THREE, nodes=2))
     async def _(world, *_):
         await say(world, "n1", "SET k v EX 1800")
@@ -356,7 +356,7 @@ def test_a_dump_leaves_out_no_key_by_a_clock_that_is_not_synchronised():
 # -- metadata grows with losses, never with requests ---------------------------------------------
 
 
-def test_a_rate_limit_beside_a_full_disk_does_not_grow():
+def test_rate_limit_key_does_not_grow_with_one_full_disk():
     @story(excused=["a write could not be stored"])
     async def _(world, first, second, _third):
         world.machines[first].disk.full = True
@@ -367,7 +367,7 @@ def test_a_rate_limit_beside_a_full_disk_does_not_grow():
 
 
 @pytest.mark.parametrize(("ttl_ms", "bytes_max"), [(10, 700), (1000, 250)])
-def test_a_key_that_is_made_anew_again_and_again_does_not_grow(ttl_ms, bytes_max):
+def test_repeatedly_recreated_key_does_not_grow(ttl_ms, bytes_max):
     @story()
     async def _(world, first, *_):
         for _ in range(12):
@@ -376,7 +376,7 @@ def test_a_key_that_is_made_anew_again_and_again_does_not_grow(ttl_ms, bytes_max
         assert size_bytes(world) < bytes_max
 
 
-def test_with_loose_quorums_an_expired_value_goes_when_all_primaries_answer():
+def test_expired_value_is_pruned_once_all_sloppy_primaries_reply():
     @story(HASTY)
     async def _(world, *_):
         def add(member):
@@ -396,7 +396,7 @@ def test_with_loose_quorums_an_expired_value_goes_when_all_primaries_answer():
         assert size_bytes(world, SLIDING) < 300
 
 
-def test_a_counter_grows_by_46_bytes_for_each_start():
+def test_counter_grows_by_46_bytes_per_restart():
     @story()
     async def _(world, first, *_):
         sizes = []
@@ -411,7 +411,7 @@ def test_a_counter_grows_by_46_bytes_for_each_start():
 
 @pytest.mark.parametrize(("add", "pop"), [("ZADD k 1 m", "ZPOPMIN k"), ("SADD k m", "SPOP k 1")])
 @pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
-def test_two_coordinators_do_not_both_pop_a_member(add, pop, level):
+def test_two_coordinators_do_not_pop_same_member(add, pop, level):
     @story(level=level)
     async def _(world, first, second, third):
         await say(world, first, add)
@@ -439,7 +439,7 @@ def test_concurrent_getsets_return_different_old_values():
 
 
 @pytest.mark.parametrize(("r", "forwarded"), [(1, 1), (2, 0)])
-def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded):
+def test_set_is_forwarded_to_first_primary_unless_quorums_overlap(r, forwarded):
     @story()
     async def _(world, _first, second, _third):
         await world.ask(second, lambda api: api.buckets.change_properties(DATABASES[0], {"r": r}))
@@ -447,7 +447,7 @@ def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded
         assert world.sum_counters()["coord_redirs"] == forwarded
 
 
-def test_an_exec_does_not_run_after_its_watched_key_has_expired():
+def test_exec_aborts_after_watched_key_expires():
     @story()
     async def _(world, first, *_):
         client = RedisSocket(world, first)
@@ -456,7 +456,7 @@ def test_an_exec_does_not_run_after_its_watched_key_has_expired():
         assert (await client.pipeline(("MULTI",), ("SET", "k", "again"), ("EXEC",)))[-1] is None
 
 
-def test_a_plain_object_that_replaces_a_stamp_raises_the_floor():
+def test_plain_put_over_stamped_value_raises_promise_floor():
     @story()
     async def _(world, first, *_):
         await say(world, first, "SET k stamped")

@@ -121,7 +121,7 @@ def through_a_node_that_was_away(ask):
         ("FLUSHDB", "OK", []),
     ],
 )
-def test_a_node_that_missed_a_flush_answers_as_if_it_had_not(line, reply, left):
+def test_node_that_missed_flush_hides_flushed_keys(line, reply, left):
     async def ask(world):
         assert await redis(world, "n3", line) == [reply]
         assert sorted(*await redis(world, "n2", "KEYS *")) == left
@@ -132,14 +132,14 @@ def test_a_node_that_missed_a_flush_answers_as_if_it_had_not(line, reply, left):
 @pytest.mark.parametrize(
     "selection", [KeySelection(), KeySelection(bucket_type=b"redis", bucket=b"0", prefix=b"n")]
 )
-def test_it_dumps_no_flushed_key(selection):
+def test_node_that_missed_flush_does_not_dump_flushed_keys(selection):
     async def ask(world):
         assert [key.key for key in states_in(await dumped(world, "n3", selection))] == [b"new"]
 
     through_a_node_that_was_away(ask)
 
 
-def test_it_lists_no_flushed_bucket():
+def test_node_that_missed_flush_does_not_list_flushed_buckets():
     async def ask(world):
         assert await world.ask("n3", lambda api: all_of(api.buckets.list_buckets(b"redis", 5))) == [
             b"0"
@@ -148,7 +148,7 @@ def test_it_lists_no_flushed_bucket():
     through_a_node_that_was_away(ask)
 
 
-def test_a_node_that_copies_a_partition_learns_its_flushes():
+def test_partition_copy_transfers_flush_generations():
     async def ask(world):
         def copy(node):
             return node.rebalancing.incoming_moves._copier.copy(
@@ -161,7 +161,7 @@ def test_a_node_that_copies_a_partition_learns_its_flushes():
     through_a_node_that_was_away(ask)
 
 
-def test_neither_hints_nor_a_node_that_was_down_bring_a_key_back_and_all_space_is_freed():
+def test_flush_frees_all_space_despite_hints_and_down_node():
     async def scenario(world):
         await redis(world, "n1", *(f"SET k{n} v EX 1000" for n in range(20)), "DEL k0")
         for name in (b"\0", b"\xff", b"x" * KEY_BYTES_MAX):
@@ -180,7 +180,7 @@ def test_neither_hints_nor_a_node_that_was_down_bring_a_key_back_and_all_space_i
 
 
 @pytest.mark.slow
-def test_a_large_collection_goes_with_its_chunks():
+def test_flush_frees_chunks_of_large_collection():
     async def scenario(world):
         fields = [word for number in range(300) for word in (f"f{number}", "x" * 300)]
         for _ in range(2):
@@ -193,7 +193,7 @@ def test_a_large_collection_goes_with_its_chunks():
 
 
 @pytest.mark.parametrize("name", [b"short", b"x" * KEY_BYTES_MAX], ids=len)
-def test_a_damaged_record_goes_with_its_generation(name):
+def test_flush_removes_damaged_record(name):
     async def scenario(world):
         await put(world, name)
         await asyncio.sleep(1)
@@ -210,7 +210,7 @@ def test_a_damaged_record_goes_with_its_generation(name):
     run(scenario, excused=BAD_DISK_ERRORS)
 
 
-def test_full_disks_take_a_flush_and_then_writes_again():
+def test_flush_succeeds_on_full_disks_and_frees_space():
     async def scenario(world):
         for machine in world.machines.values():
             machine.disk.bytes_max = 2**20
@@ -228,7 +228,7 @@ def test_full_disks_take_a_flush_and_then_writes_again():
     run(scenario, excused=BAD_DISK_ERRORS)
 
 
-def test_a_minority_refuses_without_effect():
+def test_flush_in_minority_fails_without_effect():
     async def scenario(world):
         await redis(world, "n1", "SET k v")
         await isolate(world, "n3")
@@ -239,7 +239,7 @@ def test_a_minority_refuses_without_effect():
     run(scenario)
 
 
-def test_nodes_that_could_make_a_sloppy_quorum_are_not_left_out():
+def test_flush_fails_if_unreachable_nodes_could_form_sloppy_quorum():
     async def scenario(world):
         # Two that share no partition, so that they make a quorum only with a stand-in.
         ring = world.node("n1").view.ring
@@ -255,7 +255,7 @@ def test_nodes_that_could_make_a_sloppy_quorum_are_not_left_out():
     run(scenario, replace(THREE, nodes=7))
 
 
-def test_a_loose_database_in_a_split_deletes_what_its_side_has():
+def test_sloppy_flush_during_partition_deletes_only_visible_keys():
     async def scenario(world):
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
         await world.ask("n1", lambda api: api.buckets.change_properties(DATABASES[0], loose))
@@ -270,7 +270,7 @@ def test_a_loose_database_in_a_split_deletes_what_its_side_has():
     run(scenario)
 
 
-def test_a_frozen_node_delays_a_flush_little():
+def test_paused_node_delays_flush_by_less_than_a_second():
     async def scenario(world):
         world.pause("n3")
         began_s = world.loop.time()
@@ -280,7 +280,7 @@ def test_a_frozen_node_delays_a_flush_little():
     run(scenario)
 
 
-def test_indexes_and_sessions_follow_and_other_buckets_stay():
+def test_flush_applies_to_indexes_and_sessions_but_not_other_buckets():
     async def scenario(world):
         async def red(bucket):
             query = term_query(bucket, b"colour_bin", b"red", b"red")
@@ -311,7 +311,7 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
     run(scenario)
 
 
-def test_a_dump_is_restored_into_any_generation():
+def test_dump_can_be_restored_after_flush():
     async def scenario(world):
         await redis(world, "n1", "SET k v")
         for _ in range(2):
@@ -328,7 +328,7 @@ def test_a_dump_is_restored_into_any_generation():
 @pytest.mark.parametrize(
     "selection", [KeySelection(), KeySelection(bucket_type=b"redis", bucket=b"0")]
 )
-def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, flushes_before):
+def test_dump_does_not_mix_key_states_across_flush(monkeypatch, selection, flushes_before):
     async def scenario(world):
         def add(member):
             return [f"SADD k{number} {member}" for number in range(12)]
@@ -355,7 +355,7 @@ def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, fl
 
 
 @pytest.mark.slow
-def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
+def test_repeated_flushes_leak_nothing_despite_clock_skew():
     async def scenario(world):
         actors = [node.stores.objects.dot_generator.actor for node in world.running_nodes()]
         for number in range(200):
@@ -369,7 +369,7 @@ def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
     run(scenario)
 
 
-def test_only_so_many_buckets_are_flushed_but_every_database(monkeypatch):
+def test_flushed_bucket_limit_does_not_apply_to_redis_databases(monkeypatch):
     async def scenario(world):
         await flush(world)
         with pytest.raises(BadRequest, match="the most"):
@@ -381,7 +381,7 @@ def test_only_so_many_buckets_are_flushed_but_every_database(monkeypatch):
     run(scenario)
 
 
-def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch):
+def test_dbsize_is_exact_even_when_replicas_differ(monkeypatch):
     async def scenario(world):
         await redis(world, "n1", *(f"SET k{n} v" for n in range(60)), "DEL k0", "PEXPIRE k1 500")
         await asyncio.sleep(1)
@@ -401,7 +401,7 @@ def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch)
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("deleted", "page_keys"), [(4, 1), (150, 500)])
-def test_dbsize_may_outlast_the_timeout_in_one_partition(monkeypatch, deleted, page_keys):
+def test_dbsize_can_exceed_timeout_within_one_ring_partition(monkeypatch, deleted, page_keys):
     async def scenario(world):
         await redis(world, "n1", *(f"SET k{n} v" for n in range(160)))
         await isolate(world, "n3")
@@ -425,7 +425,7 @@ async def shared(globe):
 
 
 @pytest.mark.slow
-def test_a_flush_holds_in_all_regions_when_it_is_answered():
+def test_acknowledged_flush_applies_in_all_regions():
     async def story(globe):
         await globe.link("eu", "us")
         await shared(globe)
@@ -451,7 +451,7 @@ def test_a_flush_holds_in_all_regions_when_it_is_answered():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("of_first", "of_joiner"), [(0, 3), (1, 3), (2, 0)])
-def test_a_region_that_joins_takes_the_generation_of_the_share(of_first, of_joiner):
+def test_joining_region_adopts_generation_of_shared_bucket(of_first, of_joiner):
     async def story(globe):
         await globe.link("eu", "us")
         eu, us = globe.worlds["eu"], globe.worlds["us"]
@@ -472,7 +472,7 @@ def test_a_region_that_joins_takes_the_generation_of_the_share(of_first, of_join
 
 
 @pytest.mark.slow
-def test_a_flush_that_is_over_needs_no_node_when_a_region_catches_up():
+def test_region_catches_up_after_flush_with_one_node_down():
     async def story(globe):
         await globe.link("eu", "us")
         eu, us = globe.worlds["eu"], globe.worlds["us"]
@@ -494,7 +494,7 @@ def test_a_flush_that_is_over_needs_no_node_when_a_region_catches_up():
 
 
 @pytest.mark.slow
-def test_a_region_that_joins_again_is_told_the_generation_again():
+def test_rejoining_region_adopts_generation_again():
     async def story(globe):
         await globe.link("eu", "us")
         eu, us = globe.worlds["eu"], globe.worlds["us"]
@@ -513,7 +513,7 @@ def test_a_region_that_joins_again_is_told_the_generation_again():
 
 
 @pytest.mark.slow
-def test_a_failed_flush_of_a_share_has_no_effect_after_one_that_followed_its_end():
+def test_failed_shared_flush_has_no_effect_after_later_local_flush():
     async def story(globe):
         await globe.link("eu", "us")
         await shared(globe)
@@ -532,15 +532,15 @@ def test_a_failed_flush_of_a_share_has_no_effect_after_one_that_followed_its_end
 
 # -- planted bugs --------------------------------------------------------------------------------
 
-_missed = test_a_node_that_missed_a_flush_answers_as_if_it_had_not
-_joins = test_a_region_that_joins_takes_the_generation_of_the_share
+_missed = test_node_that_missed_flush_hides_flushed_keys
+_joins = test_joining_region_adopts_generation_of_shared_bucket
 
 STORIES = {
-    flush_bugs.any_nodes_will_do: test_a_minority_refuses_without_effect,
+    flush_bugs.any_nodes_will_do: test_flush_in_minority_fails_without_effect,
     flush_bugs.gossip_will_tell: lambda: _missed("SET old 3", "OK", ["new", "old"]),
     flush_bugs.no_second_attempt: lambda: _missed("SET old 3", "OK", ["new", "old"]),
     flush_bugs.counts_from_its_own: lambda: _missed("FLUSHDB", "OK", []),
-    flush_bugs.regions_hear_later: test_a_flush_holds_in_all_regions_when_it_is_answered,
+    flush_bugs.regions_hear_later: test_acknowledged_flush_applies_in_all_regions,
     flush_bugs.new_regions_are_not_told: lambda: _joins(2, 0),
     flush_bugs.joins_with_its_flushes: lambda: _joins(1, 3),
 }
@@ -548,7 +548,7 @@ STORIES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", STORIES, ids=lambda bug: bug.__name__)
-def test_a_planted_bug_fails_its_story(bug):
+def test_planted_bug_fails_its_scenario(bug):
     with bug(), pytest.raises(AssertionError):
         STORIES[bug]()
 
@@ -567,7 +567,7 @@ def across_regions(seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("world", [amid_faults, across_regions])
 @pytest.mark.parametrize("seed", range(4))
-def test_the_rules_hold_in_the_swarm(world, seed):
+def test_invariants_hold_in_swarm(world, seed):
     result = world(seed)
     assert not result.violations, f"{result.trace}\n{result}"
     assert result.seen["ordering flush" if world is amid_faults else "flushes answered"]
@@ -583,6 +583,6 @@ def test_the_rules_hold_in_the_swarm(world, seed):
         (flush_bugs.never_sweeps, across_regions, {"swept"}),
     ],
 )
-def test_the_swarm_finds_a_planted_bug(bug, world, rules):
+def test_swarm_detects_planted_bug(bug, world, rules):
     with bug():
         assert any(one.rule in rules for seed in range(40) for one in world(seed).violations)

@@ -20,7 +20,7 @@ async def counted(world, node):
 
 
 @pytest.mark.slow
-def test_each_key_counts_once_and_a_frozen_node_delays_the_count_little():
+def test_keyspace_counts_each_key_once_and_tolerates_paused_node():
     async def scenario(world):
         await world.start_all()
         await redis(world, "n1", *(f"SET k{number} v" for number in range(200)))

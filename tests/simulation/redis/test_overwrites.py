@@ -25,7 +25,7 @@ async def apply(api, operation, asked=NO_OPTIONS):
 
 
 @pytest.mark.parametrize("asked", [NO_OPTIONS, RequestOptions(r=1, w=1, dw=1)])
-def test_an_update_through_any_node_follows_the_set_before_it(asked):
+def test_update_through_any_node_sees_preceding_set(asked):
     async def scenario(world):
         await world.start_all()
         apis = [Api(world.node(name)) for name in world.names]
@@ -36,7 +36,7 @@ def test_an_update_through_any_node_follows_the_set_before_it(asked):
     in_world(1, THREE, scenario)
 
 
-def test_after_concurrent_sets_all_nodes_show_the_same_one():
+def test_concurrent_sets_converge_on_all_nodes():
     async def scenario(world):
         await world.start_all()
         apis = [Api(world.node(name)) for name in world.names]

@@ -62,7 +62,7 @@ def broken_rules(seed, has_cuts):
         ),
     ],
 )
-def test_a_planted_bug_breaks_its_rule(bug, rule, has_cuts):
+def test_planted_bug_violates_expected_invariant(bug, rule, has_cuts):
     with bug():
         seed = next((at for at in range(SEEDS_MAX) if rule in broken_rules(at, has_cuts)), None)
     assert seed is not None

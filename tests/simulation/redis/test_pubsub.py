@@ -33,7 +33,7 @@ def in_cluster(story):
     in_world(0, CALM, started)
 
 
-def test_a_message_goes_once_to_each_node_with_a_subscriber_and_to_no_other():
+def test_message_is_sent_once_and_only_to_nodes_with_subscribers():
     async def story(world):
         sockets = [await subscribed(world, "n2") for _ in range(3)]
         assert [await publish(world, "n1", "m", channel) for channel in "cd"] == [3, 0]
@@ -47,7 +47,7 @@ def test_a_message_goes_once_to_each_node_with_a_subscriber_and_to_no_other():
 
 
 @pytest.mark.parametrize("mode", Cut)
-def test_in_a_split_each_side_goes_on_and_nothing_is_sent_late(mode):
+def test_partition_keeps_local_delivery_and_drops_remote_messages(mode):
     async def story(world):
         near, far = await subscribed(world, "n2"), await subscribed(world, "n3")
         for other in ("n1", "n2"):
@@ -68,7 +68,7 @@ def test_in_a_split_each_side_goes_on_and_nothing_is_sent_late(mode):
     in_cluster(story)
 
 
-def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch):
+def test_no_message_is_lost_while_node_loads_subscriptions(monkeypatch):
     monkeypatch.setattr(feed, "CHANGES_MAX", 1)
 
     async def story(world):
@@ -84,7 +84,7 @@ def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch)
     in_cluster(story)
 
 
-def test_a_frozen_node_delays_one_subscription_and_catches_up():
+def test_paused_node_delays_only_one_subscription_and_catches_up():
     async def story(world):
         world.pause("n3")
         began_s = world.loop.time()
@@ -96,7 +96,7 @@ def test_a_frozen_node_delays_one_subscription_and_catches_up():
     in_cluster(story)
 
 
-def test_a_gateway_has_subscribers_and_publishers():
+def test_gateway_supports_publish_and_subscribe():
     async def story(world):
         await world.start(gateway := world.add_machine(weight=0, redis_port=6379))
         await world.wait_until_healthy()
@@ -107,7 +107,7 @@ def test_a_gateway_has_subscribers_and_publishers():
     in_cluster(story)
 
 
-def test_a_batch_that_was_overtaken_is_dropped():
+def test_out_of_order_batch_is_dropped():
     async def story(world):
         def send(sequence):
             batch = DeliverMessages(b"source", sequence, [(b"c", b"%d" % sequence)])
@@ -133,7 +133,7 @@ def test_a_batch_that_was_overtaken_is_dropped():
         (pubsub_bugs.subscriptions_outlive_their_node, "count", 2),
     ],
 )
-def test_the_swarm_finds(bug, rule, first_seed):
+def test_swarm_detects_planted_bug(bug, rule, first_seed):
     seeds = range(first_seed, first_seed + 20)
     with bug():
         found = (one for seed in seeds for one in runner.run(seed, only="pubsub").violations)

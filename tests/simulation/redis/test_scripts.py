@@ -46,7 +46,7 @@ async def race(world, nodes, before, loser, *winners):
     ids=["swap", "extension", "release"],
 )
 @pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
-def test_a_script_that_lost_changes_neither_the_winners_value_nor_its_expiry(loser, level):
+def test_losing_script_does_not_change_winning_value_or_expiry(loser, level):
     @story(level=level)
     async def _(world, *nodes):
         winner = evaluate(SWAP, "k", "old", "won", "PX", 100_000)
@@ -57,7 +57,7 @@ def test_a_script_that_lost_changes_neither_the_winners_value_nor_its_expiry(los
             assert (shown, 50 < ttl_s <= 100) == ("won", True)
 
 
-def test_scripts_that_only_count_are_both_acknowledged_where_commands_merge():
+def test_concurrent_counting_scripts_both_succeed_when_commands_merge():
     @story(level=MERGING)
     async def _(world, *nodes):
         count = evaluate(COUNT, "k", 1, 100_000)
@@ -65,7 +65,7 @@ def test_scripts_that_only_count_are_both_acknowledged_where_commands_merge():
         assert await say(world, nodes[2], "GET k") == "2"
 
 
-def test_in_a_loosened_database_a_script_still_needs_a_majority():
+def test_script_requires_majority_in_sloppy_database():
     @story()
     async def _(world, first, *_):
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}

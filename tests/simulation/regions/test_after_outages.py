@@ -56,7 +56,7 @@ async def hit(globe, node, window_s):
     return hits
 
 
-def test_windows_that_ended_during_an_outage_do_not_add_up():
+def test_windows_expired_during_outage_are_not_summed():
     async def story(globe):
         await shared(globe)
         globe.cut("eu", "us", Cut.REFUSE)
@@ -75,7 +75,7 @@ def test_windows_that_ended_during_an_outage_do_not_add_up():
 
 
 @pytest.mark.parametrize("ahead_s", [2, 7])
-def test_windows_end_while_the_clocks_of_regions_differ(ahead_s):
+def test_windows_expire_despite_clock_skew_between_regions(ahead_s):
     async def story(globe):
         for machine in globe._first.machines.values():
             machine.skew_ms = 1000 * ahead_s
@@ -90,7 +90,7 @@ def test_windows_end_while_the_clocks_of_regions_differ(ahead_s):
 
 
 @pytest.mark.parametrize("via", ["DEL", "SET", "HTTP", "HTTP with a context"])
-def test_a_reset_subtracts_what_it_has_seen(via):
+def test_counter_reset_removes_only_observed_increments(via):
     async def story(globe):
         await shared(globe)
         await say(globe, "us1", "INCRBY visits 100")
@@ -109,7 +109,7 @@ def test_a_reset_subtracts_what_it_has_seen(via):
     on_globe(story)
 
 
-def test_a_key_does_not_grow_with_the_number_of_outages():
+def test_key_size_does_not_grow_with_outages():
     async def story(globe):
         await shared(globe)
         sizes, stored = [], globe.worlds["eu"].node("eu1").stores.objects
@@ -128,7 +128,7 @@ def test_a_key_does_not_grow_with_the_number_of_outages():
 
 @pytest.mark.parametrize("via", ["Redis", "HTTP"])
 @pytest.mark.parametrize("has_crossed", [True, False])
-def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(via, has_crossed):
+def test_delete_wins_over_concurrent_set_but_not_later_set(via, has_crossed):
     async def story(globe):
         await shared(globe, deletes="win")
         if not has_crossed:
@@ -151,7 +151,7 @@ def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(via, has_cros
     on_globe(story)
 
 
-def test_deletes_cannot_win_among_plain_objects():
+def test_deletes_win_is_rejected_for_plain_objects():
     async def story(globe):
         await globe.link("eu", "us")
         asked = ShareRequest(bucket_type="default", bucket="b", among=["eu", "us"], deletes="win")
@@ -161,7 +161,7 @@ def test_deletes_cannot_win_among_plain_objects():
     on_globe(story)
 
 
-def test_a_script_is_refused_in_another_region_only_if_it_decides():
+def test_non_deciding_region_rejects_only_conditional_scripts():
     async def story(globe):
         await shared(globe, claims="eu")
         assert await say(globe, "us1", script(COUNT, "limit")) == 1
@@ -173,7 +173,7 @@ def test_a_script_is_refused_in_another_region_only_if_it_decides():
     on_globe(story)
 
 
-def test_scripts_of_another_region_are_no_rivals():
+def test_scripts_in_different_regions_do_not_conflict():
     async def story(globe):
         await shared(globe)
 
@@ -191,7 +191,7 @@ def test_scripts_of_another_region_are_no_rivals():
     on_globe(story)
 
 
-def test_a_logged_out_session_leaves_the_disks():
+def test_deleted_session_is_collected_when_deletes_win():
     async def story(globe):
         await shared(globe, deletes="win")
         await say(globe, "eu1", "SET session ann EX 3600")
@@ -209,7 +209,7 @@ def test_a_logged_out_session_leaves_the_disks():
 
 @pytest.mark.parametrize("deletes", ["lose", "win"])
 @pytest.mark.parametrize("why", ["eu is 2 s ahead", "us has the key's earlier value"])
-def test_a_delete_removes_what_its_context_names(deletes, why):
+def test_delete_removes_values_covered_by_context(deletes, why):
     async def story(globe):
         if why.startswith("eu"):
             for machine in globe._first.machines.values():
@@ -231,7 +231,7 @@ def test_a_delete_removes_what_its_context_names(deletes, why):
     on_globe(story)
 
 
-def test_a_logout_of_a_session_that_has_not_arrived_outlasts_a_pause():
+def test_delete_of_unreplicated_key_survives_paused_link():
     async def story(globe):
         await shared(globe, deletes="win")
         globe.cut("eu", "us", Cut.REFUSE)
@@ -248,7 +248,7 @@ def test_a_logout_of_a_session_that_has_not_arrived_outlasts_a_pause():
 
 
 @pytest.mark.parametrize("deletes", ["lose", "win"])
-def test_an_unlock_in_another_region_frees_no_lock_that_it_has_not_seen(deletes):
+def test_unlock_does_not_release_unseen_lock_of_other_region(deletes):
     unlock = "if redis.call('get', KEYS[1]) == 'bob' then return redis.call('del', KEYS[1]) end"
 
     async def story(globe):
@@ -264,7 +264,7 @@ def test_an_unlock_in_another_region_frees_no_lock_that_it_has_not_seen(deletes)
     on_globe(story)
 
 
-def test_a_script_that_reads_other_fields_after_an_increment_has_one_winner():
+def test_script_reading_other_fields_after_increment_has_one_winner():
     source = """redis.call('hincrby', KEYS[1], 'bob', 1)
         if redis.call('hlen', KEYS[1]) == 1 then redis.call('pexpire', KEYS[1], 60000) return 1 end
         redis.call('hincrby', KEYS[1], 'bob', -1) return 0"""
@@ -279,7 +279,7 @@ def test_a_script_that_reads_other_fields_after_an_increment_has_one_winner():
 
 
 @pytest.mark.parametrize("via", ["Redis", "HTTP"])
-def test_a_full_region_can_delete_a_large_key_of_counters(via):
+def test_full_region_can_delete_large_counter_collection(via):
     scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(1000)), increments=True)
 
     async def story(globe):

@@ -22,7 +22,7 @@ async def share(globe, *at, prefix="c", among=("eu", "us")):
     await asyncio.sleep(3)
 
 
-def test_shared_messages_arrive_once_and_in_order_and_nothing_else_crosses():
+def test_only_shared_channels_are_replicated_once_and_in_order():
     async def story(globe):
         await globe.link("eu", "us", "asia")
         eu, us, asia = (globe.worlds[name] for name in ("eu", "us", "asia"))
@@ -44,7 +44,7 @@ def test_shared_messages_arrive_once_and_in_order_and_nothing_else_crosses():
     on_globe(story)
 
 
-def test_a_share_needs_both_regions_and_the_status_names_the_one_that_lacks_it():
+def test_one_sided_channel_share_is_inactive_and_reported():
     async def story(globe):
         await globe.link("eu", "us")
         eu, socket = globe.worlds["eu"], await subscribed(globe.worlds["us"], "us2")
@@ -65,7 +65,7 @@ def test_a_share_needs_both_regions_and_the_status_names_the_one_that_lacks_it()
     on_globe(story)
 
 
-def test_in_an_outage_no_publisher_waits_and_nothing_is_sent_late():
+def test_outage_drops_messages_without_blocking_publishers():
     async def story(globe):
         await globe.link("eu", "us")
         await share(globe, "eu", "us")

@@ -41,7 +41,7 @@ async def crash(globe, *machines):
 
 
 @pytest.mark.slow
-def test_one_disk_of_three_does_not_end_the_wait_or_the_lag():
+def test_single_remote_copy_does_not_end_wait_or_reset_lag():
     async def story(globe):
         await in_step(globe)
         await crash(globe, "us2", "us3")
@@ -59,7 +59,7 @@ def test_one_disk_of_three_does_not_end_the_wait_or_the_lag():
 
 @pytest.mark.parametrize(("properties", "full"), [({}, 2), ({"w": "all"}, 1)])
 @pytest.mark.slow
-def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properties, full):
+def test_wait_requires_remote_quorum_to_store_key(properties, full):
     async def story(globe):
         await in_step(globe)
         us, bucket = globe.worlds["us"], Bucket(CARTS.encode(), b"b")
@@ -76,7 +76,7 @@ def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properti
 
 
 @pytest.mark.slow
-def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(monkeypatch):
+def test_wait_requires_old_and_new_quorums_during_rebalance(monkeypatch):
     async def never(*_):
         await asyncio.Event().wait()
 
@@ -106,7 +106,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
 
 
 @pytest.mark.slow
-def test_a_fill_does_not_end_on_one_disk():
+def test_initial_sync_does_not_finish_with_single_copy():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.put("eu1", KEY, "before")
@@ -129,7 +129,7 @@ def test_a_fill_does_not_end_on_one_disk():
 
 
 @pytest.mark.slow
-def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
+def test_wait_blocks_while_local_node_has_hints():
     async def story(globe):
         await in_step(globe)
         eu = globe.worlds["eu"]
@@ -145,7 +145,7 @@ def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
 
 
 @pytest.mark.slow
-def test_the_lag_covers_keys_that_found_the_queue_full(monkeypatch):
+def test_lag_accounts_for_keys_dropped_from_full_queue(monkeypatch):
     monkeypatch.setattr(anti_entropy, "INTERVAL_S", 3600.0)
     keys = [*map(cart, "abcdef")]
 
@@ -163,7 +163,7 @@ def test_the_lag_covers_keys_that_found_the_queue_full(monkeypatch):
     on_globe(story, options_of(10.0, link_queue_keys_max=2))
 
 
-def test_one_replica_that_cannot_compare_does_not_hold_up_the_wait(monkeypatch):
+def test_wait_tolerates_one_replica_without_merkle_trees(monkeypatch):
     async def story(globe):
         await in_step(globe)
         trees = globe.worlds["us"].node("us1").stores.trees

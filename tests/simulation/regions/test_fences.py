@@ -44,7 +44,7 @@ async def fenced(globe, name, why):
 
 
 @pytest.mark.slow
-def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
+def test_restored_region_is_fenced_until_bucket_is_reshared():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="us")
@@ -79,7 +79,7 @@ def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
     on_globe(story, options_of(2.0))
 
 
-def test_a_removed_region_remembers_it_until_its_operator_goes_on_alone():
+def test_removed_region_stays_fenced_until_it_removes_its_peer():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -99,7 +99,7 @@ def test_a_removed_region_remembers_it_until_its_operator_goes_on_alone():
 
 
 @pytest.mark.slow
-def test_a_region_on_old_disks_is_fenced():
+def test_region_on_stale_disks_is_fenced():
     async def story(globe):
         await a_region_returns_on_old_disks(globe)
         await fenced(globe, "us", "us runs on disks from the past")
@@ -109,7 +109,7 @@ def test_a_region_on_old_disks_is_fenced():
 
 
 @pytest.mark.slow
-def test_one_region_that_goes_its_own_way_does_not_stop_two_others():
+def test_departing_region_does_not_fence_remaining_two():
     async def story(globe):
         await globe.link("eu", "us", "asia")
         await globe.share("eu", "us", "asia")
@@ -122,7 +122,7 @@ def test_one_region_that_goes_its_own_way_does_not_stop_two_others():
 
 
 @pytest.mark.slow
-def test_a_hello_that_a_newer_rollback_counter_overtakes_fences_nothing():
+def test_delayed_hello_with_old_rollback_counter_does_not_fence():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")

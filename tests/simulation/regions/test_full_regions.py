@@ -27,7 +27,7 @@ def disks(globe, *regions):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["v", LARGE.decode()], ids=["small", "large"])
-def test_two_regions_that_are_full_of_expired_keys_collect_them_after_the_heal(text):
+def test_full_regions_collect_expired_keys_after_link_heals(text):
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -54,7 +54,7 @@ def test_two_regions_that_are_full_of_expired_keys_collect_them_after_the_heal(t
 
 
 @pytest.mark.slow
-def test_an_expired_set_stays_while_a_region_that_may_have_extended_it_is_out_of_reach():
+def test_expired_set_is_kept_while_other_region_is_unreachable():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
@@ -79,7 +79,7 @@ def test_an_expired_set_stays_while_a_region_that_may_have_extended_it_is_out_of
 
 
 @pytest.mark.slow
-def test_a_region_whose_clocks_are_ahead_replaces_no_value_that_lives_in_the_other():
+def test_region_with_fast_clocks_does_not_reclaim_live_value():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -99,7 +99,7 @@ def test_a_region_whose_clocks_are_ahead_replaces_no_value_that_lives_in_the_oth
     on_globe(story, replace(ALONE, settings=settings), excused=FULL)
 
 
-def test_a_key_that_one_region_evicts_goes_in_all():
+def test_eviction_applies_in_all_regions():
     types = {CARTS: {"eviction": "allkeys-random"}}
 
     async def story(globe):
@@ -117,7 +117,7 @@ def test_a_key_that_one_region_evicts_goes_in_all():
 
 @pytest.mark.parametrize("ttl_ms", [1000, None])
 @pytest.mark.slow
-def test_a_cache_uncovers_no_older_concurrent_value_and_its_key_can_be_made_anew(ttl_ms):
+def test_eviction_hides_older_concurrent_value_and_allows_recreation(ttl_ms):
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")

@@ -40,7 +40,7 @@ def tell(story):
 
 
 @pytest.mark.parametrize("story", dict.fromkeys(FOUND_BY.values()), ids=lambda one: one.__name__)
-def test_the_story_holds(story):
+def test_scenario_passes_without_planted_bug(story):
     tell(story)
 
 
@@ -50,7 +50,7 @@ def test_the_story_holds(story):
     sized([bugs.local_proof, bugs.queue_alone], thorough=FOUND_BY),
     ids=lambda bug: bug.__name__,
 )
-def test_the_wrong_rule_is_noticed(bug):
+def test_scenario_detects_planted_bug(bug):
     with bug(), pytest.raises((AssertionError, TimeoutError, pytest.fail.Exception)) as caught:
         tell(FOUND_BY[bug])
     assert "nodes complained" not in str(caught.value), "the planted bug itself is broken"

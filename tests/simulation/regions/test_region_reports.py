@@ -18,7 +18,7 @@ async def verdict(globe, machine="eu1"):
 
 
 @pytest.mark.parametrize(("skew_ms", "delay_s"), [(2000, 0.04), (-2000, 0.04), (500, 0.45)])
-def test_clocks_that_differ_by_over_a_second_are_reported(skew_ms, delay_s):
+def test_clock_skew_over_one_second_is_reported(skew_ms, delay_s):
     async def story(globe):
         globe._delay_s = delay_s
         await globe.link("eu", "us")
@@ -38,7 +38,7 @@ def test_clocks_that_differ_by_over_a_second_are_reported(skew_ms, delay_s):
 
 
 @pytest.mark.slow
-def test_the_status_says_that_deletes_differ_and_does_not_call_it_a_problem():
+def test_status_shows_differing_delete_policies_without_problem():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", claims="each")
@@ -53,7 +53,7 @@ def test_the_status_says_that_deletes_differ_and_does_not_call_it_a_problem():
     on_globe(story, CALM)
 
 
-def test_a_renewed_authority_gets_onto_the_card_and_one_that_expires_is_warned_of(monkeypatch):
+def test_renewed_ca_updates_region_card_and_expiring_ca_warns(monkeypatch):
     """Here an authority is the number of days that it has left."""
     offered = [""]
     monkeypatch.setattr(Tap, "renewed_authority", lambda _, card, new: new)

@@ -12,7 +12,7 @@ KEY = cart("k")
 
 
 @pytest.mark.slow
-def test_the_token_of_a_collected_key_needs_no_link_where_it_was_written_or_read():
+def test_token_for_collected_key_works_offline_in_originating_region():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -31,7 +31,7 @@ def test_the_token_of_a_collected_key_needs_no_link_where_it_was_written_or_read
     on_globe(story)
 
 
-def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_collected():
+def test_token_needs_link_if_value_was_fetched_but_not_stored():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -47,7 +47,7 @@ def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_colle
     on_globe(story, options_of(10.0))
 
 
-def test_at_level_3_a_token_is_one_that_the_release_before_can_read(monkeypatch):
+def test_level_3_token_is_readable_by_previous_release(monkeypatch):
     monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
 
     async def story(globe):

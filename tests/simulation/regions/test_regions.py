@@ -44,7 +44,7 @@ async def add_user(node, name):
 
 
 @pytest.mark.slow
-def test_shares_that_are_asked_for_at_once_or_during_a_fill_all_succeed():
+def test_concurrent_share_requests_all_succeed():
     async def story(globe):
         await globe.link("eu", "us")
         await asyncio.gather(
@@ -55,7 +55,7 @@ def test_shares_that_are_asked_for_at_once_or_during_a_fill_all_succeed():
     on_globe(story, CALM)
 
 
-def test_a_new_region_is_filled_and_then_follows_within_one_trip():
+def test_new_region_syncs_and_then_replicates_within_one_trip():
     async def story(globe):
         await globe.link("eu", "us")
         for number in range(100):
@@ -71,7 +71,7 @@ def test_a_new_region_is_filled_and_then_follows_within_one_trip():
 
 
 @pytest.mark.slow
-def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
+def test_cut_link_reports_lag_with_overflow_and_rejects_tokens():
     async def story(globe):
         await sharing(globe)
         await globe.wait("eu", "us")
@@ -100,7 +100,7 @@ def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
 
 
 @pytest.mark.slow
-def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
+def test_token_fetches_remote_key_and_one_region_decides_claims():
     async def story(globe):
         await sharing(globe, claims="eu")
         session = SessionState()
@@ -118,7 +118,7 @@ def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
 
 
 @pytest.mark.slow
-def test_a_region_takes_over_the_claims_only_with_those_that_were_won():
+def test_claims_handover_requires_all_granted_claims():
     async def story(globe):
         await sharing(globe, claims="eu")
         claim = SetText(b"me", only_if="missing")
@@ -138,7 +138,7 @@ def test_a_region_takes_over_the_claims_only_with_those_that_were_won():
     on_globe(story, CALM)
 
 
-def test_a_share_that_is_being_filled_holds_up_only_its_own_dumps():
+def test_initial_sync_blocks_only_dumps_of_that_bucket():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", at=["eu", "us"])
@@ -152,7 +152,7 @@ def test_a_share_that_is_being_filled_holds_up_only_its_own_dumps():
     on_globe(story, CALM)
 
 
-def test_the_status_tells_of_settings_that_change_the_conflict_policy_of_a_share():
+def test_status_reports_conflict_policy_changed_by_settings():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="default", bucket="b")
@@ -168,7 +168,7 @@ def test_the_status_tells_of_settings_that_change_the_conflict_policy_of_a_share
 
 
 @pytest.mark.slow
-def test_a_wait_says_why_the_other_region_takes_nothing():
+def test_wait_error_explains_why_remote_region_rejects_writes():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", at=["eu"])
@@ -185,7 +185,7 @@ def test_a_wait_says_why_the_other_region_takes_nothing():
 
 
 @pytest.mark.slow
-def test_an_outage_costs_neither_increments_nor_an_extension():
+def test_outage_loses_no_increments_or_ttl_extensions():
     async def story(globe):
         await sharing(globe)
         await asyncio.sleep(REPAIR_S)  # until then, no write drops an expired sibling
@@ -216,7 +216,7 @@ def test_an_outage_costs_neither_increments_nor_an_extension():
 
 
 @pytest.mark.slow
-def test_expired_siblings_do_not_pile_up_while_the_link_works():
+def test_expired_siblings_do_not_accumulate_while_link_is_up():
     async def story(globe):
         await sharing(globe)
         await asyncio.sleep(REPAIR_S)
@@ -233,7 +233,7 @@ def test_expired_siblings_do_not_pile_up_while_the_link_works():
 
 
 @pytest.mark.slow
-def test_nothing_of_resident_data_crosses_the_link():
+def test_resident_data_never_crosses_link():
     """Also with hints, a move, tokens, channels and collection, and if a region asks for it."""
     digests = set()
 
@@ -307,7 +307,7 @@ def test_resident_keys_are_collected_while_the_link_is_cut():
     on_globe(story)
 
 
-def test_mistakes_are_refused_and_change_nothing():
+def test_invalid_requests_are_rejected_without_effect():
     async def story(globe):
         await globe.link("eu", "us")
         eu, us = globe.worlds["eu"], globe.worlds["us"]
@@ -352,13 +352,13 @@ def test_mistakes_are_refused_and_change_nothing():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(0, 24, 2))  # the swarm's odd seeds are long outages
-def test_the_promises_hold_in_the_swarm(seed):
+def test_invariants_hold_in_swarm(seed):
     result = runner.run(seed, regions=True)
     assert not result.violations, f"{result.trace}\n{result}"
 
 
 @pytest.mark.slow
-def test_the_lag_is_unknown_after_a_node_is_removed_with_its_queue():
+def test_lag_is_unknown_after_removing_node_with_queued_writes():
     async def story(globe):
         await sharing(globe)
         await globe.wait("eu", "us")

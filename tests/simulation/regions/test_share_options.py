@@ -22,7 +22,7 @@ async def share_again(globe, name, among=("eu", "us"), bucket_type=CARTS, **opti
     return (await globe.operate(name, lambda it: it.share(asked))).shares[0]
 
 
-def test_each_region_chooses_whether_its_deletes_win_and_keeps_its_choice():
+def test_delete_policy_is_per_region_and_persists():
     async def story(globe):
         async def deletes_in(name, **options):
             return (
@@ -45,7 +45,7 @@ def test_each_region_chooses_whether_its_deletes_win_and_keeps_its_choice():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("us_does", ["nothing", "the same", "remove"])
-def test_a_forgotten_region_can_be_named_again_until_keys_may_have_been_collected(us_does):
+def test_dropped_region_can_be_readded_until_tombstones_may_be_collected(us_does):
     async def story(globe):
         await globe.link(*ALL)
         await globe.share(*ALL)
@@ -67,7 +67,7 @@ def test_a_forgotten_region_can_be_named_again_until_keys_may_have_been_collecte
 
 
 @pytest.mark.slow
-def test_claims_are_taken_from_a_paused_region_only_if_that_is_asked_for():
+def test_taking_claims_from_paused_region_requires_explicit_request():
     async def story(globe):
         await globe.link("eu", "us")
         database = {"bucket_type": "redis", "bucket": "0", "among": ["eu", "us"]}

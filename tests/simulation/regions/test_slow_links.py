@@ -48,7 +48,7 @@ async def crossed(globe, key, within_s):
 @pytest.mark.parametrize(
     ("count", "size_bytes", "bytes_per_s"), [(9, 300_000, THIN), (150, 1000, 10_000)]
 )
-def test_nodes_that_share_a_thin_link_catch_up_at_about_its_rate(count, size_bytes, bytes_per_s):
+def test_catch_up_uses_available_bandwidth_of_slow_link(count, size_bytes, bytes_per_s):
     async def story(globe):
         await narrowed(globe, bytes_per_s)
         keys = await written_in_a_cut(globe, count, size_bytes)
@@ -59,7 +59,7 @@ def test_nodes_that_share_a_thin_link_catch_up_at_about_its_rate(count, size_byt
 
 
 @pytest.mark.slow
-def test_small_writes_pass_a_large_key_which_is_sent_once_despite_cuts():
+def test_large_key_is_sent_once_and_does_not_block_small_writes():
     async def story(globe):
         await narrowed(globe)
         await globe.put("eu1", LARGE, "x" * 3_000_000)
@@ -82,7 +82,7 @@ def test_small_writes_pass_a_large_key_which_is_sent_once_despite_cuts():
 
 
 @pytest.mark.slow
-def test_a_large_key_that_changes_faster_than_it_crosses_still_arrives():
+def test_large_key_arrives_despite_changing_faster_than_transfer():
     async def story(globe):
         await narrowed(globe)
 
@@ -102,7 +102,7 @@ def test_a_large_key_that_changes_faster_than_it_crosses_still_arrives():
 
 
 @pytest.mark.slow
-def test_a_large_key_that_changes_between_short_cuts_still_arrives():
+def test_changing_large_key_arrives_despite_frequent_link_cuts():
     async def story(globe):
         await narrowed(globe)
         for number in range(10):
@@ -120,7 +120,7 @@ def test_a_large_key_that_changes_between_short_cuts_still_arrives():
 
 
 @pytest.mark.slow
-def test_at_level_3_nodes_take_turns_and_the_status_names_a_key_that_is_stuck(monkeypatch):
+def test_level_3_shares_slow_link_and_reports_stuck_key(monkeypatch):
     monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
 
     async def story(globe):
@@ -139,7 +139,7 @@ def test_at_level_3_nodes_take_turns_and_the_status_names_a_key_that_is_stuck(mo
     on_globe(story, BRIEF)
 
 
-def test_pieces_that_do_not_fit_together_are_refused_and_store_nothing():
+def test_invalid_pieces_are_rejected_without_effect():
     async def story(globe):
         await narrowed(globe)
         us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)

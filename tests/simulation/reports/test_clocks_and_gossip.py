@@ -39,7 +39,7 @@ async def clocks(api):
     return api.admin.key_clocks_report(ANN, await api.objects.get(ANN, NO_OPTIONS, 5))
 
 
-def test_dots_name_a_stand_in_that_was_removed_and_a_primary_that_restarted():
+def test_clock_names_removed_stand_in_and_restarted_primary():
     async def scenario(world):
         await world.start_all()
         place = await world.ask("n1", lambda api: api.admin.locate_key(ANN))
@@ -64,7 +64,7 @@ def test_dots_name_a_stand_in_that_was_removed_and_a_primary_that_restarted():
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_a_change_reaches_the_other_side_when_the_split_ends():
+def test_gossip_report_shows_change_learned_after_partition_heals():
     async def scenario(world):
         async def heard(node):
             each = await world.ask(node, lambda api: api.admin.cluster_reports["each/gossip"]())
@@ -90,7 +90,7 @@ def test_a_change_reaches_the_other_side_when_the_split_ends():
     in_world(1, WorldOptions(), scenario)
 
 
-def test_a_node_is_reported_up_for_as_long_as_requests_are_sent_to_it():
+def test_peer_status_is_up_while_peer_is_reachable():
     async def scenario(world):
         await world.start_all()
         world.network.cut("n1", "n3", Cut.DROP)

@@ -100,7 +100,7 @@ async def _write(node: Node) -> None:
     await node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, timeout_s=5)
 
 
-def test_every_metric_can_be_read_and_shares_its_names_with_no_other() -> None:
+def test_metrics_are_readable_and_have_unique_names() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node = world.node("n1")
@@ -124,7 +124,9 @@ def _stats(node: Node) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("name", DASHBOARDS + DISTRIBUTIONS)
-def test_stats_have_what_dashboards_read(name: str, stats_of_a_node: dict[str, object]) -> None:
+def test_stats_include_fields_used_by_dashboards(
+    name: str, stats_of_a_node: dict[str, object]
+) -> None:
     value = stats_of_a_node[name]
     if name in ("ring_members", "connected_nodes", "disk"):
         assert isinstance(value, list)
@@ -153,7 +155,7 @@ def stats_of_a_node() -> dict[str, object]:
     return stats
 
 
-def test_stats_tell_what_is_so(stats_of_a_node: dict[str, object]) -> None:
+def test_stats_match_node_state(stats_of_a_node: dict[str, object]) -> None:
     stats = stats_of_a_node
     assert stats["memory_total"] == stats["memory_system"]
     assert cast("int", stats["memory_total"]) > 2**20
@@ -166,7 +168,7 @@ def test_stats_tell_what_is_so(stats_of_a_node: dict[str, object]) -> None:
     assert stats["node_get_fsm_siblings_100"] == 1
 
 
-def test_reads_and_writes_at_work_are_told() -> None:
+def test_stats_count_active_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node = world.node("n1")
@@ -189,7 +191,7 @@ def test_reads_and_writes_at_work_are_told() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_listings_at_work_are_told() -> None:
+def test_stats_count_active_listings() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node = world.node("n1")
@@ -207,7 +209,7 @@ def test_listings_at_work_are_told() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
+def test_write_updates_commit_metrics_on_all_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         nodes = list(world.running_nodes())
@@ -223,7 +225,7 @@ def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_read_shows_in_the_metrics_of_the_node_that_was_asked() -> None:
+def test_read_updates_coordinator_metrics() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node = world.node("n1")

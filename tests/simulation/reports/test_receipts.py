@@ -144,7 +144,7 @@ def outcomes(account: QuorumTrace) -> dict[NodeId, Outcome]:
     return {answer.node: answer.outcome for answer in account.replicas}
 
 
-def test_a_write_and_a_read_of_a_healthy_cluster_tell_of_three_equal_replicas() -> None:
+def test_receipts_list_three_matching_replicas_in_healthy_cluster() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -167,7 +167,7 @@ def test_a_write_and_a_read_of_a_healthy_cluster_tell_of_three_equal_replicas() 
     in_world(1, FIVE, scenario)
 
 
-def test_a_forwarded_write_tells_who_coordinated_it() -> None:
+def test_receipt_names_coordinator_of_forwarded_write() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -183,7 +183,7 @@ def test_a_forwarded_write_tells_who_coordinated_it() -> None:
 
 
 @pytest.mark.parametrize("forwards", [False, True])
-def test_stand_ins_are_named_with_the_primaries_whose_place_they_take(forwards: bool) -> None:
+def test_receipt_maps_stand_ins_to_their_primaries(forwards: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -201,7 +201,7 @@ def test_stand_ins_are_named_with_the_primaries_whose_place_they_take(forwards: 
     in_world(1, FIVE, scenario)
 
 
-def test_a_replica_that_is_silent_is_named_and_so_is_who_replaced_it() -> None:
+def test_receipt_names_unresponsive_replica_and_its_stand_in() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -222,7 +222,7 @@ def test_a_replica_that_is_silent_is_named_and_so_is_who_replaced_it() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_where_no_stand_in_is_left_the_coordinators_hint_is_named() -> None:
+def test_receipt_lists_coordinator_hint_when_no_stand_in_is_available() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -239,7 +239,7 @@ def test_where_no_stand_in_is_left_the_coordinators_hint_is_named() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_read_names_whom_it_repaired() -> None:
+def test_read_receipt_lists_repaired_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -262,7 +262,7 @@ def test_a_read_names_whom_it_repaired() -> None:
 
 
 @pytest.mark.parametrize("forwards", [False, True])
-def test_a_failed_write_tells_who_has_it_all_the_same(forwards: bool) -> None:
+def test_failed_write_receipt_lists_replicas_that_stored_it(forwards: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -282,7 +282,7 @@ def test_a_failed_write_tells_who_has_it_all_the_same(forwards: bool) -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_a_write_whose_time_runs_out_tells_how_far_it_came() -> None:
+def test_timed_out_write_receipt_shows_partial_progress() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -301,7 +301,7 @@ def test_a_write_whose_time_runs_out_tells_how_far_it_came() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_a_receipt_does_not_put_a_forwarded_write_in_doubt() -> None:
+def test_forwarded_write_with_receipt_succeeds_despite_paused_replica() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -315,7 +315,7 @@ def test_a_receipt_does_not_put_a_forwarded_write_in_doubt() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_of_a_write_whose_coordinator_is_lost_that_is_all_there_is_to_tell() -> None:
+def test_receipt_contains_only_route_when_coordinator_crashes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -329,7 +329,7 @@ def test_of_a_write_whose_coordinator_is_lost_that_is_all_there_is_to_tell() -> 
     in_world(1, UNHEDGED, scenario)
 
 
-def test_waiting_for_a_receipt_is_not_taken_for_a_slow_write() -> None:
+def test_put_latency_excludes_time_waiting_for_receipt() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -344,7 +344,7 @@ def test_waiting_for_a_receipt_is_not_taken_for_a_slow_write() -> None:
 # -- deletes -------------------------------------------------------------------------------------
 
 
-def test_a_delete_tells_of_both_its_halves() -> None:
+def test_delete_receipt_includes_read_and_write_phases() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -366,7 +366,7 @@ def test_a_delete_tells_of_both_its_halves() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_a_delete_is_left_to_a_primary_that_reaches_more() -> None:
+def test_strict_delete_succeeds_through_node_cut_off_from_a_primary() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -390,7 +390,7 @@ def test_a_delete_is_left_to_a_primary_that_reaches_more() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_a_delete_that_cannot_be_stored_fails_before_it_reads() -> None:
+def test_delete_fails_before_reading_if_write_quorum_is_unavailable() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -415,7 +415,7 @@ def test_a_delete_that_cannot_be_stored_fails_before_it_reads() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_a_read_that_never_met_its_quorum_says_so_though_it_was_answered() -> None:
+def test_not_found_read_receipt_shows_unmet_quorum() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         account, failure = await read(
@@ -430,7 +430,7 @@ def test_a_read_that_never_met_its_quorum_says_so_though_it_was_answered() -> No
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_what_a_peer_says_of_a_write_that_failed_reaches_no_client_unread() -> None:
+def test_write_error_from_peer_is_sanitized() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         node, key = forwarding_to_a_liar(
@@ -448,7 +448,7 @@ def test_what_a_peer_says_of_a_write_that_failed_reaches_no_client_unread() -> N
     in_world(1, FIVE, scenario, excused=["a receipt makes no sense"])
 
 
-def test_a_write_that_was_stored_is_not_denied_for_a_sibling_that_makes_no_sense() -> None:
+def test_stored_write_reports_unknown_outcome_on_malformed_sibling() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k0")
@@ -465,7 +465,7 @@ def test_a_write_that_was_stored_is_not_denied_for_a_sibling_that_makes_no_sense
 
 
 @pytest.mark.parametrize("state", [b"garbage", state_of_no_value()], ids=["state", "value"])
-def test_a_write_that_was_stored_is_not_denied_for_an_answer_that_makes_no_sense(
+def test_stored_write_reports_unknown_outcome_on_malformed_reply(
     state: bytes,
 ) -> None:
     async def scenario(world: World) -> None:

@@ -30,7 +30,7 @@ async def verdict(world):
     return (await world.call("n1", lambda node: node.reports.health())).verdict
 
 
-def test_a_frozen_node_is_slow_then_away_then_back():
+def test_health_reports_paused_node_as_slow_then_down_then_recovered():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "a", ALL)
@@ -50,7 +50,7 @@ def test_a_frozen_node_is_slow_then_away_then_back():
     in_world(1, WorldOptions(), scenario)
 
 
-def test_the_verdict_foretells_the_requests_that_fail():
+def test_health_predicts_which_requests_fail():
     async def scenario(world):
         await world.start_all()
         world.crash("n3")
@@ -68,7 +68,7 @@ def test_the_verdict_foretells_the_requests_that_fail():
 
 
 @pytest.mark.parametrize("has_key", [False, True])
-def test_the_redis_type_counts_once_it_is_used(has_key):
+def test_health_includes_redis_type_only_once_it_has_keys(has_key):
     async def scenario(world):
         await world.start_all()
         await until(lambda: world.node("n1").view.level == LEVEL_MAX, within_s=10)
@@ -90,7 +90,7 @@ def test_the_redis_type_counts_once_it_is_used(has_key):
     )
 
 
-def test_the_quorums_of_a_single_bucket_count():
+def test_health_accounts_for_per_bucket_quorums():
     async def scenario(world):
         await world.start_all()
         bucket = Bucket(KEY.bucket_type, b"ledger")
@@ -103,7 +103,7 @@ def test_the_quorums_of_a_single_bucket_count():
     in_world(1, WorldOptions(), scenario)
 
 
-def test_a_node_is_not_ready_until_it_is_refilled():
+def test_node_is_not_ready_until_refilled():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "a", ALL)
@@ -121,7 +121,7 @@ def test_a_node_is_not_ready_until_it_is_refilled():
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
-def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
+def test_health_offers_upgrade_only_when_all_members_support_it():
     async def health(world):
         found = await world.call("n1", lambda node: node.reports.health())
         return found.level, found.can_upgrade, found.nodes[2].version is not None
@@ -143,7 +143,7 @@ def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
-def test_a_node_that_others_reach_is_not_called_away():
+def test_health_does_not_report_node_down_if_peers_reach_it():
     async def scenario(world):
         await world.start_all()
         world.network.cut("n1", "n3", next(iter(Cut)))
@@ -155,7 +155,7 @@ def test_a_node_that_others_reach_is_not_called_away():
 
 
 @pytest.mark.slow
-def test_a_join_that_waits_for_a_dead_node_names_both():
+def test_health_names_joining_node_and_dead_node_blocking_it():
     async def scenario(world):
         for name in world.names[:4]:
             await world.start(name)
@@ -169,7 +169,7 @@ def test_a_join_that_waits_for_a_dead_node_names_both():
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_a_malformed_report_counts_as_none():
+def test_malformed_peer_report_is_treated_as_unknown():
     async def scenario(world):
         await world.start_all()
         for report in ([], {"held_bytes": -1, "room_bytes": 1}, float("nan")):
@@ -180,7 +180,7 @@ def test_a_malformed_report_counts_as_none():
 
 
 @pytest.mark.slow
-def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
+def test_failed_commit_report_expires_and_history_is_bounded():
     async def scenario(world):
         await world.start_all()
         world.machines["n1"].disk.full = True
@@ -206,7 +206,7 @@ def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
 
 
 @pytest.mark.slow
-def test_rates_of_all_nodes_add_up_although_their_clocks_differ():
+def test_request_rates_sum_across_nodes_despite_clock_skew():
     async def scenario(world):
         await world.start_all()
         for _ in range(500):
@@ -220,7 +220,7 @@ def test_rates_of_all_nodes_add_up_although_their_clocks_differ():
     in_world(1, WorldOptions(clocks_ms=10**7), scenario)
 
 
-def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
+def test_key_report_merges_divergent_copies_without_repairing_them():
     async def copies(node):
         return await node.reports.key_copies_report(
             encode_key(KEY), node.properties.properties_of(Bucket(*KEY[:2]))
@@ -245,7 +245,7 @@ def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bucket", [b"", b"b"], ids=["type", "bucket"])
-def test_a_raised_n_val_adds_no_live_replica_before_the_placement_follows(bucket):
+def test_raising_n_val_adds_no_live_replicas_until_placement_changes(bucket):
     async def resize(world, name, n):
         changed = Bucket(KEY.bucket_type, name)
         await world.call("n1", lambda node: node.bucket_properties.change(changed, {"n_val": n}))

@@ -43,7 +43,7 @@ async def put_with_id(world, at, request_id, quorum=TWO):
     await world.call(at, write)
 
 
-def test_primaries_and_stand_ins_log_the_id_of_a_forwarded_write_with_its_version(lines):
+def test_replicas_log_request_id_and_version_of_forwarded_write(lines):
     async def scenario(world):
         await world.start_all()
         primaries = world.node("n1").view.preference_list(encode_key(KEY), 3).primaries
@@ -64,7 +64,7 @@ def test_primaries_and_stand_ins_log_the_id_of_a_forwarded_write_with_its_versio
     assert version != "none"
 
 
-def test_a_slow_request_is_logged_with_its_own_id_and_its_receipt(lines):
+def test_slow_request_is_logged_with_id_and_receipt(lines):
     async def scenario(world):
         await world.start_all()
         world.pause("n3")
@@ -79,7 +79,7 @@ def test_a_slow_request_is_logged_with_its_own_id_and_its_receipt(lines):
     assert [answer.node for answer in answers if answer.took_ms >= 200] == ["n3"]
 
 
-def test_many_ids_do_not_flood_the_log_nor_hide_a_failure(lines):
+def test_request_log_is_rate_limited_but_keeps_failures(lines):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(1.01 - world.loop.time() % 1)

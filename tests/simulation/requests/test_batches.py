@@ -51,7 +51,7 @@ def names(keys):
     return [{key.key.decode()} for key in keys]
 
 
-def test_a_batch_is_one_commit_at_its_coordinator_and_counts_each_key():
+def test_batch_uses_one_coordinator_commit_and_counts_each_key():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(1)
@@ -85,7 +85,7 @@ def increment(coordinator, key):
 
 
 @pytest.mark.parametrize(("write", "commits_max"), [(single_put, 1), (increment, 2)])
-def test_single_requests_of_one_turn_share_a_commit(write, commits_max):
+def test_requests_in_same_loop_iteration_share_a_commit(write, commits_max):
     """An update reads first, and goes on in the turn in which one of the two peers answers."""
 
     async def scenario(world):
@@ -100,7 +100,7 @@ def test_single_requests_of_one_turn_share_a_commit(write, commits_max):
     in_world(1, cluster(3), scenario)
 
 
-def test_two_writes_of_a_key_in_one_batch_get_two_dots():
+def test_writes_to_same_key_in_one_batch_get_distinct_dots():
     async def scenario(world):
         await world.start_all()
         await side_by_side(world, lambda at: [single_put(at, KEYS[0]) for _ in range(2)])
@@ -109,7 +109,7 @@ def test_two_writes_of_a_key_in_one_batch_get_two_dots():
     in_world(1, cluster(3), scenario)
 
 
-def test_a_write_whose_time_is_up_before_its_batch_begins_is_not_made():
+def test_write_expired_before_batch_starts_is_not_applied():
     async def scenario(world):
         await world.start_all()
         late, timely = await side_by_side(
@@ -121,7 +121,7 @@ def test_a_write_whose_time_is_up_before_its_batch_begins_is_not_made():
     in_world(1, cluster(3), scenario)
 
 
-def test_a_full_disk_takes_a_delete_that_came_beside_other_writes():
+def test_full_disk_accepts_delete_batched_with_other_writes():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEYS[0], "old", W3, bytes_min=1000)
@@ -141,7 +141,7 @@ def test_a_full_disk_takes_a_delete_that_came_beside_other_writes():
     in_world(1, cluster(3), scenario, excused=["a write could not be stored"])
 
 
-def test_a_replica_that_dies_under_a_batch_is_replaced_for_each_key():
+def test_crashed_replica_is_replaced_for_each_key_in_batch():
     async def scenario(world):
         await world.start_all()
         theirs = [key for key in KEYS if {"n1", "n2"} <= {*primaries(world.node("n1"), key)}]
@@ -153,7 +153,7 @@ def test_a_replica_that_dies_under_a_batch_is_replaced_for_each_key():
     in_world(1, cluster(5), scenario)
 
 
-def test_keys_of_other_primaries_are_forwarded_and_read():
+def test_batch_forwards_keys_owned_by_other_primaries():
     async def scenario(world):
         await world.start_all()
         assert await put_many(world, KEYS, W3) == [None] * len(KEYS)
@@ -164,7 +164,7 @@ def test_keys_of_other_primaries_are_forwarded_and_read():
 
 
 @pytest.mark.parametrize(("timeout_s", "error"), [(0.5, DeadlineExceeded), (30, QuorumError)])
-def test_no_key_of_a_batch_is_acknowledged_without_its_quorum(timeout_s, error):
+def test_batch_acknowledges_no_key_without_quorum(timeout_s, error):
     async def scenario(world):
         await world.start_all()
         world.pause("n2")
@@ -174,7 +174,7 @@ def test_no_key_of_a_batch_is_acknowledged_without_its_quorum(timeout_s, error):
     in_world(1, cluster(3), scenario)
 
 
-def test_a_write_that_is_refused_takes_no_other_with_it():
+def test_rejected_write_does_not_fail_rest_of_batch():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEYS[1], "old", W3)
@@ -188,7 +188,7 @@ def test_a_write_that_is_refused_takes_no_other_with_it():
 
 
 @pytest.mark.parametrize("behind", ["n1", "n2", "n3"])
-def test_a_batch_reads_what_one_replica_has_missed_and_repairs_it(behind):
+def test_batch_read_repairs_stale_replica(behind):
     async def scenario(world):
         await world.start_all()
         await put_many(world, KEYS, W3)
@@ -203,7 +203,7 @@ def test_a_batch_reads_what_one_replica_has_missed_and_repairs_it(behind):
     in_world(1, cluster(3), scenario)
 
 
-def test_values_beyond_the_limit_of_an_answer_are_refused_one_by_one(monkeypatch):
+def test_values_over_response_limit_fail_individually(monkeypatch):
     monkeypatch.setattr(bulk, "BYTES_MAX", 5500)
 
     async def scenario(world):

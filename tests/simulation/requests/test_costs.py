@@ -121,13 +121,13 @@ def costs_of(name, calls):
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_a_request_costs_what_is_recorded(name):
+def test_request_costs_match_recorded_baseline(name):
     """A gain fails too until it is recorded, so that it cannot be lost unseen."""
     recorded = json.loads(RECORD.read_text())[name]
     assert costs_of(name, Counter()) == pytest.approx(recorded, rel=TOLERANCE, abs=0.05)
 
 
-def test_an_increment_after_a_quiet_time_needs_no_more_flushes():
+def test_incr_after_idle_period_needs_no_extra_flushes():
     async def flushes(world):
         await world.start_all()
         socket = RedisSocket(world, "n1")

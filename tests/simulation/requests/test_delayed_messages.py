@@ -65,7 +65,7 @@ async def stalled(world: World, held_s: float) -> tuple[NodeId, int]:
     return target, received(world, target)[1]
 
 
-def test_a_write_held_up_for_less_than_its_timeout_is_applied() -> None:
+def test_write_delayed_within_timeout_is_applied() -> None:
     async def scenario(world: World) -> None:
         target, _ = await stalled(world, TIMEOUT_S / 3)
         await asyncio.sleep(0.1)
@@ -75,7 +75,7 @@ def test_a_write_held_up_for_less_than_its_timeout_is_applied() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_write_held_up_for_longer_than_its_timeout_is_not_applied(seed: int) -> None:
+def test_write_delayed_beyond_timeout_is_dropped(seed: int) -> None:
     async def scenario(world: World) -> None:
         _, expired = await stalled(world, TIMEOUT_S * 2)
         assert expired == 1
@@ -86,7 +86,7 @@ def test_a_write_held_up_for_longer_than_its_timeout_is_not_applied(seed: int) -
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_write_that_reached_a_process_standing_still_is_not_applied_when_it_goes_on(
+def test_write_queued_at_paused_node_is_dropped_after_timeout(
     seed: int,
 ) -> None:
     async def scenario(world: World) -> None:
@@ -102,7 +102,7 @@ def test_a_write_that_reached_a_process_standing_still_is_not_applied_when_it_go
     in_world(seed, THREE, scenario)
 
 
-def test_a_node_that_takes_messages_however_old_is_found() -> None:
+def test_planted_bug_accepting_expired_messages_is_detected() -> None:
     async def scenario(world: World) -> set[NodeId]:
         await stalled(world, TIMEOUT_S * 2)
         await asyncio.sleep(1)
@@ -114,7 +114,7 @@ def test_a_node_that_takes_messages_however_old_is_found() -> None:
 
 
 @pytest.mark.slow
-def test_a_connection_works_for_long_without_taking_requests_for_old() -> None:
+def test_long_lived_connection_does_not_expire_fresh_requests() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await asyncio.sleep(600)

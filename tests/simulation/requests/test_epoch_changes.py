@@ -33,7 +33,7 @@ def advance(node):
 
 @pytest.mark.parametrize("ahead", ["n1", "n2"])
 @pytest.mark.parametrize("together", [1, 3])
-def test_a_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, together):
+def test_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, together):
     async def scenario(world):
         await world.start_all()
         epoch = advance(world.node(ahead))
@@ -44,7 +44,7 @@ def test_a_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, together)
     in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
 
 
-def test_a_read_learns_the_epoch_of_a_replica_that_refuses():
+def test_read_learns_newer_epoch_from_rejecting_replica():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", W3)
@@ -55,7 +55,7 @@ def test_a_read_learns_the_epoch_of_a_replica_that_refuses():
     in_world(1, CALM, scenario)
 
 
-def test_a_refused_write_is_not_sent_again_when_it_may_have_been_forgotten():
+def test_rejected_write_is_not_resent_after_straggler_limit():
     async def scenario(world):
         await world.start_all()
         advance(world.node("n2"))
@@ -71,7 +71,7 @@ def test_a_refused_write_is_not_sent_again_when_it_may_have_been_forgotten():
     in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
 
 
-def test_observers_learn_for_whom_slow_and_failed_requests_waited():
+def test_observers_receive_receipts_of_slow_and_failed_requests():
     async def scenario(world):
         await world.start_all()
         told = []
@@ -96,7 +96,7 @@ def test_observers_learn_for_whom_slow_and_failed_requests_waited():
     in_world(1, CALM, scenario)
 
 
-def test_a_slow_forwarded_write_is_told_by_both_nodes():
+def test_slow_forwarded_write_is_reported_by_both_nodes():
     async def scenario(world):
         await world.start_all()
         told = []
@@ -110,7 +110,7 @@ def test_a_slow_forwarded_write_is_told_by_both_nodes():
     in_world(1, replace(CALM, nodes=4, commit_s=(0.05, 0.05)), scenario)
 
 
-def test_the_sample_has_all_keys_of_a_client_that_goes_round():
+def test_sampling_covers_all_keys_of_round_robin_client():
     async def scenario(world):
         await world.start_all()
         sample = Counter()
@@ -123,7 +123,7 @@ def test_the_sample_has_all_keys_of_a_client_that_goes_round():
     in_world(1, CALM, scenario)
 
 
-def test_a_flood_of_refused_deletes_is_told_within_the_quota():
+def test_reports_of_rejected_deletes_are_rate_limited():
     async def scenario(world):
         await world.start_all()
         world.pause("n3")

@@ -133,7 +133,7 @@ def history(seed, *, falls_back):
     return told, metrics
 
 
-def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
+def test_update_reads_from_only_one_peer():
     async def scenario(world):
         await world.start_all()
         read, write = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=3)
@@ -151,7 +151,7 @@ def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_both_ways_give_the_same_answers_and_store_the_same_bytes(seed):
+def test_fast_and_slow_paths_return_and_store_same_results(seed):
     batched, metrics = history(seed, falls_back=False)
     slow_path, slow_path_metrics = history(seed, falls_back=True)
     assert batched == slow_path

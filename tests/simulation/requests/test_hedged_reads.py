@@ -58,7 +58,7 @@ def asked(world, name):
 
 @pytest.mark.parametrize("fault", ["paused", "slow"])
 @pytest.mark.parametrize(("index", "r"), [(0, 2), (3, 2), (3, 1)])
-def test_a_replica_in_trouble_costs_no_read_more_than_twice_the_quiet_p99(fault, index, r):
+def test_hedging_keeps_latency_within_twice_baseline_p99(fault, index, r):
     async def scenario(world):
         names, quorum = await written(world), ReadQuorum(n=3, r=r)
         at, victim = names[index], names[1]
@@ -76,7 +76,7 @@ def test_a_replica_in_trouble_costs_no_read_more_than_twice_the_quiet_p99(fault,
     in_world(1, four_nodes(), scenario)
 
 
-def test_reads_ask_the_quickest_peer_and_return_to_one_that_has_recovered():
+def test_reads_prefer_fastest_peer_and_return_to_recovered_one():
     async def scenario(world):
         at, one, other, _ = await written(world)
         for quick, slow in ((one, other), (other, one)):
@@ -92,7 +92,7 @@ def test_reads_ask_the_quickest_peer_and_return_to_one_that_has_recovered():
 
 
 @pytest.mark.parametrize("r", [1, 2])
-def test_one_read_repairs_all_primaries_whichever_hold_the_value(r):
+def test_single_read_repairs_all_primaries(r):
     state = encode_siblings(EMPTY.write(b"a" * 8, encode_value(Value(body=b"x")), {}, 0))
 
     async def scenario(world):
@@ -117,7 +117,7 @@ def test_one_read_repairs_all_primaries_whichever_hold_the_value(r):
     in_world(1, four_nodes(), scenario)
 
 
-def test_requests_that_arise_together_share_their_messages():
+def test_concurrent_requests_share_messages():
     keys = [key_of(str(number)) for number in range(100)]
 
     async def scenario(world):

@@ -34,7 +34,7 @@ def primaries_and_others(world: World, key: Key) -> tuple[list[NodeId], list[Nod
 
 
 @pytest.mark.parametrize("silent", [False, True])
-def test_requests_stop_waiting_for_a_node_that_is_suspected(silent: bool) -> None:
+def test_requests_do_not_wait_for_suspected_node(silent: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -53,7 +53,7 @@ def test_requests_stop_waiting_for_a_node_that_is_suspected(silent: bool) -> Non
 # -- quorums -------------------------------------------------------------------------------------
 
 
-def test_a_write_in_a_minority_is_refused_by_a_strict_quorum_and_stored_nowhere() -> None:
+def test_strict_write_in_minority_fails_without_effect() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -75,7 +75,7 @@ def test_a_write_in_a_minority_is_refused_by_a_strict_quorum_and_stored_nowhere(
     in_world(1, FIVE, scenario)
 
 
-def test_a_write_that_was_sent_before_the_cut_was_noticed_fails_indefinitely() -> None:
+def test_write_before_partition_is_detected_has_unknown_outcome() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -93,7 +93,7 @@ def test_a_write_that_was_sent_before_the_cut_was_noticed_fails_indefinitely() -
     in_world(1, FIVE, scenario)
 
 
-def test_a_sloppy_quorum_accepts_and_hands_off_without_a_read() -> None:
+def test_sloppy_write_is_handed_off_without_read() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -119,7 +119,7 @@ def test_a_sloppy_quorum_accepts_and_hands_off_without_a_read() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("holder_returns_first", [False, True])
-def test_a_stand_in_that_was_restarted_still_hands_off(holder_returns_first: bool) -> None:
+def test_restarted_stand_in_delivers_hint(holder_returns_first: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -140,7 +140,7 @@ def test_a_stand_in_that_was_restarted_still_hands_off(holder_returns_first: boo
     in_world(1, FIVE, scenario)
 
 
-def test_a_write_without_any_primary_is_kept_by_stand_ins_and_handed_off() -> None:
+def test_stand_ins_accept_and_hand_off_write_when_all_primaries_are_down() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -168,7 +168,7 @@ def test_a_write_without_any_primary_is_kept_by_stand_ins_and_handed_off() -> No
 SLOW_DISK = WorldOptions(nodes=5, commit_s=(0.2, 0.2))
 
 
-def test_a_coordinator_that_dies_mid_write_leaves_the_outcome_open() -> None:
+def test_coordinator_crash_during_write_gives_unknown_outcome() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -193,7 +193,7 @@ def test_a_coordinator_that_dies_mid_write_leaves_the_outcome_open() -> None:
 
 
 @pytest.mark.slow
-def test_a_hint_stays_until_its_target_has_it_on_disk() -> None:
+def test_hint_is_kept_until_target_commits_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -223,7 +223,7 @@ def is_committing(world: World, name: NodeId) -> bool:
     return engine is not None and engine.queued_bytes > 0
 
 
-def test_a_client_of_a_node_that_dies_is_told_nothing() -> None:
+def test_pending_write_gets_no_response_when_node_crashes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -240,7 +240,7 @@ def test_a_client_of_a_node_that_dies_is_told_nothing() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_every_acknowledged_write_is_there_after_all_nodes_died_at_once(seed: int) -> None:
+def test_acknowledged_writes_survive_simultaneous_crash_of_all_nodes(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         acknowledged: set[str] = set()
@@ -266,7 +266,7 @@ def test_every_acknowledged_write_is_there_after_all_nodes_died_at_once(seed: in
     in_world(seed, WorldOptions(nodes=5, commit_s=(0.05, 0.2)), scenario)
 
 
-def test_a_clean_stop_and_start_keeps_everything() -> None:
+def test_data_survives_clean_restart() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -279,7 +279,7 @@ def test_a_clean_stop_and_start_keeps_everything() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_a_node_that_lost_its_disk_overwrites_nothing_that_others_hold() -> None:
+def test_wiped_node_does_not_overwrite_existing_values() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")

@@ -35,7 +35,7 @@ def overload(world: World, name: NodeId, asked: list[NodeId]) -> None:
     world.node(name)._versions.change_own_copies = refuse
 
 
-def test_a_write_goes_to_the_next_primary_if_the_first_has_too_much_to_do() -> None:
+def test_write_goes_to_next_primary_if_first_is_overloaded() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         asked: list[NodeId] = []
@@ -48,7 +48,7 @@ def test_a_write_goes_to_the_next_primary_if_the_first_has_too_much_to_do() -> N
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_a_strict_write_is_refused_for_certain_after_two_primaries_with_too_much_to_do() -> None:
+def test_strict_write_fails_without_effect_after_two_overloaded_primaries() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         asked: list[NodeId] = []
@@ -65,7 +65,7 @@ def test_a_strict_write_is_refused_for_certain_after_two_primaries_with_too_much
 
 
 @pytest.mark.parametrize("nodes", [4, 5])
-def test_a_sloppy_write_does_without_the_primaries_if_there_are_enough_stand_ins(nodes) -> None:
+def test_sloppy_write_bypasses_overloaded_primaries_given_enough_stand_ins(nodes) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         asked: list[NodeId] = []

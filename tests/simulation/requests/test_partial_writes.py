@@ -51,14 +51,14 @@ def error_of(write, *, replicas_answer):
         return in_world(1, WorldOptions(nodes=4, partitions=8), scenario)
 
 
-def test_a_forwarded_put_is_not_offered_to_the_next_primary():
+def test_partly_stored_put_is_not_forwarded_to_next_primary():
     def write(world, _first, outsider):
         return put(world, outsider, KEY, "x", W2)
 
     assert not error_of(write, replicas_answer=PeerLost).definite
 
 
-def test_a_detached_put_that_waits_in_vain_for_a_new_placement_has_an_unknown_outcome():
+def test_detached_put_has_unknown_outcome_if_placement_never_arrives():
     async def write(world, _first, outsider):
         with patch.object(PutSteps, "from_message", side_effect=NotReady("it cannot coordinate")):
             await put(world, outsider, KEY, "x", W2, timeout_s=0.3)
@@ -66,7 +66,7 @@ def test_a_detached_put_that_waits_in_vain_for_a_new_placement_has_an_unknown_ou
     assert not error_of(write, replicas_answer=StaleEpoch).definite
 
 
-def test_an_increment_that_misses_its_quorum_has_an_unknown_outcome():
+def test_increment_without_quorum_has_unknown_outcome():
     def write(world, first, _outsider):
         add = Update((AddInteger(Kind.COUNTER, 1),))
         return world.call(first, lambda it: it.coordinator.update(KEY, add, R2, W2, timeout_s=5))

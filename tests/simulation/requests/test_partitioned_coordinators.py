@@ -30,7 +30,7 @@ def cut_between(world: World, a: NodeId, b: NodeId) -> None:
     world.network.cut(b, a, Cut.REFUSE)
 
 
-def test_a_write_goes_past_a_primary_that_reaches_too_few() -> None:
+def test_write_skips_primary_that_cannot_reach_quorum() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         first, second, third = primaries(world.node("n1"), KEY)
@@ -44,7 +44,7 @@ def test_a_write_goes_past_a_primary_that_reaches_too_few() -> None:
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_a_write_that_every_primary_reaches_too_few_for_is_refused_for_certain() -> None:
+def test_write_fails_without_effect_if_no_primary_reaches_quorum() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         first, second, third = primaries(world.node("n1"), KEY)

@@ -65,7 +65,7 @@ async def cut_off(world, *names):
     await asyncio.sleep(0.1)
 
 
-def test_a_write_that_only_a_stand_in_has_is_found_or_the_read_fails_soon():
+def test_session_read_finds_write_on_stand_in_or_fails_quickly():
     async def scenario(world):
         await world.start_all()
         first, *_ = owners = primaries(world.node("n1"), KEY)
@@ -84,7 +84,7 @@ def test_a_write_that_only_a_stand_in_has_is_found_or_the_read_fails_soon():
     in_world(1, replace(UNREPAIRED, nodes=4), scenario)
 
 
-def test_a_later_write_of_a_session_wins_over_its_earlier_one_from_a_faster_clock():
+def test_later_session_write_wins_despite_clock_skew():
     async def scenario(world):
         await world.start_all()
         world.set_clock("n1", 30_000)
@@ -96,7 +96,7 @@ def test_a_later_write_of_a_session_wins_over_its_earlier_one_from_a_faster_cloc
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_a_removal_with_a_token_finds_the_member_that_its_session_added_elsewhere():
+def test_session_remove_sees_member_added_through_other_node():
     async def change(world, at, operation, token):
         async def request(api):
             session = api.objects.decode_session_token(token)
@@ -119,7 +119,7 @@ def test_a_removal_with_a_token_finds_the_member_that_its_session_added_elsewher
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_a_token_of_a_collected_key_reads_as_missing_also_while_a_node_is_down():
+def test_token_for_collected_key_reads_not_found_while_node_is_down():
     async def scenario(world):
         await world.start_all()
         token = await put(world, "n1", b"v", asked=RequestOptions(w=2, ttl_s=1))
@@ -131,7 +131,7 @@ def test_a_token_of_a_collected_key_reads_as_missing_also_while_a_node_is_down()
 
 
 @pytest.mark.thorough
-def test_among_cuts_and_kills_only_clients_without_a_token_miss_their_writes():
+def test_only_clients_without_token_miss_own_writes_under_faults():
     def violations(*, with_token):
         return sum(visit(seed, 30.0, with_token=with_token)["violations"] for seed in range(3))
 

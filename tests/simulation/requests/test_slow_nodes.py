@@ -99,7 +99,7 @@ def p99_s_beside(fault):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sickness", [hung_disk, slow_disk, slow_network])
-def test_after_five_seconds_the_others_answer_as_beside_a_dead_node(sickness):
+def test_p99_with_slow_node_is_within_twice_that_with_dead_node(sickness):
     assert p99_s_beside(sickness) <= 2 * p99_s_beside(death)
 
 
@@ -114,7 +114,7 @@ async def crawl_without_a_silence(world, *names):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_peers_pass_over_a_node_whose_verdict_would_reach_them_too_late(seed):
+def test_peers_bypass_node_too_slow_to_report_its_own_lag(seed):
     async def scenario(world):
         await crawl_without_a_silence(world, "n1")
         await asyncio.sleep(4)
@@ -129,7 +129,7 @@ def test_peers_pass_over_a_node_whose_verdict_would_reach_them_too_late(seed):
     in_world(seed, OPTIONS, scenario)
 
 
-def test_no_node_is_passed_over_while_all_links_crawl():
+def test_no_node_is_bypassed_when_all_links_are_slow():
     async def scenario(world):
         await crawl_without_a_silence(world, *world.names)
         for _ in range(40):
@@ -141,7 +141,7 @@ def test_no_node_is_passed_over_while_all_links_crawl():
 
 
 @pytest.mark.parametrize("lost", [["n2"], ["n2", "n3"]])
-def test_a_node_that_is_too_slow_to_dial_a_peer_holds_up_none_of_its_requests(lost):
+def test_node_too_slow_to_dial_does_not_delay_peer_requests(lost):
     async def scenario(world):
         await fall_sick(world, slow_network, "n1")
         for name in lost:
@@ -154,7 +154,7 @@ def test_a_node_that_is_too_slow_to_dial_a_peer_holds_up_none_of_its_requests(lo
     in_world(1, OPTIONS, scenario)
 
 
-def test_a_node_that_is_too_slow_to_dial_a_peer_still_counts_for_its_quorums():
+def test_node_too_slow_to_dial_still_counts_toward_quorum():
     async def scenario(world):
         await fall_sick(world, slow_network, "n1")
         world.node("n1").links.peers.reset_connection("n2")
@@ -166,7 +166,7 @@ def test_a_node_that_is_too_slow_to_dial_a_peer_still_counts_for_its_quorums():
     in_world(1, OPTIONS, scenario)
 
 
-def test_a_slow_node_that_keeps_denying_its_lag_is_believed():
+def test_slow_node_is_not_marked_lagging_if_it_keeps_reporting_healthy():
     async def scenario(world):
         await crawl_without_a_silence(world, "n1")
         for ends in (("n3", "n4"), ("n4", "n3")):  # so most nodes are slow, but n2 is not
@@ -177,7 +177,7 @@ def test_a_slow_node_that_keeps_denying_its_lag_is_believed():
     in_world(1, replace(OPTIONS, nodes=4), scenario)
 
 
-def test_a_node_that_cannot_dial_back_is_not_passed_over_while_all_are_slow():
+def test_node_unable_to_dial_back_is_not_bypassed_when_all_are_slow():
     async def scenario(world):
         await fall_sick(world, slow_network, *world.names)
         world.node("n1").links.peers.reset_connection("n2")
@@ -189,7 +189,7 @@ def test_a_node_that_cannot_dial_back_is_not_passed_over_while_all_are_slow():
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-def test_a_command_that_waits_for_a_hung_disk_is_passed_on(asked):
+def test_command_blocked_on_hung_disk_is_forwarded(asked):
     async def scenario(world):
         await fall_sick(world, hung_disk, "n1")
         assert await send(world, asked, f"INCR {key_of(world, 'n1')}") == [1]
@@ -202,7 +202,7 @@ def test_a_command_that_waits_for_a_hung_disk_is_passed_on(asked):
 
 
 @pytest.mark.parametrize("sickness", [slow_disk, slow_network])
-def test_an_idle_node_sends_clients_elsewhere_for_as_long_as_it_is_sick(sickness):
+def test_idle_node_fails_readiness_while_degraded(sickness):
     async def scenario(world):
         await fall_sick(world, sickness, "n1")
         sick, well = (world.machines[name].api.readiness for name in ("n1", "n2"))
@@ -223,7 +223,7 @@ def test_an_idle_node_sends_clients_elsewhere_for_as_long_as_it_is_sick(sickness
 
 
 @pytest.mark.parametrize("sickness", [hung_disk, slow_disk, slow_network])
-def test_if_all_are_slow_none_lags(sickness):
+def test_no_node_lags_if_all_are_slow(sickness):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -238,7 +238,7 @@ def test_if_all_are_slow_none_lags(sickness):
     in_world(1, OPTIONS, scenario)
 
 
-def test_gateways_do_not_make_slow_disks_lag():
+def test_gateways_are_ignored_when_comparing_disk_latency():
     async def scenario(world):
         await world.start_all()
         storing = world.names
@@ -255,7 +255,7 @@ def test_gateways_do_not_make_slow_disks_lag():
 
 
 @pytest.mark.parametrize(("lag", "avoided"), [("1", "1"), ("12", ""), ("123", "")])
-def test_probation_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoided):
+def test_lagging_nodes_are_avoided_only_while_half_are_healthy(lag, avoided):
     async def scenario(world):
         await world.start_all()
         view = world.node("n1").view
@@ -267,7 +267,7 @@ def test_probation_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, 
 
 
 @pytest.mark.parametrize("is_queue_full", [False, True])
-def test_a_sloppy_write_succeeds_although_the_disks_of_all_its_primaries_hang(is_queue_full):
+def test_sloppy_write_succeeds_when_all_primary_disks_hang(is_queue_full):
     async def scenario(world):
         await world.start_all()
         key, quorum = KEY, WriteQuorum(n=3, w=3)
@@ -282,7 +282,7 @@ def test_a_sloppy_write_succeeds_although_the_disks_of_all_its_primaries_hang(is
 
 
 @pytest.mark.parametrize("nodes", [4, 5])
-def test_a_write_whose_coordinator_commits_late_is_acknowledged_only_if_two_disks_keep_it(nodes):
+def test_write_with_late_coordinator_commit_requires_two_durable_copies(nodes):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -306,7 +306,7 @@ def full_disk(world, name):
 
 
 @pytest.mark.parametrize("fault", [hung_disk, full_disk])
-def test_two_healthy_nodes_beside_a_sick_one_take_sloppy_writes_during_a_move(fault):
+def test_sloppy_writes_succeed_with_degraded_node_during_rebalance(fault):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -336,7 +336,7 @@ def exhausted_disk(world, name):
 
 
 @pytest.mark.parametrize("fault", [hung_disk, exhausted_disk])
-def test_stand_ins_replace_primaries_that_cannot_store_a_new_placement(fault):
+def test_stand_ins_replace_primaries_that_cannot_store_placement(fault):
     async def scenario(world):
         await fall_sick(world, fault, "n4", "n5")
         keys = [Key(b"default", b"b", b"k%d" % number) for number in range(32)]
@@ -359,7 +359,7 @@ def test_stand_ins_replace_primaries_that_cannot_store_a_new_placement(fault):
     )
 
 
-def test_a_node_lags_for_as_long_as_it_cannot_store_a_new_placement():
+def test_node_lags_while_it_cannot_store_placement():
     async def scenario(world):
         await fall_sick(world, exhausted_disk, "n1")
         await world.start(world.add_machine())
@@ -390,7 +390,7 @@ def ready_nodes(world):
     return {name for name, one in world.machines.items() if not one.api.readiness.why_not_ready()}
 
 
-def test_nodes_that_cannot_store_a_placement_do_not_hide_a_hung_one():
+def test_hung_node_is_detected_while_others_cannot_store_placement():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -406,7 +406,7 @@ def test_nodes_that_cannot_store_a_placement_do_not_hide_a_hung_one():
 
 
 @pytest.mark.parametrize("slow", [[], ["n1"]])
-def test_if_no_node_can_store_a_placement_the_quick_ones_stay_ready_and_serve_reads(slow):
+def test_fast_nodes_stay_ready_when_no_node_can_store_placement(slow):
     async def scenario(world):
         await fall_sick(world, slow_network, *slow)
         await asyncio.sleep(5)
@@ -420,7 +420,7 @@ def test_if_no_node_can_store_a_placement_the_quick_ones_stay_ready_and_serve_re
 
 
 @pytest.mark.parametrize("full", [[], ["n1"]])
-def test_a_node_that_is_short_of_cpu_lags_only_if_it_cannot_store_a_placement(full):
+def test_cpu_starved_node_lags_only_if_it_cannot_store_placement(full):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -451,7 +451,7 @@ async def hang_reads_of_primaries(world, count):
 
 
 @pytest.mark.parametrize("dead_count", [0, 2])
-def test_a_node_whose_reads_hang_stops_coordinating(dead_count):
+def test_node_with_hung_reads_stops_coordinating(dead_count):
     async def scenario(world):
         asked = await hang_reads_of_primaries(world, 1)
         for name in primaries(world.node(asked), KEY)[1 : 1 + dead_count]:
@@ -462,7 +462,7 @@ def test_a_node_whose_reads_hang_stops_coordinating(dead_count):
     in_world(1, COLD, scenario)
 
 
-def test_a_newcomer_and_one_stand_in_take_a_write_that_the_last_old_primary_cannot_read():
+def test_new_replica_and_stand_in_accept_write_when_last_old_primary_hangs():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
@@ -485,7 +485,7 @@ def test_a_newcomer_and_one_stand_in_take_a_write_that_the_last_old_primary_cann
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-def test_redis_commands_succeed_beside_a_coordinator_whose_reads_hang(asked):
+def test_redis_commands_succeed_when_coordinator_reads_hang(asked):
     async def scenario(world):
         await world.start_all()
         key = key_of(world, "n1")
@@ -497,7 +497,7 @@ def test_redis_commands_succeed_beside_a_coordinator_whose_reads_hang(asked):
     in_world(1, COLD, scenario)
 
 
-def test_primaries_that_only_crawl_still_put_writes_in_order_whatever_the_clocks_say():
+def test_slow_primaries_still_order_writes_despite_clock_skew():
     async def scenario(world):
         await world.start_all()
         owners = primaries(world.node("n1"), KEY)
@@ -517,7 +517,7 @@ def test_primaries_that_only_crawl_still_put_writes_in_order_whatever_the_clocks
 
 
 @pytest.mark.slow
-def test_nodes_of_a_large_cluster_lag_although_the_first_peers_that_they_ask_hang_too():
+def test_large_cluster_detects_lag_when_first_polled_peers_also_hang():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -533,7 +533,7 @@ def test_nodes_of_a_large_cluster_lag_although_the_first_peers_that_they_ask_han
     in_world(1, replace(OPTIONS, nodes=18, partitions=32), scenario)
 
 
-def test_a_node_lags_while_its_reads_crawl_although_they_keep_ending():
+def test_node_lags_while_reads_are_slow_but_completing():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -549,7 +549,7 @@ def test_a_node_lags_while_its_reads_crawl_although_they_keep_ending():
     in_world(1, replace(COLD, nodes=3), scenario)
 
 
-def test_stand_ins_replace_primaries_whose_reads_hang_only_in_a_sloppy_read():
+def test_stand_ins_replace_hung_primaries_only_for_sloppy_reads():
     async def scenario(world):
         asked = await hang_reads_of_primaries(world, 2)
         assert seen_in(await get(world, asked, KEY, ReadQuorum(n=3, r=2))).values == {"x"}
@@ -560,7 +560,7 @@ def test_stand_ins_replace_primaries_whose_reads_hang_only_in_a_sloppy_read():
     in_world(1, COLD, scenario)
 
 
-def test_a_read_fails_while_the_reads_of_all_nodes_hang_and_none_lags():
+def test_read_fails_and_no_node_lags_when_all_reads_hang():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
@@ -576,7 +576,7 @@ def test_a_read_fails_while_the_reads_of_all_nodes_hang_and_none_lags():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_needed", [False, True])
-def test_a_restore_waits_for_a_lagging_primary_only_if_its_quorum_needs_it(is_needed):
+def test_restore_waits_for_lagging_primary_only_if_needed_for_quorum(is_needed):
     async def scenario(world):
         await world.start_all()
         await send(world, "n2", *[f"RPUSH k{at} {'x' * 5000}" for at in range(2)])
@@ -600,7 +600,7 @@ def test_a_restore_waits_for_a_lagging_primary_only_if_its_quorum_needs_it(is_ne
     in_world(1, OPTIONS, scenario)
 
 
-def test_disks_that_all_stand_still_are_reported():
+def test_health_reports_when_all_disks_stall():
     async def scenario(world):
         await fall_sick(world, hung_disk, *world.names)
         health = await world.ask("n1", lambda api: api.admin.health_if_known())

@@ -37,7 +37,7 @@ async def delete(world: World, at: str) -> tuple[bool, bool]:
     )
 
 
-def test_on_the_small_side_of_a_split_a_stored_key_is_missed_with_no_primary() -> None:
+def test_minority_read_misses_key_and_reports_zero_primaries() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         holders = primaries(world.node("n1"), KEY)
@@ -60,7 +60,7 @@ def test_on_the_small_side_of_a_split_a_stored_key_is_missed_with_no_primary() -
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_one_primary_that_has_answered_is_enough() -> None:
+def test_read_finds_key_with_one_reachable_primary() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         first, *others = primaries(world.node("n1"), KEY)
@@ -73,7 +73,7 @@ def test_one_primary_that_has_answered_is_enough() -> None:
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None:
+def test_refilling_primary_is_not_counted_as_reached() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         wiped, *keepers = primaries(world.node("n1"), KEY)
@@ -90,7 +90,7 @@ def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None
     in_world(1, WorldOptions(nodes=5, seeds=5), scenario)
 
 
-def test_primaries_that_are_being_refilled_stand_in_for_a_sloppy_update_but_for_no_read() -> None:
+def test_refilling_primaries_count_for_sloppy_updates_but_not_reads() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         sloppy = {"sloppy_quorum": True}

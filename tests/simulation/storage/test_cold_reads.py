@@ -51,7 +51,7 @@ def large_reads(world, takes_s):
 
 @pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES_MIN, 2**21])
 @pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
-def test_no_loop_waits_for_a_read_or_an_overwrite(at, size_bytes):
+def test_cold_read_and_overwrite_do_not_block_event_loop(at, size_bytes):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)  # a new cluster reads all its objects once, to index them
@@ -66,7 +66,7 @@ def test_no_loop_waits_for_a_read_or_an_overwrite(at, size_bytes):
 
 
 @pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
-def test_a_large_object_may_take_longer_to_read_than_replicas_have_for_small_ones(at):
+def test_large_cold_read_may_exceed_replica_timeout(at):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WRITE, bytes_min=2**21)
@@ -88,7 +88,7 @@ def test_only_one_replica_reads_a_large_value():
     in_world(1, COLD, scenario)
 
 
-def test_the_keys_of_a_batch_are_read_side_by_side():
+def test_batch_reads_cold_keys_concurrently():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WRITE)  # an empty table has no pages
@@ -110,7 +110,7 @@ def test_the_keys_of_a_batch_are_read_side_by_side():
     in_world(1, COLD, scenario)
 
 
-def test_a_cached_key_does_not_wait_for_the_cold_keys_of_its_batch():
+def test_cached_key_does_not_wait_for_cold_keys_in_batch():
     async def scenario(world):
         await world.start_all()
         keys = [key_of(f"k{number}") for number in range(20)]
@@ -169,7 +169,7 @@ def test_cold_reads_do_not_double_the_latency_of_a_cached_key():
     assert beside_cold_s <= 2 * alone_s
 
 
-def test_a_lone_node_does_not_count_its_objects(monkeypatch):
+def test_single_node_does_not_count_objects(monkeypatch):
     """A count looks up every key of the log, and from then on every key that is written."""
     counted, count = set(), MemoryEngine.count
     monkeypatch.setattr(
@@ -184,7 +184,7 @@ def test_a_lone_node_does_not_count_its_objects(monkeypatch):
     assert Table.OBJECTS not in counted
 
 
-def test_a_read_does_without_a_disk_that_hangs():
+def test_read_succeeds_despite_hung_local_disk():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WRITE)
@@ -196,7 +196,7 @@ def test_a_read_does_without_a_disk_that_hangs():
     in_world(1, COLD, scenario)
 
 
-def test_a_write_whose_time_is_up_when_the_disk_answers_is_not_stored():
+def test_write_expired_during_disk_read_is_not_stored():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", key_of("other"), "x", WRITE)  # an empty table has no pages
@@ -214,7 +214,7 @@ def test_a_write_whose_time_is_up_when_the_disk_answers_is_not_stored():
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(40))
-def test_the_promises_hold_in_drawn_worlds_with_cold_stores(seed):
+def test_invariants_hold_in_swarm_with_cold_stores(seed):
     plan = draw(seed)
     result = follow(seed, replace(plan, options=replace(plan.options, read_s=(0.0001, 0.05))))
     assert not [str(violation) for violation in result.violations], result.trace
@@ -234,7 +234,7 @@ SOME_FIELDS = FIELDS[::40]
     ],
     ids=lambda command: command[0],
 )
-def test_the_chunks_of_a_large_collection_are_read_side_by_side(command):
+def test_large_collection_chunks_are_read_concurrently(command):
     page_s = 0.002
 
     async def scenario(world):

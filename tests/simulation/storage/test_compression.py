@@ -79,7 +79,7 @@ async def upgraded(world):
     await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
 
 
-def test_compression_begins_at_level_5_and_a_bucket_turns_it_off():
+def test_compression_starts_at_level_5_and_can_be_disabled_per_bucket():
     async def scenario(world):
         await at_level_4(world)
         assert await written(world) == [False, False]
@@ -98,7 +98,7 @@ def test_compression_begins_at_level_5_and_a_bucket_turns_it_off():
 
 
 @pytest.mark.parametrize("expiry", [(), ("EX", "99")])
-def test_the_record_of_a_string_is_short_from_level_5_and_gives_back_its_state(expiry):
+def test_compact_string_record_round_trips_from_level_5(expiry):
     text = make_incompressible_text(200)
 
     async def saved_bytes(world, name):
@@ -123,7 +123,7 @@ def test_the_record_of_a_string_is_short_from_level_5_and_gives_back_its_state(e
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_the_swarm_finds_nothing_while_compression_begins_amid_splits(seed, monkeypatch):
+def test_invariants_hold_when_compression_is_enabled_during_partitions(seed, monkeypatch):
     plan = with_troubles(with_quorums(draw_steady(seed), 2, sloppy=True), "split", "isolate")
     troubles = replace(plan.troubles, at_once=1, pause_s=2.0, lasts_s=1.0)  # an upgrade needs all
     plan = replace(plan, troubles=troubles, trouble_s=12.0)
@@ -147,7 +147,7 @@ def test_the_swarm_finds_nothing_while_compression_begins_amid_splits(seed, monk
     in_world(seed, plan.options, scenario)
 
 
-def test_the_limit_of_siblings_counts_their_original_size():
+def test_siblings_size_limit_uses_uncompressed_size():
     async def scenario(world):
         await world.start_all()
         await change(world, OBJECT, allow_mult=True)

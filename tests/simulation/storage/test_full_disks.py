@@ -130,7 +130,7 @@ async def replaced(world, count=1):
 
 @pytest.mark.parametrize("level", [3, LEVEL_MAX])
 @pytest.mark.slow
-def test_expired_keys_make_way_while_a_node_is_down(level):
+def test_expired_keys_free_space_while_node_is_down(level):
     @story(level=level)
     async def _(world):
         await only(world, "n1", "n2")
@@ -145,7 +145,7 @@ def test_expired_keys_make_way_while_a_node_is_down(level):
         )
 
 
-def test_nothing_is_replaced_while_there_is_space():
+def test_expired_keys_are_not_reclaimed_early_while_space_is_available():
     @story()
     async def _(world):
         await only(world, "n1", "n2")
@@ -155,7 +155,7 @@ def test_nothing_is_replaced_while_there_is_space():
 
 
 @pytest.mark.parametrize("is_for_hints", [False, True])
-def test_a_hint_that_must_stay_loses_its_expired_value(is_for_hints):
+def test_undelivered_hint_drops_its_expired_value(is_for_hints):
     settings = replace(THREE.settings, hints_bytes_max=12_000 if is_for_hints else 2**30)
 
     @story(replace(THREE, settings=settings))
@@ -180,7 +180,7 @@ def test_a_hint_that_must_stay_loses_its_expired_value(is_for_hints):
 
 
 @pytest.mark.parametrize(("absent_is_newer", "left"), [(False, []), (True, [b"absent"])])
-def test_the_tombstone_hides_what_the_expired_value_hid_and_no_more(absent_is_newer, left):
+def test_expiry_tombstone_hides_only_what_expired_value_hid(absent_is_newer, left):
     @story(NO_REPAIR)
     async def _(world):
         for is_absent in (not absent_is_newer, absent_is_newer):
@@ -196,7 +196,7 @@ def test_the_tombstone_hides_what_the_expired_value_hid_and_no_more(absent_is_ne
         assert await shown(world, "n3", key("plain"), r=3) == left
 
 
-def test_a_concurrent_value_of_an_absent_node_survives():
+def test_concurrent_value_on_offline_node_survives_reclaim():
     @story(NO_REPAIR)
     async def _(world):
         await only(world, "n3")
@@ -210,7 +210,7 @@ def test_a_concurrent_value_of_an_absent_node_survives():
 
 
 @pytest.mark.parametrize("is_typed", [False, True])
-def test_an_extension_that_another_replica_has_keeps_the_key(is_typed):
+def test_ttl_extension_on_other_replica_prevents_reclaim(is_typed):
     @story(NO_REPAIR)
     async def _(world):
         await put(world, "n1", key("plain"), ttl_s=15, w=3)
@@ -230,7 +230,7 @@ def test_an_extension_that_another_replica_has_keeps_the_key(is_typed):
 
 
 @pytest.mark.parametrize("is_frozen", [False, True])
-def test_an_extension_that_a_slow_majority_has_keeps_the_key(is_frozen):
+def test_ttl_extension_on_slow_majority_prevents_reclaim(is_frozen):
     @story(NO_REPAIR)
     async def _(world):
         for name in ("k", "expires"):
@@ -255,7 +255,7 @@ def test_an_extension_that_a_slow_majority_has_keeps_the_key(is_frozen):
 
 
 @pytest.mark.parametrize("short", ["n1", "n2"])
-def test_a_replica_that_has_lost_an_extension_is_no_part_of_a_majority(short):
+def test_unverified_replica_does_not_count_toward_reclaim_majority(short):
     @story(NO_REPAIR)
     async def _(world):
         await put(world, "n1", key("plain"), ttl_s=15, w=3)
@@ -276,7 +276,7 @@ def test_a_replica_that_has_lost_an_extension_is_no_part_of_a_majority(short):
     [("strict", ["n1"]), ("plain", ["n1"]), ("single", ["n1", "n2"])],
     ids=["by a strict majority", "by a sloppy majority", "by one node where W=1"],
 )
-def test_an_extension_that_was_acknowledged_out_of_reach_keeps_the_key(bucket_type, short):
+def test_ttl_extension_acknowledged_across_partition_prevents_reclaim(bucket_type, short):
     @story(NO_REPAIR)
     async def _(world):
         others = [name for name in world.names if name not in short]
@@ -290,7 +290,7 @@ def test_an_extension_that_was_acknowledged_out_of_reach_keeps_the_key(bucket_ty
 
 
 @pytest.mark.parametrize(("nodes", "is_stand_in_absent"), [(4, True), (4, False), (8, False)])
-def test_an_extension_at_one_primary_and_a_stand_in_keeps_the_key(nodes, is_stand_in_absent):
+def test_ttl_extension_on_one_primary_and_stand_in_prevents_reclaim(nodes, is_stand_in_absent):
     @story(replace(NO_REPAIR, nodes=nodes))
     async def _(world):
         preference = world.node("n1").view.preference_list(encode_key(key("plain")), 3)
@@ -305,7 +305,7 @@ def test_an_extension_at_one_primary_and_a_stand_in_keeps_the_key(nodes, is_stan
         assert await shown(world, absent, key("plain"), r=3) == [BODY]
 
 
-def test_an_extension_that_only_stand_ins_have_stored_keeps_the_key():
+def test_ttl_extension_only_on_stand_ins_prevents_reclaim():
     @story(replace(THREE, nodes=5))
     async def _(world):
         async def add(item, ttl_s, w):
@@ -321,7 +321,7 @@ def test_an_extension_that_only_stand_ins_have_stored_keeps_the_key():
         assert not world.sum_counters()["expired_keys_replaced"]
 
 
-def test_expired_keys_of_a_sloppy_bucket_make_way_while_one_node_of_five_is_down():
+def test_sloppy_bucket_reclaims_expired_keys_with_one_of_five_nodes_down():
     @story(replace(NO_REPAIR, nodes=5))
     async def _(world):
         dead, short, _ = primaries(world.node("n1"), key("plain"))
@@ -331,7 +331,7 @@ def test_expired_keys_of_a_sloppy_bucket_make_way_while_one_node_of_five_is_down
         await replaced(world)
 
 
-def test_an_extension_below_the_quorums_of_its_bucket_is_lost_whole_with_its_node():
+def test_ttl_extension_below_bucket_quorum_is_lost_on_all_replicas():
     @story(NO_REPAIR)
     async def _(world):
         await put(world, "n1", key("plain"), ttl_s=15, w=3)
@@ -344,7 +344,7 @@ def test_an_extension_below_the_quorums_of_its_bucket_is_lost_whole_with_its_nod
         assert [await shown(world, at, key("plain"), r=3) for at in world.names] == [[]] * 3
 
 
-def test_a_full_replica_that_lacks_a_deleted_key_does_not_hold_up_its_collection():
+def test_full_replica_missing_tombstone_does_not_block_collection():
     @story()
     async def _(world):
         await world.wait_until_healthy()
@@ -361,7 +361,7 @@ def test_a_full_replica_that_lacks_a_deleted_key_does_not_hold_up_its_collection
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_write_that_fails_for_space_says_so_through_every_node(nodes):
+def test_out_of_space_error_is_returned_by_every_node(nodes):
     @story(replace(THREE, nodes=nodes))
     async def _(world):
         fill(world, *world.names)
@@ -378,7 +378,7 @@ def test_a_write_that_fails_for_space_says_so_through_every_node(nodes):
             assert b"no free space on n" in answer.body
 
 
-def test_a_write_that_one_node_has_stored_is_not_definite_and_names_the_full_one():
+def test_partly_stored_write_has_unknown_outcome_and_names_full_node():
     @story()
     async def _(world):
         await only(world, "n1", "n2")
@@ -397,7 +397,7 @@ def test_a_write_that_one_node_has_stored_is_not_definite_and_names_the_full_one
 @pytest.mark.parametrize(
     ("bucket_type", "ttl_s"), [("nearest", 3600), ("drawn", 3600), ("drawn", 0)]
 )
-def test_a_bucket_with_eviction_refuses_no_write_and_spares_the_others(bucket_type, ttl_s, running):
+def test_evicting_bucket_accepts_all_writes_and_spares_other_buckets(bucket_type, ttl_s, running):
     @story()
     async def _(world):
         kept = [key("plain"), key("carts"), key("nearest", "without a TTL")]
@@ -418,7 +418,7 @@ def test_a_bucket_with_eviction_refuses_no_write_and_spares_the_others(bucket_ty
         assert not world.sum_counters()["commits_failed"]
 
 
-def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
+def test_replica_keeps_evicting_when_peer_evicts_same_keys_first(monkeypatch):
     @story()
     async def _(world):
         await only(world, "n1", "n2")
@@ -442,7 +442,7 @@ def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
         assert not gave_up
 
 
-def test_the_nearest_expiries_go_first():
+def test_keys_closest_to_expiry_are_evicted_first():
     @story()
     async def _(world):
         for number in range(60):
@@ -452,7 +452,7 @@ def test_the_nearest_expiries_go_first():
         assert world.sum_counters()["evicted_keys"] > 20
 
 
-def test_an_evicted_key_of_a_redis_database_shows_no_older_value_of_an_absent_node():
+def test_evicted_redis_key_does_not_expose_older_value():
     @story(NO_REPAIR)
     async def _(world):
         await say(world, "n1", "SET k old")
@@ -469,7 +469,7 @@ def test_an_evicted_key_of_a_redis_database_shows_no_older_value_of_an_absent_no
 
 
 @pytest.mark.slow
-def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough():
+def test_small_keys_are_not_over_evicted_while_awaiting_collection():
     @story()
     async def _(world):
         for number in range(200):
@@ -483,7 +483,7 @@ def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough
 
 
 @pytest.mark.parametrize("failing", ["n1", "n2"])
-def test_a_write_that_the_free_space_is_too_scattered_for_is_stored_after_more_eviction(failing):
+def test_write_blocked_by_fragmentation_succeeds_after_more_eviction(failing):
     @story()
     async def _(world):
         await only(world, "n1", "n2")
@@ -504,7 +504,7 @@ def test_a_write_that_the_free_space_is_too_scattered_for_is_stored_after_more_e
 
 @pytest.mark.parametrize("has_term", [False, True])
 @pytest.mark.parametrize("full", ["n1", "n2", "n3"])
-def test_a_primary_that_cannot_store_a_promise_leaves_its_keys_to_the_next(full, has_term):
+def test_next_primary_coordinates_if_first_cannot_store_promise(full, has_term):
     @story()
     async def _(world):
         await say(world, "n1", "INCRBY k 0" if has_term else "SET k 0")
@@ -515,7 +515,7 @@ def test_a_primary_that_cannot_store_a_promise_leaves_its_keys_to_the_next(full,
         assert [await say(world, at, "INCR k") for at in world.names] == [7, 8, 9]
 
 
-def test_a_cache_keeps_a_key_whose_ttl_another_replica_has_removed():
+def test_eviction_spares_key_whose_ttl_was_removed_on_other_replica():
     @story(NO_REPAIR)
     async def _(world):
         kept = key("nearest")
@@ -528,7 +528,7 @@ def test_a_cache_keeps_a_key_whose_ttl_another_replica_has_removed():
         assert await shown(world, "n1", kept) == [BODY]
 
 
-def test_an_expired_key_stays_while_a_majority_in_reach_does_not_answer(monkeypatch):
+def test_expired_key_is_kept_while_reachable_majority_does_not_reply(monkeypatch):
     unanswered = []
 
     async def ask_in_vain(_send, requests, _timeout_s):
@@ -546,7 +546,7 @@ def test_an_expired_key_stays_while_a_majority_in_reach_does_not_answer(monkeypa
         await replaced(world)
 
 
-def test_half_of_the_primaries_are_no_majority_for_eviction():
+def test_half_of_primaries_is_not_enough_for_eviction():
     async def time_out(*_args):
         return {}
 

@@ -49,7 +49,7 @@ async def refusal_of_put(world, node):
 
 
 @pytest.mark.parametrize(("nodes", "down"), [(1, 0), (3, 0), (3, 1), (5, 0)])
-def test_a_put_that_no_disk_takes_is_definite(nodes, down):
+def test_put_rejected_by_all_disks_is_definite_failure(nodes, down):
     @story(nodes)
     async def _(world):
         await world.call("n1", lambda n: n.bucket_properties.change(BUCKET, {"w": 1, "dw": 1}))
@@ -66,7 +66,7 @@ def test_a_put_that_no_disk_takes_is_definite(nodes, down):
 
 
 @pytest.mark.parametrize("command", ["SET k v", "INCR k", "HSET k f v", "RPUSH k v", "DEL k"])
-def test_a_command_that_no_disk_takes_gets_oom(command):
+def test_command_rejected_by_all_disks_returns_oom(command):
     @story(3)
     async def _(world):
         await redis(world, "n1", "INCR k" if command == "DEL k" else "DEL k")
@@ -80,7 +80,7 @@ def test_a_command_that_no_disk_takes_gets_oom(command):
 
 
 @pytest.mark.parametrize("rank", [0, 1, 2])
-def test_a_put_that_one_disk_takes_is_not_definite(rank):
+def test_put_stored_on_one_disk_has_unknown_outcome(rank):
     @story(3)
     async def _(world):
         nodes = primaries(world.node("n1"), KEY)
@@ -88,7 +88,7 @@ def test_a_put_that_one_disk_takes_is_not_definite(rank):
         assert not (await refusal_of_put(world, nodes[0])).definite
 
 
-def test_a_put_that_only_a_hint_keeps_is_not_definite():
+def test_put_stored_only_as_hint_has_unknown_outcome():
     @story(3)
     async def _(world):
         first, *others = primaries(world.node("n1"), KEY)

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.simulation
 KINDS = (*ROLLBACKS, STRANGER, BOTH_SIDES)
 
 
-def test_seeds_draw_every_accident_and_judge_strict_reads_after_wipes():
+def test_seeds_cover_every_operator_error_and_strict_reads_after_wipes():
     plans = [draw(seed) for seed in range(200)]
     assert {kind for plan in plans for kind in plan.accidents} == set(KINDS)
     assert any("wipe" in plan.troubles.kinds and plan.losses_are_noticed for plan in plans)
@@ -30,7 +30,7 @@ def goes_wrong(seed, plan):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["snapshot", STRANGER, BOTH_SIDES])
-def test_an_accident_does_harm_only_without_the_gate(kind, monkeypatch):
+def test_operator_error_is_harmful_only_without_membership_gate(kind, monkeypatch):
     for seed in range(1000):
         plan = draw(seed)
         if kind not in plan.accidents or plan.options.nodes > 4:

@@ -67,14 +67,14 @@ def rules(seed: int, plan: Plan) -> set[str]:
 @pytest.mark.parametrize(
     "bug", [delivers_hints_without_fetching_them, background_work_reads_on_the_loop]
 )
-def test_a_read_that_blocks_the_event_loop_is_found(bug: Bug) -> None:
+def test_detects_read_blocking_event_loop(bug: Bug) -> None:
     def outages_on_slow_disks(plan: Plan) -> Plan:
         return with_slow_disks(with_troubles(with_quorums(plan, 2, sloppy=True), "kill"))
 
     check_found(bug, "stalls", outages_on_slow_disks)
 
 
-def test_an_acknowledgement_before_the_commit_is_found_by_counting_copies() -> None:
+def test_detects_acknowledgement_before_commit() -> None:
     def slow_disks(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=True), "kill")
         return replace(plan, options=replace(plan.options, commit_s=(0.01, 0.2)))
@@ -83,7 +83,7 @@ def test_an_acknowledgement_before_the_commit_is_found_by_counting_copies() -> N
 
 
 @pytest.mark.thorough
-def test_hints_that_are_only_in_memory_are_found_as_lost_writes() -> None:
+def test_detects_hints_kept_only_in_memory() -> None:
     check_found(
         planted.keeps_hints_in_memory,
         "lost",
@@ -92,7 +92,7 @@ def test_hints_that_are_only_in_memory_are_found_as_lost_writes() -> None:
 
 
 @pytest.mark.thorough
-def test_a_hint_that_goes_unconfirmed_is_found_as_a_lost_write() -> None:
+def test_detects_hint_dropped_before_confirmation() -> None:
     check_found(
         planted.drops_hints_before_they_are_confirmed,
         "lost",
@@ -101,7 +101,7 @@ def test_a_hint_that_goes_unconfirmed_is_found_as_a_lost_write() -> None:
 
 
 @pytest.mark.thorough
-def test_a_tombstone_that_goes_early_is_found_as_a_value_that_is_back() -> None:
+def test_detects_premature_tombstone_collection() -> None:
     def with_deletes(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 1, sloppy=True), "split", "isolate")
         plan = with_settings(plan, tombstone_collection=True)
@@ -111,7 +111,7 @@ def test_a_tombstone_that_goes_early_is_found_as_a_value_that_is_back() -> None:
 
 
 @pytest.mark.thorough
-def test_an_exchange_that_compares_counts_is_found_as_replicas_that_stay_unequal() -> None:
+def test_detects_anti_entropy_comparing_only_key_counts() -> None:
     def without_read_repair(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 1, sloppy=False), "split", "isolate")
         return with_settings(plan, read_repair=False)
@@ -120,7 +120,7 @@ def test_an_exchange_that_compares_counts_is_found_as_replicas_that_stay_unequal
 
 
 @pytest.mark.thorough
-def test_a_stand_in_that_counts_in_strict_mode_is_found_by_counting_copies() -> None:
+def test_detects_stand_in_counted_toward_strict_quorum() -> None:
     check_found(
         planted.counts_stand_ins_in_strict_mode,
         "copies",
@@ -128,7 +128,7 @@ def test_a_stand_in_that_counts_in_strict_mode_is_found_by_counting_copies() -> 
     )
 
 
-def test_a_merge_by_the_wall_clock_is_found_as_lost_writes() -> None:
+def test_detects_merge_by_wall_clock() -> None:
     check_found(
         planted.merges_by_wall_clock,
         "lost",
@@ -137,7 +137,7 @@ def test_a_merge_by_the_wall_clock_is_found_as_lost_writes() -> None:
 
 
 @pytest.mark.thorough
-def test_a_dot_that_is_used_twice_is_found_as_a_lost_write() -> None:
+def test_detects_dot_reuse_after_restart() -> None:
     def often_wiped(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=True), "wipe", loser=NodeId("n2"))
         # Long enough in between to mint dots that can be used twice, and to write to most keys
@@ -151,7 +151,7 @@ def test_a_dot_that_is_used_twice_is_found_as_a_lost_write() -> None:
     check_found(planted.reuses_dots_after_a_restart, "lost", often_wiped)
 
 
-def test_an_ignored_context_is_found_as_a_value_that_is_back() -> None:
+def test_detects_ignored_context() -> None:
     check_found(
         planted.ignores_contexts,
         "resurrected",
@@ -159,7 +159,7 @@ def test_an_ignored_context_is_found_as_a_value_that_is_back() -> None:
     )
 
 
-def test_a_timeout_called_definite_is_found_when_the_write_is_seen() -> None:
+def test_detects_timeout_reported_as_definite_failure() -> None:
     check_found(
         planted.calls_timeouts_definite,
         "failed",
@@ -176,7 +176,7 @@ def with_bucket(plan: Plan, policy: str, **properties: object) -> Plan:
 
 
 @pytest.mark.thorough
-def test_a_delete_that_needs_less_than_a_write_is_found_by_counting_copies() -> None:
+def test_detects_delete_using_weaker_quorum_than_writes() -> None:
     def by_the_bucket(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=False), "cut", "isolate")
         plan = with_bucket(plan, "siblings", w="all", r="one", sloppy_quorum=False)
@@ -186,7 +186,7 @@ def test_a_delete_that_needs_less_than_a_write_is_found_by_counting_copies() -> 
 
 
 @pytest.mark.thorough
-def test_a_context_that_the_last_write_ignores_is_found_as_a_stale_read() -> None:
+def test_detects_last_write_wins_ignoring_context() -> None:
     def last_write_wins(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=False), "cut", "isolate")
         return with_bucket(plan, "last")
@@ -194,7 +194,7 @@ def test_a_context_that_the_last_write_ignores_is_found_as_a_stale_read() -> Non
     check_found(planted.last_write_ignores_contexts, "stale", last_write_wins)
 
 
-def test_overwrites_that_pile_up_in_an_outage_are_found_beside_each_other() -> None:
+def test_detects_overwrites_accumulating_during_outage() -> None:
     def overwritten(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 1, sloppy=True, n=1), "split", "power")
         return with_bucket(replace(plan, mix=replace(plan.mix, blind=0.5)), "newest")
@@ -210,16 +210,16 @@ def with_seekers(plan: Plan) -> Plan:
     return replace(plan, sought_keys=keys, mix=replace(plan.mix, clients=0))
 
 
-def test_a_union_of_the_replicas_answers_is_found_as_an_outdated_result() -> None:
+def test_detects_query_returning_union_of_replica_results() -> None:
     check_found(query_bugs.unites_the_answers, "outdated", with_seekers, first_seed=1)
 
 
-def test_a_query_of_one_replica_is_found_as_a_key_that_is_missing() -> None:
+def test_detects_query_asking_only_one_replica() -> None:
     check_found(query_bugs.asks_one_replica, "unfound", with_seekers, first_seed=4)
 
 
 @pytest.mark.thorough
-def test_scripts_without_a_second_read_are_found_as_two_winners() -> None:
+def test_detects_scripts_skipping_second_read() -> None:
     def change(plan: Plan) -> Plan:
         plan = with_settings(with_quorums(plan, 2, sloppy=False), tombstone_collection=False)
         plan = replace(plan, troubles=replace(plan.troubles, kinds=["split"], pause_s=60.0))
@@ -230,7 +230,7 @@ def test_scripts_without_a_second_read_are_found_as_two_winners() -> None:
         check_found(script_bugs.scripts_never_decide, "winners", change)
 
 
-def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None:
+def test_detects_state_exceeding_message_size() -> None:
     plan = with_troubles(with_quorums(draw_steady(0), 1, sloppy=False), "split", "isolate")
     plan = replace(plan, options=with_small_limits(plan.options, ["bytes"]))
     mix = replace(plan.mix, blind=0.5, sizes_bytes=(SIBLINGS_BYTES_MAX - 1000,))
@@ -273,13 +273,13 @@ def copies(world: World, key: Key) -> set[bytes | None]:
     return {copy for copy, _ in held(world, key).values()}
 
 
-def test_read_repair_with_an_older_state_is_found_where_it_alone_must_do() -> None:
+def test_detects_read_repair_with_older_state() -> None:
     with planted.repairs_with_the_older_state():
         assert not is_repaired_by_a_read(1)
     assert is_repaired_by_a_read(1)
 
 
-def test_heads_that_cover_only_themselves_are_found_as_a_value_that_is_back() -> None:
+def test_detects_heads_omitting_replaced_values() -> None:
     with planted.forgets_what_heads_replaced():
         assert left_after_a_write_where_much_was_missed(1) == {"old", "new"}
     assert left_after_a_write_where_much_was_missed(1) == {"new"}
@@ -307,7 +307,7 @@ def takes_its_context_back(seed: int) -> bool:
     return in_world(seed, WorldOptions(nodes=5), scenario)
 
 
-def test_contexts_that_grow_with_every_restart_are_found_where_they_are_refused() -> None:
+def test_detects_context_growing_with_every_restart() -> None:
     with planted.names_every_actor_in_contexts():
         assert not takes_its_context_back(1)
     assert takes_its_context_back(1)
@@ -340,7 +340,7 @@ def removed_in(world: World, of: NodeId) -> set[str]:
     return {node.view.me for node in world.running_nodes() if node.view.is_removed(of)}
 
 
-def test_gossip_that_revives_a_removed_node_is_found() -> None:
+def test_detects_gossip_reviving_removed_node() -> None:
     with planted.gossip_revives_the_removed():
         assert not all(stays_removed(seed) for seed in range(6, 6 + SEEDS_MAX))
     assert all(stays_removed(seed) for seed in range(3))

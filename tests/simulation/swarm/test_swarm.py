@@ -103,7 +103,7 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("swarm_seed", FEW_SEEDS if asked is None else [asked])
 
 
-def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(swarm_seed):
+def test_no_acknowledged_write_is_lost_or_deleted_value_resurrected(swarm_seed):
     check_holds(swarm_seed)
 
 
@@ -118,18 +118,18 @@ def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(swarm_seed):
         pytest.param(194, id="a restore meets a key that was written after a flush"),
     ],
 )
-def test_the_rules_hold_where_features_share_keys(seed):
+def test_invariants_hold_when_features_share_keys(seed):
     result = run(seed, only="keys")
     assert not result.violations, str(result)
 
 
 @pytest.mark.slow
-def test_a_cluster_keeps_answering_beside_a_disk_that_answers_no_reads():
+def test_cluster_stays_available_when_one_disk_hangs_on_reads():
     assert "its reads hang" in str(check_holds(61402).trace)
 
 
 @pytest.mark.slow
-def test_the_rules_hold_in_every_kind_of_trouble():
+def test_invariants_hold_under_every_fault_kind():
     never, last = set(SOMETIMES), 1005  # seeds below 1000 draw no Redis clients
     for seed in (*SHORT_SEEDS, *[None] * FURTHER_SEEDS_MAX):
         if seed is None:
@@ -143,7 +143,7 @@ def test_the_rules_hold_in_every_kind_of_trouble():
 @pytest.mark.thorough
 @pytest.mark.timeout(10 * FRESH_CPU_S)
 @pytest.mark.parametrize("regions", [False, True], ids=["cluster", "regions"])
-def test_the_rules_hold_for_fresh_seeds(capsys, regions):
+def test_invariants_hold_for_fresh_seeds(capsys, regions):
     campaign = Campaign(first_seed=SEARCH.seed, regions=regions)
     campaign.run(FRESH_CPU_S, trace=True)
     with capsys.disabled():
@@ -163,13 +163,13 @@ def digest_of(seed: int, *, hash_seed: int) -> str:
 
 
 @pytest.mark.slow
-def test_the_seed_decides_the_trace_whatever_python_hashes():
+def test_trace_depends_on_seed_but_not_on_python_hash_seed():
     of_outages, of_troubles = ({digest_of(seed, hash_seed=n) for n in (1, 2)} for seed in (3, 0))
     assert len(of_outages) == len(of_troubles) == 1
     assert of_outages != of_troubles
 
 
-def test_what_a_seed_draws_can_be_had() -> None:
+def test_generated_plans_are_valid() -> None:
     for plan in map(draw, range(1000)):
         assert 3 <= plan.options.nodes <= 9
         assert plan.n <= plan.options.nodes
@@ -177,19 +177,19 @@ def test_what_a_seed_draws_can_be_had() -> None:
         assert all(1 <= quorum.r <= quorum.n == plan.n for quorum in plan.mix.read_quorums)
 
 
-def test_data_is_lost_only_on_the_one_machine_that_may_lose_it() -> None:
+def test_plan_has_losses_only_with_destructive_faults() -> None:
     for plan in map(draw, range(1000)):
         assert plan.has_losses == bool(
             {*LOSSES, *DEATHS} & {*plan.troubles.kinds, *plan.reshapes.kinds}
         )
 
 
-def test_redis_clients_work_beside_lost_disks_whose_loss_is_noticed() -> None:
+def test_redis_clients_run_with_disk_loss_only_if_loss_is_detected() -> None:
     plans = [plan for plan in map(draw, range(1000, 1200)) if plan.has_losses]
     assert {plan.losses_are_noticed for plan in plans if plan.commands.styles} == {True}
 
 
-def test_seeds_draw_every_sickness_and_all_that_can_happen_to_a_key_in_one_world():
+def test_seeds_cover_every_degradation_and_key_event():
     plans = [plan for plan in map(draw, range(1000, 1300)) if plan.keys]
     assert {kind for plan in plans for kind in plan.troubles.kinds} >= {*SICKNESS, SHORT, RESTART}
     assert any(plan.keys.events == [*EVENTS] and plan.reshapes.kinds for plan in plans)
@@ -197,7 +197,7 @@ def test_seeds_draw_every_sickness_and_all_that_can_happen_to_a_key_in_one_world
     assert any(plan.troubles.link_bytes_per_s for plan in plans)
 
 
-def test_seeds_draw_every_change_of_the_members() -> None:
+def test_seeds_cover_every_membership_change() -> None:
     assert {kind for seed in range(100) for kind in draw(seed).reshapes.kinds} == {
         *CHANGES,
         *DEATHS,

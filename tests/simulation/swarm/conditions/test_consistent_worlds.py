@@ -70,7 +70,7 @@ FURTHER_SEEDS_MAX = 30
 
 
 @pytest.mark.parametrize("name", WORLDS)
-def test_requests_are_linearizable_beside(name):
+def test_requests_are_linearizable_under_faults(name):
     result = follow(0, WORLDS[name])
     assert not result.violations, "\n".join([result.trace, *map(str, result.violations)])
     assert result.seen[name]
@@ -82,7 +82,7 @@ def test_requests_are_linearizable_beside(name):
 @pytest.mark.parametrize(
     ("bug", "plan", "first_seed", "rule"), CONVICTIONS, ids=[row[0].__name__ for row in CONVICTIONS]
 )
-def test_a_planted_bug_is_convicted(bug, plan, first_seed, rule):
+def test_planted_bug_is_detected(bug, plan, first_seed, rule):
     for seed in range(first_seed, first_seed + FURTHER_SEEDS_MAX):
         with bug():
             if any(one.rule == rule for one in follow(seed, plan).violations):
@@ -93,7 +93,7 @@ def test_a_planted_bug_is_convicted(bug, plan, first_seed, rule):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_the_rules_hold_amid_the_troubles_of_a_cluster(seed):
+def test_invariants_hold_under_cluster_faults(seed):
     result = run(seed, only="consistent")
     assert not result.violations, str(result)
     assert result.seen["consistent histories judged"]
@@ -102,7 +102,7 @@ def test_the_rules_hold_amid_the_troubles_of_a_cluster(seed):
 @pytest.mark.thorough
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("only", [CONDITIONS, "consistent", "races"])
-def test_the_rules_hold_for_fresh_seeds(only):
+def test_invariants_hold_for_fresh_seeds(only):
     campaign = Campaign(first_seed=SEARCH.seed, only=only)
     campaign.run(120.0, trace=True)
     assert not campaign.failures, "\n\n".join(campaign.failures)

@@ -44,7 +44,7 @@ async def create(world, key, query=""):
     return (await HttpPorts(world).ask(node, "PUT", path_of(key) + query, headers, b"x")).status
 
 
-def test_a_moved_key_takes_a_strict_write_although_all_round_trips_exceed_a_second():
+def test_strict_write_to_moved_key_succeeds_with_slow_links():
     async def scenario(world):
         key, *_ = await start_with_keys_of_n5(world)
         await move_keys_off_n5(world)
@@ -55,7 +55,7 @@ def test_a_moved_key_takes_a_strict_write_although_all_round_trips_exceed_a_seco
     in_world(1, OPTIONS, scenario)
 
 
-def test_a_moved_key_takes_a_strict_write_although_its_former_coordinator_has_a_full_disk():
+def test_strict_write_to_moved_key_succeeds_if_old_coordinator_is_full():
     async def scenario(world):
         key, *_ = await start_with_keys_of_n5(world)
         disk = world.machines["n5"].disk
@@ -67,7 +67,7 @@ def test_a_moved_key_takes_a_strict_write_although_its_former_coordinator_has_a_
 
 
 @pytest.mark.slow
-def test_a_moved_key_whose_last_winner_was_collected_can_be_created_while_a_node_is_down():
+def test_collected_moved_key_can_be_recreated_while_node_is_down():
     async def scenario(world):
         key, *_ = await start_with_keys_of_n5(world)
         assert await create(world, key) == 204

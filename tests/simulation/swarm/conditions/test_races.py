@@ -59,7 +59,7 @@ def race(seed, down=(), *, joins=False):
     [{}, {"down": ["n2"]}, {"down": ["n2", "n3", "n4"]}, {"joins": True}],
     ids=["healthy", "one node is down", "most nodes are down", "partitions move"],
 )
-def test_each_race_has_one_winner_whose_value_stays(seed, trouble):
+def test_each_race_has_one_winner_whose_value_persists(seed, trouble):
     clients = race(seed, **trouble)
     assert not clients.violations, "\n".join(map(str, clients.violations))
     assert clients.counts.total() > 40
@@ -93,7 +93,7 @@ def race_through_moves(seed):
 
 
 @pytest.mark.parametrize("seed", range(2, 8))
-def test_a_race_has_one_winner_when_a_move_changes_its_coordinator(seed):
+def test_race_has_one_winner_when_rebalance_changes_coordinator(seed):
     clients = race_through_moves(seed)
     assert not clients.violations, "\n".join(map(str, clients.violations))
     assert clients.counts.total() > 40
@@ -133,14 +133,14 @@ def race_with_a_paused_former_coordinator(seed, unreached=()):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
+def test_strict_write_waits_for_paused_former_coordinator(seed):
     statuses = race_with_a_paused_former_coordinator(seed)
     assert [204, 412] in statuses
     assert [204, 204] not in statuses
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_strict_write_meets_a_former_winner_although_searches_time_out(monkeypatch, seed):
+def test_strict_write_sees_earlier_winner_despite_search_timeouts(monkeypatch, seed):
     async def ask_after_the_winner_has_ended(*arguments, ask=handover.call_all):
         await asyncio.sleep(1.8)
         return await ask(*arguments)
@@ -158,7 +158,7 @@ def test_a_strict_write_meets_a_former_winner_although_searches_time_out(monkeyp
     ("bug", "first_seed"),
     [(bugs.former_coordinator_is_not_asked, 4), (bugs.former_coordinator_still_decides, 4)],
 )
-def test_half_a_handover_is_convicted(monkeypatch, bug, first_seed):
+def test_incomplete_handover_bug_is_detected(monkeypatch, bug, first_seed):
     # Claims would mask these bugs, but release 0.6.0 sends none, so the handover must work alone.
     monkeypatch.setattr(RivalCoordinators, "rivals_of", lambda *_: set())
     with bug():
@@ -170,6 +170,6 @@ def test_half_a_handover_is_convicted(monkeypatch, bug, first_seed):
     ("bug", "rule"),
     [(bugs.any_primary_decides, "winners"), (bugs.clocks_decide_after_check, "increments")],
 )
-def test_a_planted_bug_is_convicted(bug, rule):
+def test_planted_bug_is_detected(bug, rule):
     with bug():
         assert rule in {one.rule for one in race(0).violations}

@@ -64,11 +64,11 @@ CONVICTED = {
 
 
 @pytest.mark.parametrize("name", ACCEPTED)
-def test_a_history_is_accepted_in_which(name):
+def test_valid_history_is_accepted(name):
     assert not rules_broken_by(*ACCEPTED[name])
 
 
 @pytest.mark.parametrize("name", CONVICTED)
-def test_a_history_is_convicted_in_which(name):
+def test_invalid_history_is_rejected(name):
     rule, *steps = CONVICTED[name]
     assert rules_broken_by(*steps) == [rule]

@@ -63,7 +63,7 @@ def test_conditional_writes_fail_no_more_often_than_at_level_5(shape, mode):
     assert now <= before
 
 
-def test_a_coordinator_that_is_not_probed_is_caught():
+def test_missing_coordinator_probe_is_detected():
     split = 0, CUTS["two sides"], Cut.DROP
     with coordinator_is_not_probed():
         assert count_failures(*split, LEVEL_MAX) > count_failures(*split, 5)

@@ -37,7 +37,7 @@ def with_buckets(seed, count, bucket_type, program):
 
 
 @pytest.mark.parametrize(("bucket_type", "updates"), [("consistent", 50), ("ordinary", 10)])
-def test_sixteen_clients_lose_no_update_of_one_key(bucket_type, updates):
+def test_concurrent_updates_of_one_key_are_not_lost(bucket_type, updates):
     async def count(bucket):
         for _ in range(updates):
             await bucket.update("k", lambda n: (n or 0) + 1, conditional=bucket_type == "ordinary")
@@ -49,7 +49,7 @@ def test_sixteen_clients_lose_no_update_of_one_key(bucket_type, updates):
     assert with_buckets(0, 16, bucket_type, program) == 16 * updates
 
 
-def test_an_update_creates_a_key_that_was_deleted_or_has_expired():
+def test_update_recreates_deleted_or_expired_key():
     async def program(_world, buckets):
         [bucket] = buckets
         await bucket.put_many({"deleted": 5, "expired": 5}, ttl_s=1)
@@ -93,7 +93,7 @@ def append_amid_kills(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_no_change_is_applied_twice_or_after_a_definite_error_while_nodes_die(seed):
+def test_updates_apply_at_most_once_while_nodes_are_killed(seed):
     entries, done, unknown = append_amid_kills(seed)
     assert len(entries) == len({*entries})
     assert done <= {*entries} <= done | unknown
@@ -101,7 +101,7 @@ def test_no_change_is_applied_twice_or_after_a_definite_error_while_nodes_die(se
     assert len(done) > len(unknown)
 
 
-def test_a_failover_that_repeats_a_write_is_caught():
+def test_write_repeated_on_failover_is_detected():
     with client_tries_again():
         found = (append_amid_kills(seed)[0] for seed in range(10))
         assert any(len(entries) > len({*entries}) for entries in found)

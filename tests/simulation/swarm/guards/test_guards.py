@@ -27,14 +27,14 @@ pytestmark = pytest.mark.simulation
         pytest.param(3574, "promised sloppy writes", id="two of four cannot store a placement"),
     ],
 )
-def test_no_guard_causes_an_outage_or_a_loss(seed, promise):
+def test_guards_cause_no_outage_or_data_loss(seed, promise):
     assert has_guards(seed)
     result = run(seed)
     assert not result.violations, str(result)
     assert result.seen[promise]
 
 
-def test_seeds_draw_every_trigger_in_turn_and_on_all_nodes():
+def test_seeds_cover_every_trigger_on_all_nodes():
     plans = [*map(draw, range(1000))]
     on_all = [plan for plan in plans if len(plan.victims) == plan.nodes]
     triggers = {*TRIGGERS, *VARIANTS.values()}

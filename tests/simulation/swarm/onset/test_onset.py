@@ -32,7 +32,7 @@ def test_disabling_hedging_violates_availability_but_not_safety():
 
 
 @pytest.mark.slow
-def test_strict_write_meets_its_deadline_when_its_coordinator_is_slow_to_both_other_primaries():
+def test_strict_write_meets_deadline_with_slow_links_to_both_primaries():
     result = follow(6, OnsetPlan(fault="delay_links", nodes=4))
     assert not result.violations, str(result)
 
@@ -48,7 +48,7 @@ def test_consistent_read_in_flight_at_a_cut_off_coordinator_is_repeated():
     assert not result.violations, str(result)
 
 
-def test_ordinary_seeds_draw_every_fault_with_and_without_clock_skew():
+def test_seeds_cover_every_fault_with_and_without_clock_skew():
     seeds = [*filter(has_onset, range(6000))]
     assert not any(has_guards(seed) or has_outages(seed) for seed in seeds)
     assert len({(plan.fault, plan.skew_ms > 0) for plan in map(draw, seeds)}) == 2 * len(FAULTS)

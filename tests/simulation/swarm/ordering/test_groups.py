@@ -66,7 +66,7 @@ def begin_pop(api, timeout_s=2.0):
 @pytest.mark.parametrize("send", [from_many, from_one])
 class TestMembers:
     @BOTH_PLACES
-    def test_share_one_write_and_count_singly(self, send, rank):
+    def test_pipelined_commands_share_one_write_but_are_counted_individually(self, send, rank):
         @story
         async def _(world, nodes):
             before = world.sum_counters()
@@ -76,7 +76,7 @@ class TestMembers:
             assert 0 < added["vnode_puts"] <= 3
             assert added["node_puts"] == shared(world) == 12
 
-    def test_each_script_and_each_spop_draws_for_itself(self, send):
+    def test_grouped_scripts_and_spops_use_independent_randomness(self, send):
         @story
         async def _(world, nodes):
             draws = [script("return math.random(1e9)")] * 12
@@ -86,7 +86,7 @@ class TestMembers:
             assert len({*popped}) == 12
             assert popped[-1] - popped[0] > 100
 
-    def test_each_script_sees_a_later_time(self, send):
+    def test_grouped_scripts_see_increasing_time(self, send):
         @story
         async def _(world, nodes):
             logs = script(
@@ -97,7 +97,7 @@ class TestMembers:
             assert [*counts] == [*range(1, 101)]
             assert [*instants] == sorted(instants)
 
-    def test_a_failed_script_is_undone_alone(self, send):
+    def test_failed_script_rolls_back_only_its_own_changes(self, send):
         @story
         async def _(world, nodes):
             fails = script("redis.call('incrby', KEYS[1], 100) error('no')")
@@ -105,7 +105,7 @@ class TestMembers:
             assert replies[::3] == [1, 2, 3, 4]
 
     @pytest.mark.script_limit
-    def test_an_endless_script_does_not_use_the_time_of_the_next(self, send):
+    def test_endless_script_does_not_time_out_next_script(self, send):
         @story
         async def _(world, nodes):
             counts, endless = script("return redis.call('incr', KEYS[1])"), script("while 1 do end")
@@ -113,7 +113,7 @@ class TestMembers:
             assert (first, "takes too long" in refused) == (1, True)
             assert last == 2 or "busy with long scripts" in last
 
-    def test_large_answers_are_made_singly(self, send):
+    def test_commands_with_large_replies_are_not_grouped(self, send):
         @story
         async def _(world, nodes):
             await redis(world, "n1", ("RPUSH", "k", *["x" * 400_000] * 4))
@@ -123,7 +123,7 @@ class TestMembers:
 
     @BOTH_PLACES
     @pytest.mark.parametrize("full", [(0, 1, 2), (1, 2)], ids=str)
-    def test_full_disks_cost_no_job_and_no_change_of_coordinator(self, send, full, rank):
+    def test_full_disks_do_not_lose_elements_or_change_coordinator(self, send, full, rank):
         @story
         async def _(world, nodes):
             await redis(world, "n1", ("RPUSH", "k", *"abcdef"))
@@ -139,7 +139,7 @@ class TestMembers:
                 assert (popped, terms_begun(world)) == (job, terms)
             assert pushed.startswith("OOM")
 
-    def test_nothing_is_shared_below_level_5(self, send):
+    def test_commands_are_not_grouped_below_level_5(self, send):
         async def scenario(world, nodes):
             assert sorted(await send(world, nodes[1], ["INCR k"] * 6)) == [*range(1, 7)]
             assert not shared(world)
@@ -147,7 +147,7 @@ class TestMembers:
         story(scenario, level=4)
 
 
-def test_a_group_is_bounded():
+def test_group_size_is_bounded():
     @story
     async def _(world, nodes):
         before = world.sum_counters()["coord_redirs"]
@@ -155,7 +155,7 @@ def test_a_group_is_bounded():
         assert world.sum_counters()["coord_redirs"] - before == 3
 
 
-def test_a_member_that_is_cancelled_during_the_read_takes_no_job():
+def test_pop_cancelled_during_read_removes_nothing():
     @story
     async def _(world, nodes):
         async def pop(api):
@@ -168,7 +168,7 @@ def test_a_member_that_is_cancelled_during_the_read_takes_no_job():
         assert await redis(world, "n1", "LRANGE k 0 -1") == [["b", "c"]]
 
 
-def test_a_member_without_time_takes_no_job_and_fails_no_other():
+def test_timed_out_pop_removes_nothing_and_does_not_fail_group():
     @story
     async def _(world, nodes):
         async def pop(api):
@@ -183,7 +183,7 @@ def test_a_member_without_time_takes_no_job_and_fails_no_other():
 
 
 @BOTH_PLACES
-def test_a_watch_that_fails_aborts_only_its_own_commands(rank):
+def test_failed_watch_aborts_only_its_own_commands(rank):
     @story
     async def _(world, nodes):
         await (watcher := RedisConnection(world, nodes[rank])).ask("WATCH k")
@@ -194,7 +194,7 @@ def test_a_watch_that_fails_aborts_only_its_own_commands(rank):
         assert (done, sorted([after, *others])) == (None, [*range(2, 9)])
 
 
-def test_a_push_joins_no_group_ahead_of_a_write_that_fails():
+def test_push_is_not_grouped_ahead_of_failing_write():
     @story
     async def _(world, nodes):
         too_many = "SADD", "other", *map(str, range(10_001))
@@ -202,7 +202,7 @@ def test_a_push_joins_no_group_ahead_of_a_write_that_fails():
         assert [*map(type, replies)] == [int, Error, Error]
 
 
-def test_increments_beside_a_flush_count_once():
+def test_increments_concurrent_with_flush_count_once():
     @story
     async def _(world, _nodes):
         async def client(at):
@@ -217,7 +217,7 @@ def test_increments_beside_a_flush_count_once():
             assert {*(await redis(world, "n1", "HVALS k"))[0]} == {"1"}
 
 
-def test_pipelines_at_both_ends_of_a_large_list_answer_as_a_deque():
+def test_pipelined_pushes_and_pops_match_deque_model():
     @story
     async def _(world, nodes):
         rng, model = random.Random(0), deque()
@@ -236,7 +236,7 @@ def test_pipelines_at_both_ends_of_a_large_list_answer_as_a_deque():
 
 @pytest.mark.parametrize("asked", [{"w": 3}, {"dw": 3}], ids=str)
 @pytest.mark.parametrize("place", [0, 1])
-def test_a_member_keeps_its_own_quorum(asked, place):
+def test_grouped_request_keeps_its_own_quorum(asked, place):
     @story
     async def _(world, nodes):
         def increments(api):

@@ -57,7 +57,7 @@ async def another_database_is_loosened(world):
 @pytest.mark.parametrize(
     "event", [a_node_joins, weights_change, n_val_changes, another_database_is_loosened]
 )
-def test_busy_keys_count_exactly_and_no_outcome_is_unknown_while(event, seed):
+def test_counters_stay_exact_without_unknown_outcomes_during_handover(event, seed):
     errors, numbers = [], {key: [] for key in KEYS}
 
     async def happen(world):

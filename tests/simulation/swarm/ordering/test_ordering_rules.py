@@ -92,17 +92,17 @@ def rules_broken_by(history, error_s=0.1):
 
 
 @pytest.mark.parametrize("name", RIGHT)
-def test_a_history_with_an_order_breaks_no_rule(name):
+def test_linearizable_history_passes(name):
     assert rules_broken_by(RIGHT[name]) == []
 
 
 @pytest.mark.parametrize("name", NOT_LINEARIZABLE)
-def test_a_history_without_one_is_convicted(name):
+def test_non_linearizable_history_is_rejected(name):
     assert rules_broken_by(NOT_LINEARIZABLE[name]) == ["linearizable"]
 
 
 @pytest.mark.parametrize("shown", [None, 1, 4], ids=["missing", "replaced", "not yet sent"])
-def test_a_plain_get_must_show_what_was_acknowledged(shown):
+def test_plain_get_must_return_acknowledged_value(shown):
     history = [SET, done("set", 1, "OK", 2), done("get", 2, shown), done("set", 3, "OK", 4)]
     assert rules_broken_by(history) == ["fresh"]
 
@@ -110,18 +110,18 @@ def test_a_plain_get_must_show_what_was_acknowledged(shown):
 @pytest.mark.parametrize(
     ("short_s", "left", "is_right"), [(1, None, True), (3, None, False), (1, (2,), False)]
 )
-def test_an_eviction_takes_the_whole_key_and_only_once_space_is_short(short_s, left, is_right):
+def test_eviction_must_remove_whole_key_and_only_when_space_is_low(short_s, left, is_right):
     history = [done("rpush", 0, 2, (1, 2)), done("lread", 2, left)]
     assert any(broken_in_order(history, None, 0.1, short_s)) != is_right
 
 
-def test_with_wrong_clocks_a_value_expires_at_any_time_but_only_once():
+def test_value_may_expire_early_but_not_reappear_with_clock_skew():
     history = [LEASE, done("read", 1, None)]
     assert rules_broken_by(history, math.inf) == []
     assert rules_broken_by([*history, done("read", 2, 1)], math.inf) == ["linearizable"]
 
 
 @pytest.mark.parametrize(("last", "rules"), [(5, []), (7, []), (3, ["lost"]), (13, ["definite"])])
-def test_in_merging_only_a_concurrent_or_later_set_replaces_a_write(last, rules):
+def test_only_concurrent_or_later_set_replaces_write_in_merging_mode(last, rules):
     history = [SET, done("incr", 0, 2, 2), done("incr", 1, 4, 4), refused("incr", 2, 8)]
     assert [rule for rule, _ in broken_in_merging(history, last)] == rules

@@ -37,7 +37,7 @@ SEEDS_MAX = 20
 
 
 @pytest.mark.parametrize("name", WORLDS)
-def test_commands_are_linearizable_beside(name):
+def test_commands_are_linearizable_under_faults(name):
     result = follow(0, WORLDS[name])
     assert not result.violations, "\n".join([result.trace, *map(str, result.violations)])
     assert result.seen[name]
@@ -45,7 +45,7 @@ def test_commands_are_linearizable_beside(name):
 
 
 @pytest.mark.parametrize("rule", BROKEN_BY_MERGING)
-def test_a_rule_that_ordering_keeps_is_broken_if_updates_merge(rule):
+def test_ordering_invariant_is_violated_if_updates_merge(rule):
     plan = replace(BROKEN_BY_MERGING[rule], databases=[PLAIN_READS])
     for seed in range(SEEDS_MAX):
         assert not follow(seed, plan).violations
@@ -56,7 +56,7 @@ def test_a_rule_that_ordering_keeps_is_broken_if_updates_merge(rule):
 
 
 @pytest.mark.parametrize("bug", [group_is_repeated, pipeline_runs_backwards])
-def test_a_wrong_rule_for_groups_is_caught(bug):
+def test_planted_group_bug_is_detected(bug):
     plan = replace(GROUPED, mixes=["incr"])
     for seed in range(SEEDS_MAX):
         with bug():
@@ -68,7 +68,7 @@ def test_a_wrong_rule_for_groups_is_caught(bug):
 
 
 @pytest.mark.usefixtures("without_hedging")
-def test_a_set_that_a_jump_of_most_clocks_overtakes_is_told_the_cause():
+def test_set_error_mentions_clock_jump():
     seed = 1798451619009
     result = follow(seed, draw(seed), keep_all=True)
     assert "outcome unknown: the write was held up for seconds, or clocks have" in result.trace
@@ -77,7 +77,7 @@ def test_a_set_that_a_jump_of_most_clocks_overtakes_is_told_the_cause():
 
 @pytest.mark.thorough
 @pytest.mark.timeout(1200)
-def test_the_rules_hold_for_fresh_seeds():
+def test_invariants_hold_for_fresh_seeds():
     campaign = Campaign(first_seed=SEARCH.seed, only=ORDER)
     campaign.run(120.0, trace=True)
     assert not campaign.failures, "\n\n".join(campaign.failures)

@@ -63,26 +63,26 @@ CAUGHT_BY = [
 
 
 @pytest.mark.parametrize(("bug", "schedule"), CAUGHT_BY, ids=[bug.__name__ for bug, _ in CAUGHT_BY])
-def test_a_wrong_rule_breaks_a_schedule_that_the_right_one_survives(bug, schedule):
+def test_schedule_fails_only_with_planted_bug(bug, schedule):
     assert not [*map(str, play(schedule))]
     with bug():
         assert {one.rule for one in play(schedule)} & {"linearizable", "expected"}
 
 
-def test_a_write_that_has_lost_stays_hidden_after_its_database_is_loosened():
+def test_losing_write_stays_hidden_after_switch_to_sloppy_quorums():
     lost = "a nx b -, b nx c c, b del c c"
     assert not [*map(str, play(f"{lost}, loosen, b nx c c, tighten, spread, a read b b, expect 4"))]
 
 
-def test_a_wiped_replica_acknowledges_nothing_until_it_has_the_promises_of_all_others():
+def test_wiped_replica_does_not_acknowledge_until_promises_are_recovered():
     assert not [*map(str, play("a incr b b?, c incr b b, withhold c, wipe b"))]
 
 
-def test_a_failed_set_that_a_new_replica_lacks_is_written_again_before_it_is_shown():
+def test_failed_set_missing_on_new_replica_is_rewritten_before_read():
     assert not [*map(str, play("withhold abc, leave c, a set cd c, a read cd cd, stored d"))]
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_drawn_schedules_are_linearizable(seed):
+def test_random_schedules_are_linearizable(seed):
     schedules = [draw_schedule(f"{seed}/{number}") for number in range(sized(40, thorough=400))]
     assert not [*map(str, play(*schedules, seed=seed))]

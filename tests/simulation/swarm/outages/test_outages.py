@@ -62,7 +62,7 @@ FIRST_SEEDS = {never_frees_space: 3, datatype_bugs.overlap_is_one_life: 1}
 """Where the search starts for the bugs that seed 0 does not reveal."""
 
 
-def test_seeds_draw_every_kind_of_world():
+def test_seeds_cover_every_scenario_kind():
     plans = [draw(seed, regions=True) for seed in range(200)]
     assert {name for plan in plans for name in plan.applications} == set(APPLICATIONS)
     assert len({plan.eviction for plan in plans if plan.disk_bytes}) == 3
@@ -71,7 +71,7 @@ def test_seeds_draw_every_kind_of_world():
 
 
 @pytest.mark.slow
-def test_the_promises_hold_in_every_kind_of_outage():
+def test_invariants_hold_in_every_outage_kind():
     seen = Counter()
     for seed, regions in [(seed, False) for seed in OF_CLUSTER] + [(n, True) for n in OF_REGIONS]:
         result = runner.run(seed, regions=regions)
@@ -82,7 +82,7 @@ def test_the_promises_hold_in_every_kind_of_outage():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", FOUND_BY, ids=lambda bug: bug.__name__)
-def test_a_planted_bug_breaks_the_rule_that_is_there_for_it(bug):
+def test_planted_bug_violates_expected_invariant(bug):
     rule, plan = FOUND_BY[bug]
     first_seed = FIRST_SEEDS.get(bug, 0)
     for seed in range(first_seed, first_seed + SEEDS_MAX):
