@@ -30,7 +30,7 @@ async def values(cluster: LocalCluster) -> set[bytes | None]:
     return {None if one.value is None else one.value.body for one in found}
 
 
-async def test_a_cluster_starts_on_the_backup_of_one_at_work(tmp_path: Path) -> None:
+async def test_cluster_starts_from_online_backup(tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     base_port = free_base_port(3)
     async with LocalCluster(tmp_path / "data", nodes=3, base_port=base_port) as cluster:
@@ -48,7 +48,7 @@ async def test_a_cluster_starts_on_the_backup_of_one_at_work(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("options", [[], ["--compact"]])
-async def test_a_store_that_was_cut_off_is_not_copied(tmp_path: Path, options: list[str]) -> None:
+async def test_backup_rejects_truncated_store(tmp_path: Path, options: list[str]) -> None:
     async with LocalCluster(tmp_path / "data", nodes=1, base_port=free_base_port(1)) as cluster:
         await written(cluster, make_incompressible_text(10_000).encode())
     data = tmp_path / "data" / "n1" / "data" / "engine" / "data.mdb"
@@ -67,7 +67,7 @@ def needs_namespaces(*options):
 
 
 @pytest.mark.linux
-async def test_from_a_read_only_mount_only_a_stopped_node_is_copied(tmp_path):
+async def test_backup_from_read_only_mount_requires_stopped_node(tmp_path):
     needs_namespaces("-m")
     data, copy, base_port = tmp_path / "data", tmp_path / "copy", free_base_port(1)
     read_only = ("unshare", "-m", "sh", "-c", f'mount -o bind,ro {data} {data} && exec "$@"', "-")
@@ -83,7 +83,7 @@ async def test_from_a_read_only_mount_only_a_stopped_node_is_copied(tmp_path):
 
 
 @pytest.mark.linux
-async def test_a_backup_from_another_container_may_have_the_process_id_of_the_node(tmp_path):
+async def test_backup_works_from_other_container_with_same_pid(tmp_path):
     container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
     needs_namespaces(*container[1:])
     port, settings = free_base_port(1), tmp_path / "node.toml"

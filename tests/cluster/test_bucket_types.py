@@ -20,7 +20,7 @@ async def said(node: str, *arguments: str, status: int = 0) -> str:
         return asked.said + await asked.errors()
 
 
-async def test_a_type_goes_from_its_creation_to_use_and_waits_for_nodes_that_are_down(
+async def test_bucket_type_lifecycle_waits_for_down_nodes(
     cluster: LocalCluster,
 ) -> None:
     n1, n2, n3 = cluster.urls

@@ -30,7 +30,7 @@ async def values(cluster: LocalCluster) -> set[bytes | None]:
     return {None if one.value is None else one.value.body for one in found}
 
 
-async def test_a_copy_starts_beside_its_original_once_it_is_detached(tmp_path: Path) -> None:
+async def test_detached_copy_runs_alongside_original(tmp_path: Path) -> None:
     live, copy = tmp_path / "live", tmp_path / "copy"
     base_port = free_base_port(3)
     async with LocalCluster(live, nodes=3, base_port=base_port) as cluster:
@@ -54,7 +54,7 @@ async def test_a_copy_starts_beside_its_original_once_it_is_detached(tmp_path: P
             assert await values(other) == {b"copy"}
 
 
-async def test_a_directory_in_use_is_not_detached(tmp_path: Path) -> None:
+async def test_detach_rejects_directory_in_use(tmp_path: Path) -> None:
     async with (
         LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1)),
         dynamo("detach", "--data-dir", tmp_path) as detach,
@@ -65,7 +65,7 @@ async def test_a_directory_in_use_is_not_detached(tmp_path: Path) -> None:
         assert lineage.read().directory == before
 
 
-async def test_a_backup_starts_beside_the_cluster_that_it_was_made_of(tmp_path: Path) -> None:
+async def test_backup_runs_alongside_original_cluster(tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     async with LocalCluster(tmp_path / "live", nodes=3, base_port=free_base_port(3)) as cluster:
         await write(cluster, b"live")

@@ -16,7 +16,7 @@ RECIPE = Path(__file__).parents[2] / "docs/recipes/copy_bucket.py"
 pytestmark = pytest.mark.cluster
 
 
-async def test_the_keys_from_the_first_moment_of_the_split_on_are_copied(tmp_path):
+async def test_recipe_copies_keys_written_since_partition_began(tmp_path):
     ports = free_base_port(1), free_base_port(1)
     urls = [f"http://127.0.0.1:{port}" for port in ports]
     async with (

@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 LARGE = make_incompressible_text(100_000).encode()
 
 
-async def test_a_node_whose_store_was_cut_off_does_not_start_and_says_which(tmp_path: Path) -> None:
+async def test_startup_fails_and_names_truncated_store(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1))
     async with cluster, Client(cluster.urls) as client:
         await client.bucket("b").put("k", LARGE, content_type="text/plain")
@@ -41,7 +41,7 @@ async def test_a_node_whose_store_was_cut_off_does_not_start_and_says_which(tmp_
         await LocalCluster(tmp_path, base_port=free_base_port(1)).start()
 
 
-async def test_a_node_that_cannot_read_its_store_any_more_ends_and_says_which(
+async def test_node_exits_and_names_store_that_becomes_unreadable(
     tmp_path: Path,
 ) -> None:
     cluster = LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1))
@@ -110,7 +110,7 @@ async def small_disk(
         await holder.communicate()
 
 
-async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_space(tmp_path: Path) -> None:
+async def test_node_starts_on_full_disk_and_recovers_when_space_is_freed(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     value = LARGE[:50_000]
     async with small_disk(tmp_path) as disk, Client([f"http://127.0.0.1:{base_port}"]) as client:
@@ -136,7 +136,7 @@ async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_space(tmp_path
             assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_a_disk_that_others_fill_takes_what_the_log_has_acknowledged(tmp_path: Path) -> None:
+async def test_logged_writes_are_checkpointed_on_externally_filled_disk(tmp_path: Path) -> None:
     async with small_disk(tmp_path, "-t tmpfs -o size=32m none") as disk:
         engine = LmdbEngine(disk.path, log_limits=LogLimits(2**21, 1000, rest_s=3600))
         assert await committed(engine, PutRow(Table.OBJECTS, b"logged", bytes(1_900_000))) is None
@@ -151,7 +151,7 @@ async def test_a_disk_that_others_fill_takes_what_the_log_has_acknowledged(tmp_p
         await engine.close()
 
 
-async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_next(
+async def test_failed_first_start_on_full_disk_does_not_block_next_start(
     tmp_path: Path,
 ) -> None:
     options = ("--nodes", 1, "--base-port", free_base_port(1), "--data-dir", tmp_path / "data")
@@ -169,7 +169,7 @@ async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_nex
             assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_on_a_disk_that_others_have_filled_votes_are_stored_and_data_is_not(tmp_path):
+async def test_externally_filled_disk_stores_votes_but_not_data(tmp_path):
     async with small_disk(tmp_path) as disk:
         engine = LmdbEngine(disk.path)
         reserve.write_reserve_file(disk.path, partitions=256)
@@ -183,7 +183,7 @@ async def test_on_a_disk_that_others_have_filled_votes_are_stored_and_data_is_no
         await engine.close()
 
 
-async def test_a_node_on_a_full_btrfs_serves_reads_and_starts_again(tmp_path):
+async def test_node_on_full_btrfs_serves_reads_and_restarts(tmp_path):
     if not shutil.which("mkfs.btrfs"):
         pytest.fail("needs mkfs.btrfs, of btrfs-progs")
     image, place, base_port = tmp_path / "image", tmp_path / "disk", free_base_port(1)

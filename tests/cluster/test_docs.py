@@ -171,7 +171,7 @@ def _types_verbs(trials: list[Trial]) -> bool:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("trials", _readings().values(), ids=_readings())
-async def test_commands_print_what_the_pages_show(trials: list[Trial], tmp_path: Path) -> None:
+async def test_command_output_matches_docs(trials: list[Trial], tmp_path: Path) -> None:
     await _check_on_one_cluster(trials, tmp_path)
 
 
@@ -207,7 +207,7 @@ async def _check_on_one_cluster(trials: list[Trial], tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_every_block_to_try_is_found_and_says_what_it_prints(page: Path) -> None:
+def test_every_runnable_block_is_parsed_and_has_expected_output(page: Path) -> None:
     trials = _trials(page)
     assert len(trials) == len(re.findall(r"^<!-- try\b(?! in the lab)", page.read_text(), re.M))
     assert [trial.commands for trial in trials if trial.shown is None] == []
@@ -216,7 +216,7 @@ def test_every_block_to_try_is_found_and_says_what_it_prints(page: Path) -> None
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_every_block_of_shell_is_tried_or_says_why_not(page: Path) -> None:
+def test_every_shell_block_is_run_or_has_skip_reason(page: Path) -> None:
     marks = re.findall(r"^(.*)\n```(?:sh|console)$", page.read_text(), re.M)
     known = ("<!-- try", "<!-- not run: ", "<!-- test command")
     assert [mark for mark in marks if not mark.startswith(known)] == []
@@ -227,16 +227,16 @@ def test_tour_runs_directly_after_readme_on_the_same_cluster() -> None:
     assert _readings()[README.name][: len(expected)] == expected
 
 
-def test_the_index_has_every_page() -> None:
+def test_index_lists_every_page() -> None:
     assert set(PAGES) - {README, INDEX} - set(_indexed()) == set()
 
 
-def test_the_readme_and_several_pages_have_blocks_to_try() -> None:
+def test_readme_and_several_pages_have_runnable_blocks() -> None:
     assert _trials(README)
     assert len([page for page in PAGES if _trials(page)]) > 4
 
 
-def test_what_is_printed_otherwise_than_shown_is_told_apart() -> None:
+def test_output_matcher_detects_mismatches() -> None:
     trial = Trial("", "HTTP/1.1 200 OK\n...\nETag: ...\n...\nhello\n")
     printed = "HTTP/1.1 200 OK\r\nDate: now\r\nETag: x\r\n\r\nhello"
     assert trial.is_shown_by(printed)
@@ -248,7 +248,7 @@ def test_what_is_printed_otherwise_than_shown_is_told_apart() -> None:
     assert not parts.is_shown_by("a\nbread\nb\nmilky\n")
 
 
-async def test_directions_copy_the_last_match_and_allow_only_their_status(tmp_path: Path) -> None:
+async def test_directives_copy_last_match_and_allow_only_given_status(tmp_path: Path) -> None:
     directions = "<!-- copy ID from id (\\d) -->\n<!-- goes on after status 3 -->\n"
 
     async def run(commands: str) -> str:
@@ -265,7 +265,7 @@ async def test_directions_copy_the_last_match_and_allow_only_their_status(tmp_pa
     [*PAGES, *DESIGN, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "SECURITY.md"],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
-def test_links_between_pages_lead_somewhere(page: Path) -> None:
+def test_internal_links_resolve(page: Path) -> None:
     for target, anchor in re.findall(
         r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)", page.read_text()
     ):
@@ -281,13 +281,13 @@ def _anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_the_files_that_the_architecture_names_exist() -> None:
+def test_files_named_in_design_docs_exist() -> None:
     named = re.findall(r"`([\w./-]+\.py)`", "".join(page.read_text() for page in DESIGN))
     roots = [ROOT, ROOT / "dynamo", ROOT / "chaos"]
     assert [name for name in named if not any((root / name).exists() for root in roots)] == []
 
 
-def test_readme_states_one_command_that_starts_a_cluster_and_one_that_tests() -> None:
+def test_readme_has_one_start_command_and_one_test_command() -> None:
     (tests,) = re.findall(
         r"^<!-- test command -->\n```sh\n(.*?)^```\n", README.read_text(), re.M | re.S
     )

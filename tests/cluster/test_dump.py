@@ -37,7 +37,7 @@ async def run(cluster, *words, killed_when=None):
         return out.decode()
 
 
-async def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(tmp_path):
+async def test_dump_under_load_and_rebalance_restores_into_smaller_cluster(tmp_path):
     file, partial = tmp_path / "a.dump", tmp_path / "a.dump.partial"
     witnesses = Witnesses("load", keys=WITNESSED)
 
@@ -87,7 +87,7 @@ async def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(tmp_p
     assert all(one.values for one in load)
 
 
-async def test_a_large_collection_outlasts_compaction_a_wipe_a_backup_and_a_restore(tmp_path):
+async def test_large_collection_survives_compaction_wipe_backup_and_restore(tmp_path):
     file, players = tmp_path / "a.dump", [b"%d" % at + b"." * 100 for at in range(10_000)]
 
     async def ask(cluster, *words):

@@ -76,7 +76,7 @@ async def _wait_until_hints_are_delivered(url: str) -> None:
     await eventually(delivered, within_s=30, what=f"{url} has delivered its hints")
 
 
-async def test_every_acknowledged_write_survives_a_kill_of_all_nodes(five: LocalCluster) -> None:
+async def test_acknowledged_writes_survive_killing_all_nodes(five: LocalCluster) -> None:
     stop = asyncio.Event()
     async with Client(five.urls) as client:
         async with asyncio.TaskGroup() as group:
@@ -97,7 +97,7 @@ async def test_every_acknowledged_write_survives_a_kill_of_all_nodes(five: Local
         await _assert_readable(client, acknowledged)
 
 
-async def test_killed_node_costs_no_acknowledged_write_and_is_whole_again_after_reads(
+async def test_killed_node_loses_no_writes_and_is_repaired_by_reads(
     five: LocalCluster,
 ) -> None:
     stop = asyncio.Event()

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cluster
 SAMPLE = Path(__file__).with_name("format-2.tar.xz")
 
 
-async def test_a_cluster_goes_on_from_data_of_format_2(tmp_path: Path) -> None:
+async def test_cluster_starts_from_format_2_data(tmp_path: Path) -> None:
     unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
     for _ in range(2):  # the second time it is of today's format

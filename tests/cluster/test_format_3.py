@@ -28,7 +28,7 @@ VALUES = {
 }
 
 
-async def test_hints_of_format_3_are_delivered(tmp_path):
+async def test_format_3_hints_are_delivered(tmp_path):
     unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
     async with ForkedCluster(data, base_port=free_base_port(3)) as cluster:

@@ -72,7 +72,7 @@ async def is_equal(client):
     return (await client.divergence(keys_max=0))["equal"]
 
 
-async def test_data_of_format_4_is_all_there_and_stays_where_it_is(tmp_path):
+async def test_format_4_data_is_preserved_and_not_moved(tmp_path):
     unpack(SAMPLE, tmp_path)
     primaries = json.loads((tmp_path / "primaries.json").read_bytes())
     data = tmp_path / "data"

@@ -22,7 +22,7 @@ SAMPLE = Path(__file__).with_name("format-5.tar.xz")
 VALUES = {**{f"k{number}": b"v%d" % number for number in range(120)}, "k7": None}
 
 
-async def test_a_move_of_format_5_ends_with_all_data(tmp_path):
+async def test_format_5_rebalance_completes_without_data_loss(tmp_path):
     unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
     async with ForkedCluster(data, base_port=free_base_port(4)) as cluster:

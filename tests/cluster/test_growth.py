@@ -92,7 +92,7 @@ class Operator:
         )
 
 
-async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tmp_path):
+async def test_reads_stay_correct_during_membership_changes_and_crashes(tmp_path):
     witnesses = Witnesses("b", keys=KEYS)
     async with (
         ForkedCluster(

@@ -201,7 +201,7 @@ async def try_routes(key):
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("member_bytes", MEMBER_BYTES)
 @pytest.mark.parametrize("kind", GREEDY)
-async def test_no_request_ends_or_stalls_the_node(key):
+async def test_redis_collection_requests_stay_within_memory_and_stall_limits(key):
     await key.fill()
     await try_routes(key)
     for line in lines_of(REPEATED[key.kind]):
@@ -219,7 +219,7 @@ async def test_no_request_ends_or_stalls_the_node(key):
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("kind", "member_bytes"), [("set", MEMBER_BYTES[0])])
-async def test_nor_does_a_request_on_a_set_of_http_clients(key):
+async def test_http_set_requests_stay_within_memory_and_stall_limits(key):
     async with key.node.client(60) as client:
         await client.create_bucket_type("sets", {"datatype": "set", "sloppy_quorum": False})
         await client.activate_bucket_type("sets")

@@ -84,7 +84,7 @@ async def node(tmp_path: Path) -> AsyncIterator[NodeProcess]:
         yield only
 
 
-async def test_every_acknowledged_write_survives_every_kill(node: NodeProcess) -> None:
+async def test_acknowledged_writes_survive_repeated_kills(node: NodeProcess) -> None:
     rng = random.Random("kills")
     writers = [Writer(f"w{number}", random.Random(number)) for number in range(WRITERS)]
     async with Client([node.url]) as client:

@@ -124,7 +124,7 @@ def settings_of_another(first: NodeProcess, base_port: int, directory: Path) -> 
     return path
 
 
-async def test_many_keys_are_listed_whole_while_nodes_join_die_and_return(
+async def test_large_listing_is_complete_while_nodes_join_crash_and_restart(
     tmp_path: Path,
 ) -> None:
     base_port = free_base_port(4)

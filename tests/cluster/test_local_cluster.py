@@ -57,7 +57,7 @@ async def test_all_nodes_serve_and_know_each_other(cluster: LocalCluster) -> Non
         ]
 
 
-async def test_what_one_node_stores_every_node_reads(cluster: LocalCluster) -> None:
+async def test_write_through_one_node_is_readable_through_all(cluster: LocalCluster) -> None:
     first, *others = cluster.urls
     async with Client([first]) as client:
         await client.bucket("b").put("k", b"hello", content_type="text/plain", w="all")
@@ -68,7 +68,7 @@ async def test_what_one_node_stores_every_node_reads(cluster: LocalCluster) -> N
         assert found.value.body == b"hello"
 
 
-async def test_requests_are_timed_by_less_than_a_millisecond(cluster: LocalCluster) -> None:
+async def test_request_timing_has_sub_millisecond_resolution(cluster: LocalCluster) -> None:
     url = cluster.urls[0]
     path = "/buckets/b/keys/k?trace=true"
     receipts = [decode_receipt(await _receipt_of(url, path)) for _ in range(20)]
@@ -82,7 +82,7 @@ async def _receipt_of(url: str, path: str) -> str:
     return (await ask(url, "GET", path)).headers["x-dynamo-replicas"]
 
 
-async def test_a_killed_node_is_suspected_and_after_a_restart_trusted(
+async def test_killed_node_is_suspected_until_restarted(
     cluster: LocalCluster,
 ) -> None:
     node = cluster.nodes[N2]
@@ -102,14 +102,14 @@ async def test_a_killed_node_is_suspected_and_after_a_restart_trusted(
     await eventually(trusted, within_s=10, what="n1 trusts n2 again")
 
 
-async def test_a_node_that_dies_by_itself_has_died(cluster: LocalCluster) -> None:
+async def test_unexpected_exit_sets_state_to_died(cluster: LocalCluster) -> None:
     node = cluster.nodes[N3]
     os.kill(node.pid or 0, signal.SIGKILL)
     await eventually(lambda: node.state is ProcessState.DIED, within_s=10, what="n3 has died")
     assert (node.pid, node.exit_status) == (None, -9)
 
 
-async def test_a_paused_node_is_silent_until_it_is_resumed(cluster: LocalCluster) -> None:
+async def test_paused_node_is_unresponsive_until_resumed(cluster: LocalCluster) -> None:
     node = cluster.nodes[N1]
     node.pause()
     states = [node.state]
@@ -119,7 +119,7 @@ async def test_a_paused_node_is_silent_until_it_is_resumed(cluster: LocalCluster
     await eventually(lambda: answers(node.url), within_s=10, what="n1 answers")
 
 
-async def test_nothing_runs_after_the_end_not_even_a_paused_node(tmp_path: Path) -> None:
+async def test_exit_stops_all_nodes_including_paused_ones(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, nodes=2, base_port=free_base_port(2))
     async with cluster:
         pids = [node.pid for node in cluster.nodes.values()]
@@ -146,7 +146,7 @@ asyncio.run(main())
 
 
 @pytest.mark.linux
-async def test_a_paused_node_does_not_outlive_a_parent_that_is_killed(tmp_path: Path) -> None:
+async def test_paused_node_exits_when_parent_is_killed(tmp_path: Path) -> None:
     parent = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", PAUSES_AND_DIES, str(tmp_path), str(free_base_port(1))),
         stdout=asyncio.subprocess.PIPE,
@@ -160,7 +160,7 @@ async def test_a_paused_node_does_not_outlive_a_parent_that_is_killed(tmp_path: 
             os.kill(pid, signal.SIGKILL)
 
 
-async def test_data_survives_the_death_of_all_nodes(tmp_path: Path) -> None:
+async def test_data_survives_killing_all_nodes(tmp_path: Path) -> None:
     base_port = free_base_port(3)
     async with LocalCluster(tmp_path, nodes=3, base_port=base_port) as cluster:
         async with Client(cluster.urls) as client:
@@ -174,7 +174,7 @@ async def test_data_survives_the_death_of_all_nodes(tmp_path: Path) -> None:
             assert found.value.body == b"kept"
 
 
-async def test_nodes_may_move_to_other_ports_between_runs(tmp_path: Path) -> None:
+async def test_nodes_can_change_ports_between_runs(tmp_path: Path) -> None:
     async with (
         LocalCluster(tmp_path, nodes=2, base_port=free_base_port(2)) as cluster,
         Client(cluster.urls) as client,
@@ -202,7 +202,7 @@ async def test_shared_settings_reach_every_node(tmp_path: Path) -> None:
             assert node.config.log_format == "json"
 
 
-async def test_settings_may_be_adjusted_node_by_node(tmp_path: Path) -> None:
+async def test_settings_can_be_adjusted_per_node(tmp_path: Path) -> None:
     """Peers dial n1 through an address of the test's choosing, and nowhere else."""
     base_port = free_base_port(3)
     detour = Address("127.0.0.1", base_port + 2)
@@ -229,7 +229,7 @@ async def test_settings_may_be_adjusted_node_by_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("offset", [1, 1001])
-async def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, offset: int) -> None:
+async def test_start_fails_and_names_port_in_use(tmp_path: Path, offset: int) -> None:
     base_port = free_base_port(2)
     with socket.create_server(("127.0.0.1", base_port + offset)):
         cluster = LocalCluster(tmp_path, nodes=2, base_port=base_port)
@@ -243,7 +243,7 @@ async def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, offs
     assert [node.pid for node in cluster.nodes.values()] == []
 
 
-async def test_a_node_that_does_not_start_says_why_and_takes_the_others_with_it(
+async def test_failed_node_start_reports_cause_and_stops_other_nodes(
     tmp_path: Path,
 ) -> None:
     base_port = free_base_port(2)
@@ -260,13 +260,13 @@ async def test_a_node_that_does_not_start_says_why_and_takes_the_others_with_it(
     assert foreign.exists()
 
 
-async def test_nodes_take_no_settings_from_the_environment(tmp_path: Path, monkeypatch) -> None:
+async def test_nodes_ignore_settings_in_environment(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("DYNAMO_NODE_ID", "other")
     async with LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1)) as cluster:
         assert "node n1 serves" in cluster.nodes[N1].log_path.read_text()
 
 
-async def test_the_log_of_the_run_before_is_kept(tmp_path: Path) -> None:
+async def test_previous_log_is_kept(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     for _ in range(2):
         async with LocalCluster(tmp_path, nodes=1, base_port=base_port) as cluster:
@@ -276,7 +276,7 @@ async def test_the_log_of_the_run_before_is_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-async def test_few_nodes_hold_as_many_replicas_as_they_are(tmp_path: Path, nodes: int) -> None:
+async def test_default_n_val_is_capped_at_cluster_size(tmp_path: Path, nodes: int) -> None:
     shared = Settings(
         cluster=ClusterConfig(bucket_types={"some": {}, "five": {"n_val": 5}}),
         node=NodeConfig(node_id=N1, data_dir=Path("data")),
@@ -301,7 +301,7 @@ async def test_few_nodes_hold_as_many_replicas_as_they_are(tmp_path: Path, nodes
             assert found.value.body == b"hello"
 
 
-async def test_shared_settings_are_remembered_until_others_are_given(tmp_path: Path) -> None:
+async def test_shared_settings_persist_until_replaced(tmp_path: Path) -> None:
     base_port = free_base_port(1)
 
     def shared(**n_vals: int) -> Settings:
@@ -330,7 +330,7 @@ async def lone(tmp_path: Path) -> AsyncIterator[LocalCluster]:
         yield made
 
 
-async def test_a_wiped_node_starts_with_nothing_and_keeps_its_name(lone: LocalCluster) -> None:
+async def test_wiped_node_starts_empty_with_same_id(lone: LocalCluster) -> None:
     node = lone.nodes[N1]
     async with Client(lone.urls) as client:
         await client.bucket("b").put("k", b"lost")
@@ -344,7 +344,7 @@ async def test_a_wiped_node_starts_with_nothing_and_keeps_its_name(lone: LocalCl
     assert node.log_path.read_text().startswith(log)
 
 
-async def test_other_settings_hold_from_the_next_start_on(lone: LocalCluster) -> None:
+async def test_reconfigure_takes_effect_on_next_start(lone: LocalCluster) -> None:
     """Here a clock that is an hour slow: values are dated by it, and nothing takes longer."""
     node = lone.nodes[N1]
 
@@ -363,7 +363,7 @@ async def test_other_settings_hold_from_the_next_start_on(lone: LocalCluster) ->
     assert load(node.settings_path).node.clock_offset_s == -3600
 
 
-async def test_a_paused_node_can_be_killed_and_started_again(lone: LocalCluster) -> None:
+async def test_paused_node_can_be_killed_and_restarted(lone: LocalCluster) -> None:
     node = lone.nodes[N1]
     node.pause()
     await node.kill()
@@ -373,7 +373,7 @@ async def test_a_paused_node_can_be_killed_and_started_again(lone: LocalCluster)
     assert await answers(node.url)
 
 
-async def test_another_program_may_run_in_place_of_a_node(tmp_path: Path) -> None:
+async def test_custom_command_replaces_node_program(tmp_path: Path) -> None:
     command = (sys.executable, "-c", "import sys; sys.exit(' '.join(sys.argv[1:]))", "odd")
     cluster = LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1), command=command)
     settings_path = tmp_path / "n1" / "node.toml"
@@ -383,7 +383,7 @@ async def test_another_program_may_run_in_place_of_a_node(tmp_path: Path) -> Non
     assert str(caught.value) == f"n1 did not start: {said}"
 
 
-async def test_a_removed_founder_does_not_keep_the_others_from_starting_and_growing(tmp_path):
+async def test_cluster_restarts_and_grows_after_founder_is_removed(tmp_path):
     base_port = free_base_port(4)
     async with (
         LocalCluster(tmp_path, nodes=3, base_port=base_port) as cluster,
@@ -401,7 +401,7 @@ async def test_a_removed_founder_does_not_keep_the_others_from_starting_and_grow
             assert (await client.bucket("b").local("k"))["held"]
 
 
-async def test_a_client_comes_to_ask_the_first_primary_of_each_key(cluster):
+async def test_client_learns_to_route_to_first_primary(cluster):
     receipts = []
     async with Client([url.replace("127.0.0.1", "localhost") for url in cluster.urls]) as client:
         bucket = client.bucket("b", on_receipt=receipts.append)

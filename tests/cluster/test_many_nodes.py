@@ -84,7 +84,7 @@ async def lose(cluster, client, victims):
 
 
 @pytest.mark.exclusive
-async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
+async def test_large_cluster_replaces_five_nodes_under_load(tmp_path, pytestconfig):
     nodes, began_s = pytestconfig.option.nodes, time.monotonic()
     assert nodes >= 2 * REPLACED, "--nodes is too small"
     is_crowded = nodes > NODES_PER_CORE_MAX * os.cpu_count()

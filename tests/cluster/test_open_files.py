@@ -13,7 +13,7 @@ from tests.support.processes import dynamo, eventually, free_base_port
 pytestmark = pytest.mark.cluster
 
 
-async def test_clients_leave_files_to_peers(tmp_path: Path) -> None:
+async def test_client_connections_leave_file_descriptors_for_peers(tmp_path: Path) -> None:
     port, other_port = free_base_port(1), free_base_port(1)
     for name, http_port in (("n1", port), ("n2", other_port)):
         (tmp_path / f"{name}.toml").write_text(

@@ -43,7 +43,7 @@ async def run(*arguments):
         return await command.ends(), command.said + await command.errors()
 
 
-async def test_even_a_paused_process_ends_with_a_supervisor_that_is_killed(tmp_path):
+async def test_paused_process_exits_when_supervisor_is_killed(tmp_path):
     port = free_base_port(1)
     async with serve(machine(tmp_path, "a", port), 1) as supervisor:
         await supervisor.says(serving(1))
@@ -53,7 +53,7 @@ async def test_even_a_paused_process_ends_with_a_supervisor_that_is_killed(tmp_p
 
 
 @pytest.mark.thorough
-async def test_a_process_that_dies_is_started_again(tmp_path):
+async def test_supervisor_restarts_dead_process(tmp_path):
     port = free_base_port(2)
     async with serve(machine(tmp_path, "a", port), 2) as supervisor:
         await supervisor.says(serving(2))
@@ -66,7 +66,7 @@ async def test_a_process_that_dies_is_started_again(tmp_path):
 
 
 @pytest.mark.thorough
-async def test_a_single_node_gets_more_processes_and_then_fewer(tmp_path):
+async def test_process_count_can_be_raised_and_lowered(tmp_path):
     port = free_base_port(3)
     path = machine(tmp_path, "a", port, "[cluster.bucket_defaults]\nn_val = 1\n")
     at = ("--node", f"http://127.0.0.1:{port}")
@@ -100,7 +100,7 @@ async def test_a_single_node_gets_more_processes_and_then_fewer(tmp_path):
 
 
 @pytest.mark.thorough
-async def test_every_key_is_read_and_written_when_one_of_three_machines_is_killed(tmp_path):
+async def test_keys_stay_available_when_one_of_three_machines_is_killed(tmp_path):
     base = free_base_port(12)
     ports = {name: base + 4 * number for number, name in enumerate("abc")}
     seeds = [f"{name}@127.0.0.1:{port + 1000}" for name, port in ports.items()]

@@ -13,7 +13,7 @@ from tests.support.processes import dynamo, free_base_port
 pytestmark = pytest.mark.cluster
 
 
-async def test_the_first_steps_of_two_secure_regions_work(tmp_path):
+async def test_commands_printed_for_two_secure_regions_work(tmp_path):
     base_port = free_base_port(2 * PORTS_APART)
     options = "--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path, "--secure"
     async with dynamo("up", "--regions", "eu,us", "--delay-ms", 40, *options) as up:

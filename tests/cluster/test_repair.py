@@ -134,7 +134,7 @@ async def held_hints(cluster: LocalCluster) -> dict[str, int]:
     return held
 
 
-async def test_all_keys_of_a_node_that_was_killed_arrive_by_hints_alone(tmp_path: Path) -> None:
+async def test_hints_alone_restore_killed_node(tmp_path: Path) -> None:
     async with five_nodes(tmp_path, hints_alone) as cluster:
         victim, *others = cluster.nodes.values()
         async with Writer([node.url for node in others]) as writer:
@@ -153,7 +153,7 @@ async def test_all_keys_of_a_node_that_was_killed_arrive_by_hints_alone(tmp_path
         await eventually(all_delivered, within_s=REPAIRED_S_MAX, what="no hint is left")
 
 
-async def test_hints_arrive_though_their_holder_is_killed_and_restarted_in_between(
+async def test_hints_are_delivered_after_holder_is_killed_and_restarted(
     tmp_path: Path,
 ) -> None:
     async with five_nodes(tmp_path, hints_alone) as cluster:
@@ -170,7 +170,7 @@ async def test_hints_arrive_though_their_holder_is_killed_and_restarted_in_betwe
         await holds_all(victim, its, within_s=REPAIRED_S_MAX)
 
 
-async def test_all_keys_of_a_node_that_lost_its_disk_arrive_by_anti_entropy_alone(
+async def test_anti_entropy_alone_restores_wiped_node(
     tmp_path: Path,
 ) -> None:
     async with five_nodes(tmp_path, anti_entropy_alone) as cluster:

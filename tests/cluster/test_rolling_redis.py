@@ -138,9 +138,7 @@ class Rivals:
     ],
     ids=lambda it: it.version,
 )
-async def test_redis_keys_are_written_throughout_an_upgrade_and_none_is_wrong(
-    release, tmp_path, tmp_path_factory
-):
+async def test_redis_keys_stay_correct_during_rolling_upgrade(release, tmp_path, tmp_path_factory):
     old = built(release, tmp_path_factory.mktemp("release"))
     base_port = free_base_port(9)
     nodes, ports = (

@@ -124,7 +124,7 @@ async def is_refused_at_level_2(region, *arguments):
     assert re.search(r"needs level 3.* at level 2.*`dynamo cluster upgrade[ `]", said), said
 
 
-async def test_clusters_of_the_last_release_become_regions_and_restart_in_turn(regions, tmp_path):
+async def test_upgraded_clusters_become_regions_and_survive_rolling_restart(regions, tmp_path):
     eu, us = regions
     old = built(RELEASES["0.2.0"], tmp_path)
     for region in regions:

@@ -42,7 +42,7 @@ def serial_of(node, ca_file):
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-async def test_the_commands_that_a_secure_trial_prints_work_and_show_no_password(tmp_path):
+async def test_secure_up_prints_working_commands_and_leaks_no_secrets(tmp_path):
     port, directory = free_base_port(2), tmp_path / "trial"
     options = ("--nodes", 2, "--base-port", port, "--data-dir", directory)
     async with dynamo("up", "--secure", *options) as up:
@@ -67,7 +67,7 @@ async def test_the_commands_that_a_secure_trial_prints_work_and_show_no_password
 
 
 @pytest.mark.linux
-async def test_a_large_answer_over_tls_reaches_a_slow_client_whole_and_leaves_no_buffer(tmp_path):
+async def test_large_tls_response_reaches_slow_client_without_leaking_buffers(tmp_path):
     value = os.urandom(8_000_000)  # more than the buffers of the system take
 
     def fetched(pause_s, more=""):
@@ -102,7 +102,7 @@ async def test_a_large_answer_over_tls_reaches_a_slow_client_whole_and_leaves_no
 
 
 @pytest.mark.thorough
-async def test_three_nodes_are_locked_and_renewed_under_load_and_no_request_fails(tmp_path):
+async def test_enabling_security_and_renewing_certs_fails_no_request(tmp_path):
     async def in_turn(**settings):
         for node in cluster.nodes.values():
             node.reconfigure(partial(replace, certs_dir=str(certs / node.node_id), **settings))

@@ -33,7 +33,9 @@ def settings(tmp_path: Path) -> tuple[Path, str]:
     "streams",
     ["<&-", ">&-", "2>&-", "<&- >&- 2>&-", pytest.param(">/dev/full", marks=pytest.mark.linux)],
 )
-async def test_a_node_serves_without_them(settings: tuple[Path, str], streams: str) -> None:
+async def test_node_serves_with_unusable_standard_streams(
+    settings: tuple[Path, str], streams: str
+) -> None:
     path, url = settings
     async with (
         dynamo("serve", "--config", path, through=redirected(streams)) as node,
@@ -53,7 +55,7 @@ async def serves(client: Client, node: Command) -> bool:
 
 
 @pytest.mark.parametrize("streams", ["<&-", "</dev/null", "</etc/hostname"])
-async def test_input_that_never_was_a_pipe_has_ended(
+async def test_stop_on_eof_treats_non_pipe_stdin_as_closed(
     settings: tuple[Path, str], streams: str
 ) -> None:
     command = ("serve", "--config", settings[0], "--stop-on-eof")
@@ -61,7 +63,7 @@ async def test_input_that_never_was_a_pipe_has_ended(
         assert await node.ends() == 0
 
 
-async def test_a_node_serves_and_stops_while_nobody_reads_its_output(settings, tmp_path):
+async def test_node_serves_and_stops_with_blocked_output_pipe(settings, tmp_path):
     path, url = settings
     os.mkfifo(tmp_path / "pipe")
     with open(os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), "wb", buffering=0) as pipe:  # noqa: ASYNC230
@@ -75,7 +77,7 @@ async def test_a_node_serves_and_stops_while_nobody_reads_its_output(settings, t
             assert await node.ends(signal.SIGTERM) == 0
 
 
-async def test_a_lone_node_warns_of_its_settings_and_answers_each_signal(settings):
+async def test_single_node_warns_about_settings_and_handles_signals(settings):
     path, url = settings
     path.write_text(f"{path.read_text()}replica_timeout_s = 20.0\n")
     ignored = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)

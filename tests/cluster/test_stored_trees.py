@@ -61,7 +61,7 @@ async def judge(node, copy, n):
         shutil.rmtree(copy)
 
 
-async def test_kills_and_power_cuts_during_checkpoints_leave_the_trees_of_a_rebuild(tmp_path):
+async def test_stored_trees_match_rebuild_after_crashes_during_checkpoints(tmp_path):
     rng, data, copies = random.Random(1), tmp_path / "data", tmp_path / "copies"
     command = command_with_sync_tracking(COMMAND, data / "n1" / "data", copies)
     async with LocalCluster(data, nodes=1, base_port=free_base_port(1), command=command) as cluster:
@@ -81,7 +81,7 @@ async def test_kills_and_power_cuts_during_checkpoints_leave_the_trees_of_a_rebu
             assert await judge(node, tmp_path / "copy", n=1) == []
 
 
-async def test_data_of_an_old_format_gets_stored_trees_with_the_upgrade(tmp_path):
+async def test_upgrade_stores_trees_for_old_format_data(tmp_path):
     unpack(Path(__file__).with_name("format-2.tar.xz"), tmp_path)
     port, copy = free_base_port(3), tmp_path / "copy"
     async with LocalCluster(tmp_path / "data", base_port=port, command=COMMAND) as cluster:

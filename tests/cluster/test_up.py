@@ -27,7 +27,7 @@ def pids_in(said: str) -> list[int]:
     return [int(pid) for pid in re.findall(r", process (\d+),", said)]
 
 
-async def test_what_up_says_to_try_works(tmp_path: Path) -> None:
+async def test_commands_suggested_by_up_work(tmp_path: Path) -> None:
     base_port = free_base_port(3)
     options = ("--nodes", 3, "--base-port", base_port, "--data-dir", tmp_path / "data")
     async with dynamo("up", *options) as up:
@@ -50,9 +50,7 @@ async def test_what_up_says_to_try_works(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-async def test_up_stops_everything_when_it_is_told_to(
-    tmp_path: Path, number: signal.Signals
-) -> None:
+async def test_up_stops_all_nodes_on_signal(tmp_path: Path, number: signal.Signals) -> None:
     base_port = free_base_port(2)
     async with dynamo("up", "--nodes", 2, "--base-port", base_port, "--data-dir", tmp_path) as up:
         await up.says(READY)
@@ -65,7 +63,7 @@ async def test_up_stops_everything_when_it_is_told_to(
     assert all(is_port_free(base_port + i) for i in (0, 1, 1000, 1001))
 
 
-async def test_a_signal_during_the_start_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_signal_during_startup_cleans_up(tmp_path: Path) -> None:
     options = ("--nodes", 2, "--base-port", free_base_port(2), "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await eventually(
@@ -77,7 +75,7 @@ async def test_a_signal_during_the_start_leaves_nothing_behind(tmp_path: Path) -
         assert await again.ends(signal.SIGTERM) == 0
 
 
-async def test_nodes_end_when_up_is_killed(tmp_path: Path) -> None:
+async def test_nodes_exit_when_up_is_killed(tmp_path: Path) -> None:
     options = ("--nodes", 2, "--base-port", free_base_port(2), "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
@@ -91,7 +89,7 @@ async def test_nodes_end_when_up_is_killed(tmp_path: Path) -> None:
         assert await again.ends(signal.SIGTERM) == 0
 
 
-async def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
+async def test_up_rejects_directory_in_use(tmp_path: Path) -> None:
     options = ("--nodes", 1, "--data-dir", tmp_path, "--base-port")
     async with dynamo("up", *options, free_base_port(1)) as up:
         await up.says(READY)
@@ -103,7 +101,7 @@ async def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
         assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_a_taken_port_is_refused(tmp_path: Path) -> None:
+async def test_up_rejects_port_in_use(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     with socket.create_server(("127.0.0.1", base_port)):
         async with dynamo("up", "--data-dir", tmp_path, "--base-port", base_port) as up:
@@ -114,7 +112,7 @@ async def test_a_taken_port_is_refused(tmp_path: Path) -> None:
             )
 
 
-async def test_the_death_of_a_node_is_told_with_the_command_that_starts_it_again(
+async def test_up_reports_dead_node_with_restart_command(
     tmp_path: Path,
 ) -> None:
     options = ("--nodes", 3, "--base-port", free_base_port(3), "--data-dir", tmp_path)
@@ -140,7 +138,7 @@ async def test_the_death_of_a_node_is_told_with_the_command_that_starts_it_again
             assert await node.ends(signal.SIGTERM) == 0
 
 
-async def test_up_ends_when_no_node_is_left(tmp_path: Path) -> None:
+async def test_up_exits_when_no_node_is_left(tmp_path: Path) -> None:
     options = ("--nodes", 2, "--base-port", free_base_port(2), "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
@@ -150,7 +148,7 @@ async def test_up_ends_when_no_node_is_left(tmp_path: Path) -> None:
         assert "no node is left\n" in up.said
 
 
-async def test_a_terminal_shows_a_table(tmp_path: Path) -> None:
+async def test_up_shows_status_table_on_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     base_port = free_base_port(2)
     process = await asyncio.create_subprocess_exec(
@@ -180,7 +178,7 @@ async def test_a_terminal_shows_a_table(tmp_path: Path) -> None:
     os.close(ours)
 
 
-async def test_one_node_serves_in_the_foreground(tmp_path: Path) -> None:
+async def test_serve_runs_one_node_in_foreground(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     settings = tmp_path / "node.toml"
     settings.write_text(
@@ -201,7 +199,7 @@ async def test_one_node_serves_in_the_foreground(tmp_path: Path) -> None:
     assert json.loads(lines[-1])["message"] == "stopped"
 
 
-async def test_serve_refuses_a_port_that_is_taken(tmp_path: Path) -> None:
+async def test_serve_rejects_port_in_use(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     settings = tmp_path / "node.toml"
     settings.write_text(
@@ -217,7 +215,7 @@ async def test_serve_refuses_a_port_that_is_taken(tmp_path: Path) -> None:
         assert said.count("\n") == 1
 
 
-async def test_a_key_is_written_read_located_and_deleted_from_the_command_line(
+async def test_cli_put_get_locate_and_delete(
     tmp_path: Path,
 ) -> None:
     base_port = free_base_port(2)
@@ -241,7 +239,7 @@ async def test_a_key_is_written_read_located_and_deleted_from_the_command_line(
         assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_one_node_does_what_its_banner_says(tmp_path: Path) -> None:
+async def test_single_node_up_prints_matching_banner_and_serves(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     options = ("--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
@@ -257,7 +255,7 @@ async def test_one_node_does_what_its_banner_says(tmp_path: Path) -> None:
 
 
 @pytest.mark.linux
-async def test_up_without_free_space_for_its_output_ends_in_one_sentence(tmp_path: Path) -> None:
+async def test_unwritable_stdout_gives_one_line_error(tmp_path: Path) -> None:
     options = ("--nodes", "1", "--base-port", str(free_base_port(1)), "--data-dir", str(tmp_path))
     for arguments in (("up", *options), ("--help",)):
         full = os.open("/dev/full", os.O_WRONLY)
@@ -273,7 +271,7 @@ async def test_up_without_free_space_for_its_output_ends_in_one_sentence(tmp_pat
         assert errors == b"Error: cannot write the output: No space left on device\n"
 
 
-async def test_up_grows_a_cluster_and_goes_on_without_the_node_that_left(tmp_path):
+async def test_up_grows_cluster_and_restarts_without_departed_node(tmp_path):
     base_port = free_base_port(2)
     options = ("--base-port", base_port, "--data-dir", tmp_path / "data")
     quick = tmp_path / "quick.toml"  # a leaver keeps its copies for three times as long

@@ -12,7 +12,7 @@ from tests.support.redis_client import connected
 pytestmark = pytest.mark.cluster
 
 
-async def test_a_node_whose_redis_port_is_taken_starts_without_it(tmp_path):
+async def test_node_starts_without_redis_if_port_is_in_use(tmp_path):
     bases = (free_base_port(2) for _ in range(10))
     base = next(
         one for one in bases if all(is_port_free(one + REDIS_PORT_OFFSET + i) for i in (0, 1))

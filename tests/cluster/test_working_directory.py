@@ -12,7 +12,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize("verb", ["up", "serve"])
-async def test_a_package_in_the_working_directory_does_not_replace_the_nodes(tmp_path, verb):
+async def test_package_in_working_directory_does_not_shadow_dynamo(tmp_path, verb):
     (tmp_path / "dynamo").mkdir()
     (tmp_path / "dynamo/__init__.py").touch()
     port = free_base_port(1)

@@ -13,7 +13,7 @@ _UNPROVEN = [
     (TLS, "a_dialler_that_cannot_prove_its_name_is_refused"),
     (TLS, "a_listener_that_cannot_prove_its_name_is_sent_nothing"),
 ]
-_NO_SECRET_IN_BACKUP = (TRIAL, "the_commands_that_a_secure_trial_prints_work_and_show_no_password")
+_NO_SECRET_IN_BACKUP = (TRIAL, "secure_up_prints_working_commands_and_leaks_no_secrets")
 _NO_OTHER_LOGIN = (HTTP, "neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in")
 
 SHOWN_BY = {
@@ -52,7 +52,7 @@ SHOWN_BY = {
 }
 
 
-def test_each_protection_in_the_manual_has_its_tests():
+def test_every_documented_protection_has_tests():
     page = (TESTS.parent / "docs/operate/security.md").read_text()
     table = page.partition("| Actor | Cannot | Can |")[2].partition("\n\n")[0]
     cells = re.findall(r"^\| .*? \| (.*?) \|", table, re.MULTILINE)
@@ -60,7 +60,7 @@ def test_each_protection_in_the_manual_has_its_tests():
     assert all(SHOWN_BY.values())
 
 
-def test_the_tests_of_the_protections_run_and_pass():
+def test_protection_tests_run_and_pass():
     """A test that is skipped, expected to fail or left to `--thorough` shows nothing."""
     tests = sorted({test for tests in SHOWN_BY.values() for test in tests})
     files = sorted({file for file, _ in tests})

@@ -14,11 +14,11 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_a_reference_is_what_the_code_makes(name):
+def test_generated_reference_is_up_to_date(name):
     assert (DOCS / name).read_text() == PAGES[name](), "run: python -m tests.manual.references"
 
 
-def test_the_messages_under_troubleshooting_are_in_the_code():
+def test_troubleshooting_messages_exist_in_source():
     source = "".join(file.read_text() for file in (DOCS.parent / "dynamo").rglob("*.py"))
     source = re.sub(r'"\n\s*f?"', "", source)  # joins the lines of a long string
     messages = re.findall(
@@ -39,7 +39,7 @@ def test_help_does_not_truncate_command_summaries_at_80_columns():
     assert truncated == []
 
 
-def test_the_reference_names_every_option_of_every_command():
+def test_cli_reference_lists_every_option():
     page = commands_page()
     for context in command_contexts():
         for option in context.command.params:
