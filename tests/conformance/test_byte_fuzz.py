@@ -155,7 +155,7 @@ async def _bombard(address: Address, names: Iterator[str]) -> Counter[bytes]:
     return statuses
 
 
-async def test_damaged_requests_do_no_harm(node: NodeProcess) -> None:
+async def test_node_survives_malformed_requests(node: NodeProcess) -> None:
     address = _address(node)
     statuses = await _bombard(address, (f"{SEARCH.seed}:{n}" for n in range(DAMAGED)))
     assert {b"200", b"204", b"300", b"400", b"404", b"501", b"closed"} <= set(statuses), statuses
@@ -171,7 +171,7 @@ def _without_siblings(shared: Settings) -> Settings:
     )
 
 
-async def test_damaged_requests_leave_nothing_behind(tmp_path: Path) -> None:
+async def test_malformed_requests_do_not_leak_memory(tmp_path: Path) -> None:
     """The same few again and again: once caches are full and buffers grown, nothing grows.
 
     Siblings would, and should: they are what clients stored.
@@ -421,7 +421,7 @@ def _try_headers(address: Address, context: bytes) -> None:
     no_header_and_no_parameter_does_harm()
 
 
-async def test_no_header_and_no_parameter_does_harm(node: NodeProcess) -> None:
+async def test_node_survives_fuzzed_headers_and_parameters(node: NodeProcess) -> None:
     address = _address(node)
     context = await _context(address)
     await asyncio.to_thread(_try_headers, address, context)

@@ -52,19 +52,19 @@ def _siblings(boundary: str, *parts: tuple[str, str]) -> Told:
     return _told(body, 300, {"content-type": kind})
 
 
-def test_what_a_server_chooses_and_the_order_of_lists_are_no_difference() -> None:
+def test_server_generated_values_and_list_order_are_ignored() -> None:
     assert differences(_recorded(_told("v", headers=OBJECT)), _told("v"), Pairs()) == []
 
 
 @pytest.mark.parametrize("name", OBJECT)
-def test_a_header_that_is_missing_is_a_difference(name: str) -> None:
+def test_missing_header_is_reported(name: str) -> None:
     headers = {other: text for other, text in OURS.items() if other != name}
     exchange = _recorded(_told("v", headers=OBJECT))
     assert differences(exchange, _told("v", headers=headers), Pairs()) == [name]
 
 
 @pytest.mark.parametrize("name", ["x-riak-deleted", "x-riak-meta-size", "content-encoding"])
-def test_a_header_too_many_is_a_difference(name: str) -> None:
+def test_extra_header_is_reported(name: str) -> None:
     exchange = _recorded(_told("v", headers=OBJECT))
     assert differences(exchange, _told("v", headers={**OURS, name: "x"}), Pairs()) == [name]
 
@@ -79,7 +79,7 @@ def test_a_header_too_many_is_a_difference(name: str) -> None:
         ("x-riak-index-a_int", "1,2"),
     ],
 )
-def test_a_header_that_says_something_else_is_a_difference(name: str, text: str) -> None:
+def test_changed_header_is_reported(name: str, text: str) -> None:
     exchange = _recorded(_told("v", headers=OBJECT))
     assert differences(exchange, _told("v", headers={**OURS, name: text}), Pairs()) == [name]
 
@@ -89,12 +89,12 @@ def test_status_and_body_are_compared() -> None:
     assert differences(exchange, _told("w", 300), Pairs()) == ["status", "body"]
 
 
-def test_of_a_head_only_the_head_is_compared() -> None:
+def test_head_response_body_is_ignored() -> None:
     exchange = _recorded(_told(headers=OBJECT), "HEAD")
     assert differences(exchange, _told("v"), Pairs()) == []
 
 
-def test_of_a_page_about_an_error_only_status_and_allowed_methods_are_compared() -> None:
+def test_error_pages_compare_only_status_and_allow_header() -> None:
     recorded = {"content-type": "text/html", "allow": "GET, HEAD"}
     exchange = _recorded(_told("<html>it crashed</html>", 405, recorded))
     plain = {"content-type": "text/plain"}
@@ -105,7 +105,7 @@ def test_of_a_page_about_an_error_only_status_and_allowed_methods_are_compared()
 
 
 @pytest.mark.parametrize("name", ["etag", "x-riak-vclock"])
-def test_what_was_the_same_for_riak_has_to_be_the_same_here(name: str) -> None:
+def test_value_repeated_by_riak_must_be_repeated(name: str) -> None:
     exchange = _recorded(_told("v", headers=OBJECT))
     pairs = Pairs()
     learn(exchange, _told("v"), pairs)
@@ -114,14 +114,14 @@ def test_what_was_the_same_for_riak_has_to_be_the_same_here(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["etag", "x-riak-vclock"])
-def test_what_was_new_for_riak_has_to_be_new_here(name: str) -> None:
+def test_value_changed_by_riak_must_change(name: str) -> None:
     pairs = Pairs()
     learn(_recorded(_told("v", headers=OBJECT)), _told("v"), pairs)
     news = _recorded(_told("v", headers=OBJECT | {name: '"riaks-next"'}))
     assert differences(news, _told("v"), pairs) == [name]
 
 
-def test_location_is_compared_but_for_the_key_that_was_drawn() -> None:
+def test_location_is_compared_except_for_generated_key() -> None:
     exchange = _recorded(_told("", 201, {"location": "/buckets/b/keys/DrawnByRiak"}), "POST")
     drawn = _told("", 201, {"location": "/buckets/b/keys/DrawnHere"})
     elsewhere = _told("", 201, {"location": "/riak/b/DrawnHere"})
@@ -137,7 +137,7 @@ def test_json_is_compared_by_value() -> None:
 
 
 @pytest.mark.parametrize("name", ["keys", "buckets"])
-def test_a_stream_of_names_may_be_cut_anywhere_but_has_to_be_whole_and_ended(name: str) -> None:
+def test_name_stream_ignores_chunking_but_must_be_complete(name: str) -> None:
     recorded = f'{{"{name}":["a"]}}{{"{name}":["b","c"]}}{{"{name}":[]}}'
     exchange = _recorded(_json(recorded))
     same = f'{{"{name}":["c","a"]}}{{"{name}":["b"]}}{{"{name}":[]}}'
@@ -148,7 +148,7 @@ def test_a_stream_of_names_may_be_cut_anywhere_but_has_to_be_whole_and_ended(nam
         assert differences(exchange, _json(other), Pairs()) == ["body"]
 
 
-def test_properties_may_name_another_node_but_have_to_say_the_same() -> None:
+def test_properties_must_match_except_for_claimant() -> None:
     exchange = _recorded(_json('{"props":{"n_val":3,"claimant":"riak1"}}'))
     same = '{"props":{"claimant":"n1","n_val":3,"sloppy_quorum":true,"write_once":false}}'
     assert differences(exchange, _json(same), Pairs()) == []
@@ -161,7 +161,7 @@ def test_properties_may_name_another_node_but_have_to_say_the_same() -> None:
         assert differences(exchange, _json(same.replace(old, new)), Pairs()) == ["body"]
 
 
-def test_siblings_as_text_are_as_many_as_riaks() -> None:
+def test_text_sibling_count_must_match() -> None:
     plain = {"content-type": "text/plain"}
     exchange = _recorded(_told("Siblings:\nr1\nr2\n", 300, plain))
     assert differences(exchange, _told("Siblings:\no1\no2\n", 300, plain), Pairs()) == []
@@ -169,7 +169,7 @@ def test_siblings_as_text_are_as_many_as_riaks() -> None:
         assert differences(exchange, _told(other, 300, plain), Pairs()) == ["body"]
 
 
-def test_siblings_in_parts_are_riaks_in_any_order() -> None:
+def test_multipart_siblings_match_in_any_order() -> None:
     exchange = _recorded(_siblings("riaks", ("r1", "milk"), ("r2", "bread")))
     same = _siblings("ours", ("o2", "bread"), ("o1", "milk"))
     assert differences(exchange, same, Pairs()) == []
@@ -181,21 +181,21 @@ def test_siblings_in_parts_are_riaks_in_any_order() -> None:
         assert differences(exchange, _siblings("ours", *others), Pairs()) == ["body"]
 
 
-def test_vtags_are_paired_by_the_values_they_stand_for() -> None:
+def test_vtags_are_paired_by_value() -> None:
     exchange = _recorded(_siblings("riaks", ("r1", "milk"), ("r2", "bread")))
     pairs = Pairs()
     learn(exchange, _siblings("ours", ("o2", "bread"), ("o1", "milk")), pairs)
     assert pairs.translated("/buckets/b/keys/k?vtag=r2") == "/buckets/b/keys/k?vtag=o2"
 
 
-def test_a_value_that_contains_another_is_translated_as_a_whole() -> None:
+def test_translation_prefers_longest_match() -> None:
     pairs = Pairs()
     pairs.learn("abc", "1")
     pairs.learn("abcdef", "2")
     assert pairs.translated("abcdef abc") == "2 1"
 
 
-def test_an_outcome_says_the_status_and_what_else_is_needed_to_tell_it_apart() -> None:
+def test_outcome_includes_status_and_distinguishing_details() -> None:
     plain = {"content-type": "text/plain"}
     short = _told("W-value unsatisfied: 2/3\nmore\n", 503, plain)
     assert outcome(short, ["status", "body"]) == "503 W-value unsatisfied: 2/3"

@@ -32,7 +32,7 @@ READS = [
 ]
 
 
-async def test_each_kind_moves_from_redis_and_through_a_file(tmp_path):
+async def test_large_collections_round_trip_from_redis_through_file(tmp_path):
     file = tmp_path / "keys.csv"
     async with both(tmp_path, wall_ms=lambda: round(1000 * time.time())) as at:
         await at.old.pipeline(
@@ -55,7 +55,7 @@ async def test_each_kind_moves_from_redis_and_through_a_file(tmp_path):
             assert await at.new.ask("TTL", "z") == pytest.approx(600, abs=120)
 
 
-async def test_chunked_keys_that_fit_one_answer_compare_equal(tmp_path):
+async def test_chunked_keys_fitting_one_response_compare_equal(tmp_path):
     pairs = [word for pair in enumerate(NAMES[:500]) for word in pair]
     async with both(tmp_path) as at:
         await at.old.pipeline(*[(verb, verb, *pairs) for verb in ("ZADD", "HSET", "SADD", "RPUSH")])
@@ -77,7 +77,7 @@ async def test_one_differing_member_is_found_and_replaced(tmp_path):
 @pytest.mark.parametrize(
     "second", [{"key": "other"}, {"content_type": "text/plain"}, {"value": "[]"}, {"parts": 3}]
 )
-async def test_nothing_is_stored_of_a_key_whose_parts_do_not_fit(tmp_path, second):
+async def test_import_stores_nothing_for_key_with_mismatched_parts(tmp_path, second):
     part = {"key": "s", "value": '["a"]', "content_type": "application/riak_set", "parts": 2}
     (file := tmp_path / "keys.jsonl").write_text(f"{json.dumps(part)}\n{json.dumps(part | second)}")
     async with both(tmp_path) as at:
@@ -86,7 +86,7 @@ async def test_nothing_is_stored_of_a_key_whose_parts_do_not_fit(tmp_path, secon
         assert await at.new.ask("EXISTS", "s") == 0
 
 
-def test_one_large_member_does_not_make_the_others_dearer_to_import():
+def test_large_member_does_not_multiply_chunks_built_on_import():
     collection = SpooledCollection(dict.fromkeys(NAMES[:1000], b"") | {b"large": bytes(2**19)})
     with patch.object(
         ChunkWorkspace, "make_chunk", autospec=True, side_effect=ChunkWorkspace.make_chunk
@@ -96,7 +96,7 @@ def test_one_large_member_does_not_make_the_others_dearer_to_import():
     assert make.call_count < 2 * len([*collection.chunks([root.id])])
 
 
-async def test_the_time_that_a_large_key_takes_prolongs_no_other_key(tmp_path, monkeypatch):
+async def test_slow_large_key_does_not_extend_ttl_of_other_keys(tmp_path, monkeypatch):
     def taking_a_minute(right):
         def slow(*arguments, **options):
             result = right(*arguments, **options)
@@ -128,7 +128,7 @@ async def test_the_time_that_a_large_key_takes_prolongs_no_other_key(tmp_path, m
     assert late == {"object": 0, "text": 0, "s": 0, "t": 0}
 
 
-async def test_a_key_that_a_client_creates_while_its_chunks_are_sent_is_kept(tmp_path, monkeypatch):
+async def test_import_keeps_key_created_during_chunk_upload(tmp_path, monkeypatch):
     def after_a_push(collection, roots):
         asyncio.run_coroutine_threadsafe(at.new.ask("RPUSH", "l", "job"), loop).result()
         return chunks(collection, roots)
@@ -143,7 +143,7 @@ async def test_a_key_that_a_client_creates_while_its_chunks_are_sent_is_kept(tmp
         assert "imported 0 keys" in done.output
 
 
-async def test_an_export_of_few_members_that_exceed_one_object_can_be_imported(tmp_path):
+async def test_export_with_few_members_over_object_limit_can_be_imported(tmp_path):
     async with both(tmp_path, object_bytes_max=2**16) as at:
         for field in range(10):
             await at.new.ask("HSET", "h", field, "v" * 10_000)

@@ -53,7 +53,7 @@ def _references(part: object) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("path", PATHS)
-async def test_a_path_has_the_methods_that_the_server_handles_there_and_no_others(
+async def test_documented_methods_match_handled_methods(
     path: str,
 ) -> None:
     handled = set()
@@ -65,7 +65,7 @@ async def test_a_path_has_the_methods_that_the_server_handles_there_and_no_other
     assert set(PATHS[path]) == handled
 
 
-def test_no_route_hides_another() -> None:
+def test_no_route_shadows_another() -> None:
     assert len({(route.method, route.path) for route in ROUTES}) == len(ROUTES)
     resolve = PathTable({path: path for path in PATHS}).resolve
     for path in PATHS:
@@ -73,12 +73,12 @@ def test_no_route_hides_another() -> None:
 
 
 @pytest.mark.parametrize("name", [*QUORUM_PARAMETERS, *BOOLEAN_PARAMETERS])
-def test_every_parameter_that_is_read_is_described_where_objects_are(name: str) -> None:
+def test_object_parameters_are_documented(name: str) -> None:
     described = list(_references(PATHS["/buckets/{bucket}/keys/{key}"]))
     assert f"#/components/parameters/{name}" in described
 
 
-def test_every_property_that_is_known_is_described() -> None:
+def test_all_bucket_properties_are_documented() -> None:
     for schema in ("Properties", "PropertyChanges"):
         assert set(SCHEMAS[schema]["properties"]) - {"name"} == known_property_names()
 
@@ -86,18 +86,18 @@ def test_every_property_that_is_known_is_described() -> None:
 # -- sound ---------------------------------------------------------------------------------------
 
 
-def test_it_is_openapi() -> None:
+def test_document_is_valid_openapi() -> None:
     schemathesis.openapi.from_dict(dict(DOCUMENT)).validate()
 
 
-def test_what_is_no_openapi_is_found() -> None:
+def test_validator_rejects_invalid_document() -> None:
     broken = json.loads(json.dumps(DOCUMENT))
     broken["paths"]["/ping"]["get"]["responses"]["200"].pop("description")
     with pytest.raises(Exception, match="description"):
         schemathesis.openapi.from_dict(broken).validate()
 
 
-def test_every_reference_leads_somewhere_and_every_component_is_referred_to() -> None:
+def test_all_references_resolve_and_all_components_are_used() -> None:
     components = cast("Mapping[str, Json]", DOCUMENT["components"])
     there = {f"#/components/{kind}/{name}" for kind, held in components.items() for name in held}
     schemes = {f"#/components/securitySchemes/{n}" for way in DOCUMENT["security"] for n in way}
@@ -110,15 +110,13 @@ def test_schemas_avoid_keywords_that_code_generators_reject() -> None:
     assert [fragment for fragment in unsupported if fragment in text] == []
 
 
-def test_operations_have_names_of_their_own() -> None:
+def test_operation_ids_are_unique() -> None:
     names = [operation["operationId"] for _, _, operation in OPERATIONS]
     assert len(set(names)) == len(names)
 
 
 @pytest.mark.parametrize(("path", "method", "operation"), OPERATIONS)
-def test_an_operation_names_what_its_path_leaves_open(
-    path: str, method: str, operation: Json
-) -> None:
+def test_operations_declare_their_path_parameters(path: str, method: str, operation: Json) -> None:
     references = list(_references(operation.get("parameters", [])))
     named = [PARAMETERS[reference.rpartition("/")[2]] for reference in references]
     in_path = {parameter["name"] for parameter in named if parameter["in"] == "path"}
@@ -158,9 +156,7 @@ _CHECKED = sorted(
 
 
 @given(name=st.sampled_from(_CHECKED), value=_VALUES)
-def test_a_property_takes_what_its_schema_says_and_shows_what_its_schema_says(
-    name: str, value: object
-) -> None:
+def test_property_validation_and_output_match_schema(name: str, value: object) -> None:
     taken, shown = (
         SCHEMAS[schema]["properties"][name] for schema in ("PropertyChanges", "Properties")
     )
@@ -170,7 +166,7 @@ def test_a_property_takes_what_its_schema_says_and_shows_what_its_schema_says(
         assert validator_for(shown).is_valid(good[name])
 
 
-def test_the_defaults_are_what_the_schema_says() -> None:
+def test_schema_defaults_match_code() -> None:
     shown = SCHEMAS["Properties"]["properties"]
     assert {name: said["default"] for name, said in shown.items() if "default" in said} == DEFAULTS
 
@@ -178,7 +174,7 @@ def test_the_defaults_are_what_the_schema_says() -> None:
 # -- served --------------------------------------------------------------------------------------
 
 
-async def test_it_is_served() -> None:
+async def test_document_is_served() -> None:
     async with running() as node, talking(node) as talk:
         told = await talk.get("/openapi.json")
         assert (told.status, told.headers["content-type"]) == (200, "application/json")
@@ -188,11 +184,11 @@ async def test_it_is_served() -> None:
         assert head.headers["content-length"] == told.headers["content-length"]
 
 
-async def test_it_is_there_before_the_node_has_joined() -> None:
+async def test_document_is_served_before_node_joins() -> None:
     async with running(joins=False) as node, talking(node) as talk:
         assert (await talk.get("/openapi.json")).status == 200
 
 
-async def test_it_is_refused_to_who_takes_no_json() -> None:
+async def test_document_returns_406_if_json_is_not_accepted() -> None:
     async with running() as node, talking(node) as talk:
         assert (await talk.get("/openapi.json", Accept="image/png")).status == 406

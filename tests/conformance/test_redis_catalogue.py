@@ -19,7 +19,7 @@ def essence(described):
     return name, None if name.decode() in OTHER_ARITY else arity, kept, positions
 
 
-async def test_arity_flags_and_key_positions_are_those_of_redis(tmp_path):
+async def test_arity_flags_and_key_positions_match_redis(tmp_path):
     with redis_server(tmp_path) as port:
         async with front_end() as at, connected(port) as real:
             for name in sorted({*NAMES} - NEWER):
@@ -46,7 +46,7 @@ async def test_arity_flags_and_key_positions_are_those_of_redis(tmp_path):
         "LIST junk",
     ],
 )
-async def test_subcommands_answer_as_in_redis(asked, tmp_path):
+async def test_subcommand_replies_match_redis(asked, tmp_path):
     with redis_server(tmp_path) as port:
         async with front_end() as at, connected(port) as real:
             words = ("COMMAND", *asked.split())

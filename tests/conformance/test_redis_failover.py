@@ -36,7 +36,7 @@ def redis_py():
 @pytest.mark.parametrize(
     "faults", [("killed", "cut off"), pytest.param(("frozen",), marks=pytest.mark.thorough)]
 )
-async def test_redis_py_goes_on_within_10_s_and_loses_no_acknowledged_write(tmp_path, faults):
+async def test_redis_py_fails_over_within_10_s_without_losing_writes(tmp_path, faults):
     async with three_nodes(tmp_path) as nodes:
         for fault in faults:
             ((pause_s, lost, writer),) = await outcomes(nodes, fault, [redis_py()])

@@ -12,7 +12,7 @@ from tests.conformance.redis.real_server import needs_redis, redis_server
 pytestmark = needs_redis
 
 
-async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_nothing(tmp_path):
+async def test_import_copies_all_databases_types_and_ttls_idempotently(tmp_path):
     reads = [
         ("GET", b"\xff"),
         ("GET", "empty"),
@@ -45,7 +45,7 @@ async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_no
         assert await at.new.ask("TTL", "ranks") == pytest.approx(600, abs=60)
 
 
-async def test_the_import_of_an_empty_database_names_those_with_keys(tmp_path):
+async def test_import_of_empty_database_lists_non_empty_ones(tmp_path):
     async with both(tmp_path) as at:
         await at.old.pipeline(("SELECT", 7), ("SET", "k", 1))
         done = await at.imports(path="/0")
@@ -53,7 +53,7 @@ async def test_the_import_of_an_empty_database_names_those_with_keys(tmp_path):
         assert await at.new.pipeline(("DBSIZE",), ("SELECT", 7), ("DBSIZE",)) == [0, "OK", 0]
 
 
-async def test_keys_that_cannot_move_are_named_before_anything_is_written(tmp_path):
+async def test_unsupported_keys_are_reported_before_any_write(tmp_path):
     async with both(tmp_path, "--databases", 20, object_bytes_max=2**16) as at:
         await at.old.pipeline(
             ("SET", "fine", 1),
@@ -76,7 +76,7 @@ async def test_keys_that_cannot_move_are_named_before_anything_is_written(tmp_pa
         assert sorted(await at.new.ask("KEYS", "*")) == [b"beyond", b"fine"]
 
 
-async def test_only_a_single_member_is_too_large_to_move(tmp_path):
+async def test_size_limit_applies_per_member(tmp_path):
     async with both(tmp_path, object_bytes_max=2**16) as at:
         texts = [f"{number:2000}" for number in range(200)]
         await at.old.pipeline(
@@ -89,7 +89,7 @@ async def test_only_a_single_member_is_too_large_to_move(tmp_path):
         assert await at.new.pipeline(("HLEN", "read whole"), ("LLEN", "paged")) == [20, 200]
 
 
-async def test_the_comparison_names_each_difference_and_replace_repairs_it(tmp_path):
+async def test_comparison_reports_differences_and_replace_fixes_them(tmp_path):
     async with both(tmp_path) as at:
         await at.old.pipeline(("SET", "text", 1), ("SET", "ttl", 1, "EX", 600), ("SADD", "kind", 1))
         await at.new.pipeline(("MSET", "text", 2, "ttl", 1, "kind", '["1"]', "further", 1))
@@ -99,7 +99,7 @@ async def test_the_comparison_names_each_difference_and_replace_repairs_it(tmp_p
         assert (replaced.exit_code, "further" in replaced.stdout) == (0, True)
 
 
-async def test_a_user_who_may_only_read_is_enough_and_no_password_is_shown(tmp_path, monkeypatch):
+async def test_import_works_with_read_only_user_and_hides_password(tmp_path, monkeypatch):
     async with both(tmp_path) as at:
         await at.old.pipeline(
             ("HSET", "hash", "f", 1),
@@ -115,7 +115,7 @@ async def test_a_user_who_may_only_read_is_enough_and_no_password_is_shown(tmp_p
         assert await at.new.ask("HGET", "hash", "f") == b"1"
 
 
-def test_a_key_that_has_changed_its_type_ends_no_import(tmp_path):
+def test_pipeline_tolerates_key_that_changed_type(tmp_path):
     with (
         redis_server(tmp_path) as port,
         closing(TopologyDiscovery(parse_url(f"redis://127.0.0.1:{port}"))) as discovery,

@@ -39,7 +39,7 @@ async def is_refused(at, source, cause, **parts):
     return (done.exit_code, done.stdout, await at.new.ask("DBSIZE")) == (1, "", 0)
 
 
-async def test_any_node_of_a_cluster_gives_all_of_its_keys(at):
+async def test_import_reads_whole_cluster_from_any_node(at):
     nodes = await at.cluster(KEYS)
     await at.new.ask("SET", "further", 1)
     for node in nodes:
@@ -53,7 +53,7 @@ async def test_any_node_of_a_cluster_gives_all_of_its_keys(at):
     assert await at.new.ask("TTL", KEYS[0]) == pytest.approx(600, abs=60)
 
 
-async def test_a_cluster_that_cannot_be_read_whole_is_refused(at):
+async def test_import_rejects_partly_readable_cluster(at):
     first, second, third, _ = await at.cluster(KEYS)
     await first.ask(*READER)
     assert await is_refused(at, first, "+cluster|slots", login="reader:secret@")
@@ -69,7 +69,7 @@ async def test_a_cluster_that_cannot_be_read_whole_is_refused(at):
     assert await at.new.ask("DBSIZE") == sum(key_slot(key) < 2 * 5462 for key in KEYS)
 
 
-async def test_a_cluster_that_is_down_is_read_after_the_step_that_the_error_names(at):
+async def test_down_cluster_is_importable_after_suggested_fix(at):
     first, second, third, _ = await at.cluster(KEYS)
     await third.ask("SHUTDOWN", "NOSAVE")
     for node in (first, second):
@@ -83,12 +83,12 @@ async def test_a_cluster_that_is_down_is_read_after_the_step_that_the_error_name
     assert (await at.imports(first, "--allow-incomplete")).exit_code == 0
 
 
-async def test_a_node_that_has_joined_no_cluster_is_refused(at):
+async def test_import_rejects_cluster_node_without_slots(at):
     lone = await at.redis("--cluster-enabled", "yes", "--cluster-port", *free_ports(1))
     assert await is_refused(at, lone, "16,384 hash slots")
 
 
-async def test_a_sentinel_gives_its_master_with_or_without_a_login_of_its_own(at, old):
+async def test_import_finds_master_through_sentinel_with_or_without_auth(at, old):
     await old.ask("CONFIG", "SET", "requirepass", "secret")
     watch = f"sentinel monitor shop 127.0.0.1 {old.port} 1\nsentinel auth-pass shop secret\n"
     one = await at.redis("--sentinel", config=watch)
@@ -101,7 +101,7 @@ async def test_a_sentinel_gives_its_master_with_or_without_a_login_of_its_own(at
         assert (done.exit_code, "1 key is equal" in done.stdout) == (0, True), done.output
 
 
-async def test_a_replica_is_read_only_while_it_is_current(at, old):
+async def test_import_accepts_replica_only_while_in_sync(at, old):
     replica = await at.replica_of(old)
     done = await at.imports(replica, "--dry-run")
     assert (done.exit_code, done.stderr) == (0, "")
@@ -122,12 +122,12 @@ async def test_a_replica_is_read_only_while_it_is_current(at, old):
     assert (done.exit_code, "replica" in done.output.splitlines()[-1]) == (0, True)
 
 
-async def test_a_replica_that_was_never_filled_is_refused(at):
+async def test_import_rejects_replica_that_never_synced(at):
     replica = await at.redis("--replicaof", "127.0.0.1", *free_ports(1))
     assert await is_refused(at, replica, "replica")
 
 
-async def test_a_restart_during_the_import_is_noticed(at, old):
+async def test_import_detects_source_restart(at, old):
     runs = itertools.count()
 
     def answer(name, *words):
@@ -137,7 +137,7 @@ async def test_a_restart_during_the_import_is_noticed(at, old):
     assert (done.exit_code, "restart" in done.stderr) == (1, True)
 
 
-async def test_a_database_that_gets_its_first_key_during_the_import_is_noticed(at, old):
+async def test_import_detects_database_populated_while_running(at, old):
     with redis.Redis("127.0.0.1", old.port, db=5) as writer:
 
         def answer(name, *_):
@@ -150,14 +150,14 @@ async def test_a_database_that_gets_its_first_key_during_the_import_is_noticed(a
 
 @pytest.mark.parametrize("select", ["OK", Error("ERR only one"), Error("unsupported command")])
 @pytest.mark.parametrize("end", ["", "/0"])
-async def test_a_server_that_ignores_or_refuses_select_has_one_database(at, old, select, end):
+async def test_server_without_select_is_treated_as_single_database(at, old, select, end):
     answers = {b"SELECT": select, b"DBSIZE": 0}  # as Kvrocks, until it is told to count
     done = await at.imports(await at.unlike(old, lambda name, *_: answers.get(name)), end=end)
     assert (done.exit_code, done.stderr) == (0, "")
     assert await at.new.pipeline(("GET", "k"), ("SELECT", 1), ("DBSIZE",)) == [b"old", "OK", 0]
 
 
-async def test_a_database_beyond_the_search_is_found_or_said_to_be_unknown(at):
+async def test_high_numbered_database_is_found_or_reported_as_unknown(at):
     old = await at.redis("--databases", 2000)
     await old.pipeline(READER, ("SELECT", 1999), ("SET", "far", 1))
     assert await is_refused(at, old, "/0", login="reader:secret@")
@@ -176,13 +176,13 @@ async def test_a_database_beyond_the_search_is_found_or_said_to_be_unknown(at):
         (b"INFO", [[[]]]),
     ],
 )
-async def test_replies_that_redis_never_gives_end_with_an_error(at, old, name, replies):
+async def test_malformed_replies_fail_with_error(at, old, name, replies):
     turns = itertools.cycle(replies)
     odd = await at.unlike(old, lambda asked, *_: next(turns) if asked == name else None)
     assert await is_refused(at, odd, "cannot read from Redis")
 
 
-async def test_expiries_of_hash_fields_are_named(at, old):
+async def test_hash_field_expiries_are_reported_as_unsupported(at, old):
     await old.pipeline(("HSET", "tokens", "a", 1, "b", 2), ("HSET", "plain", "a", 1))
     left_ms = {b"tokens": [-1, 60_000], b"plain": [-1]}
     newer = await at.unlike(old, lambda name, *it: left_ms[it[0]] if name == b"HPTTL" else None)
@@ -193,7 +193,7 @@ async def test_expiries_of_hash_fields_are_named(at, old):
     assert await at.new.ask("HLEN", "tokens") == 2
 
 
-async def test_the_urls_that_applications_have(at, tmp_path):
+async def test_import_accepts_common_url_formats(at, tmp_path):
     CertificateAuthority(tmp_path, "shop", datetime.now(UTC)).issue("old", ["127.0.0.1"])
     (tls_port,) = free_ports(1)
     with tempfile.TemporaryDirectory(dir="/tmp") as short:  # a socket's path has 107 bytes at most
@@ -217,7 +217,7 @@ async def test_the_urls_that_applications_have(at, tmp_path):
             assert (done.exit_code, "1 key is equal" in done.stdout) == (0, True), done.output
 
 
-async def test_no_error_shows_a_part_of_the_password(at, old):
+async def test_errors_do_not_leak_password(at, old):
     password = "secret" * 40  # Redis repeats the first 128 bytes
     without_auth = await at.redis("--rename-command", "AUTH", "")
     answers = {b"AUTH": "OK", b"SCAN": Error(f"ERR not with {password}")}

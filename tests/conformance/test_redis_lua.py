@@ -171,11 +171,11 @@ def shown(expression):
     return f"{SHOW}return {{pcall(function() local s = all({expression}) return s end)}}"
 
 
-def test_the_libraries_look_as_in_redis(port):
+def test_libraries_match_redis(port):
     require_same(port, map(shown, split(EXPRESSIONS)))
 
 
-def test_unpack_gives_as_many_values_as_in_redis(port):
+def test_unpack_limit_matches_redis(port):
     table = "(function() local t = {} for i = 1, %d do t[i] = i end return t end)()"
     calls = [
         f"select('#', 'rpush', 'k', unpack({table % count}{rest}))"
@@ -186,11 +186,11 @@ def test_unpack_gives_as_many_values_as_in_redis(port):
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_a_table_becomes_the_same_reply_as_in_redis(port, protocol):
+def test_table_to_reply_conversion_matches_redis(port, protocol):
     require_same(port, [f"return {reply}" for reply in split(REPLIES)], protocol)
 
 
 @pytest.mark.parametrize("draw", [of_random, of_bit, of_cmsgpack, of_cjson, of_patterns])
-def test_random_calls_give_the_same_results_as_in_redis(port, draw):
+def test_random_calls_match_redis(port, draw):
     rng = Random(SEARCH.seed)
     require_same(port, [shown(draw(rng)) for _ in range(sized(1000, thorough=20_000))])

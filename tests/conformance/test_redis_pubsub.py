@@ -62,7 +62,7 @@ async def heard(talk, batch=()):
     return sorted(data.split(b"\r\n")) if is_open or data.count(b"pmessage") > 1 else data
 
 
-async def test_replies_and_messages_are_those_of_redis(tmp_path):
+async def test_replies_and_messages_match_redis(tmp_path):
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
     async with ForkedCluster(
         tmp_path / "nodes",

@@ -205,7 +205,7 @@ async def replies(talk, batch):
 
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("leaf_bytes", [workspace.LEAF_BYTES, 32])
-async def test_replies_are_those_of_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
+async def test_replies_match_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
     monkeypatch.setattr(workspace, "LEAF_BYTES", leaf_bytes)
     monkeypatch.setattr(bulk, "AT_ONCE_MAX", 1 if protocol == 3 else bulk.AT_ONCE_MAX)
     with redis_server(tmp_path) as port:

@@ -15,7 +15,7 @@ from tests.support.redis_client import connected
 pytestmark = pytest.mark.cluster
 
 
-async def test_three_nodes_give_every_recorded_answer_and_keep_a_key_when_one_is_killed(tmp_path):
+async def test_cluster_matches_recorded_replies_and_survives_node_kill(tmp_path):
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
     async with ForkedCluster(
         tmp_path,

@@ -120,7 +120,7 @@ def port(tmp_path):
         yield port
 
 
-async def test_no_reply_differs_from_that_of_redis(port):
+async def test_script_replies_match_redis(port):
     rng = Random(SEARCH.seed)
     values = re.split(r"; |\n +", VALUES.strip())
     each_once = [["EVAL", f"return {value}", "1", KEYS[0], "argument"] for value in values]

@@ -45,7 +45,7 @@ def groups() -> list[Group]:
 
 
 @pytest.mark.cluster
-async def test_only_listed_exchanges_differ_from_the_record_and_only_as_listed(
+async def test_responses_match_riak_except_for_listed_differences(
     tmp_path: Path,
 ) -> None:
     shared = load_shared(HERE / "bucket-types.toml")
@@ -117,7 +117,7 @@ def _complaints(found: Mapping[str, Differing], listed: Mapping[str, str]) -> li
     return unlisted + equal + otherwise
 
 
-def test_an_unlisted_a_vanished_and_a_changed_difference_are_each_complained_of() -> None:
+def test_unlisted_missing_and_changed_differences_are_reported() -> None:
     (exchange, *_) = exchanges("up")
     assert exchange.expected is not None
     found = {
@@ -128,7 +128,7 @@ def test_an_unlisted_a_vanished_and_a_changed_difference_are_each_complained_of(
     assert [complaint.split(" ")[0] for complaint in complaints] == ["new", "gone", "odd"]
 
 
-def test_every_listed_difference_is_of_the_record_and_listed_once() -> None:
+def test_listed_differences_are_recorded_and_unique() -> None:
     recorded = {
         exchange.name
         for state in ("up", "frozen", "down1", "down2")
@@ -139,7 +139,7 @@ def test_every_listed_difference_is_of_the_record_and_listed_once() -> None:
     assert sorted(listed) == sorted(set(listed) & recorded)
 
 
-def test_the_page_on_riak_explains_all_groups_of_differences_and_no_others() -> None:
+def test_riak_page_documents_exactly_the_difference_groups() -> None:
     section = DOCUMENTED.read_text().partition("\n## Differences from recorded answers\n")[2]
     table = section[section.index("\n|") :].partition("\n\n")[0].strip()
     _, _, *rows = [row.strip("| ").split(" |")[0] for row in table.splitlines()]

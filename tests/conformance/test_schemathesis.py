@@ -102,16 +102,14 @@ async def _try_data(node: NodeProcess, directory: Path) -> set[int]:
     return {answer["status"] for answer in prepared}
 
 
-async def test_a_healthy_cluster_answers_as_described(
-    cluster: LocalCluster, tmp_path: Path
-) -> None:
+async def test_healthy_cluster_conforms_to_schema(cluster: LocalCluster, tmp_path: Path) -> None:
     first, *others = cluster.nodes.values()
     assert await _try_data(first, tmp_path) >= USUAL
     assert await _run(first, tmp_path, REPORTS)
     await require_unharmed(first, *others)
 
 
-async def test_a_cluster_with_a_dead_node_answers_as_described(
+async def test_cluster_with_dead_node_conforms_to_schema(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     first, second, third = cluster.nodes.values()

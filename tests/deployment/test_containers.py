@@ -91,7 +91,7 @@ def engine_for(image, home, hosts):
         yield Engine(stack, image, home, hosts)
 
 
-def test_the_nodes_of_compose_form_a_cluster_and_stop_in_good_order(image, tmp_path):
+def test_compose_nodes_form_cluster_and_stop_cleanly(image, tmp_path):
     services = yaml.safe_load((ROOT / "config/compose/compose.yaml").read_text())["services"]
     nodes = {name: service for name, service in services.items() if "build" in service}
     with engine_for(image, tmp_path, nodes) as engine:
@@ -131,7 +131,7 @@ def start_pod(engine, number):
     return engine.start(variables["DYNAMO_ADVERTISE_HOST"], spec["command"], variables, volumes)
 
 
-def test_pods_join_and_leave_and_one_comes_back_with_a_new_id(image, tmp_path):
+def test_pods_join_leave_and_rejoin_with_new_id(image, tmp_path):
     hosts = [f"dynamo-{number}.dynamo-peers" for number in range(4)]
     ids = ["dynamo-0", "dynamo-1", "dynamo-2", "dynamo-3", "dynamo-3b"]
     run("dynamo", "cert", "create", tmp_path / "ca", "--cluster", "shop", *ids)

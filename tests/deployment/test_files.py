@@ -23,17 +23,17 @@ CONFIG = ROOT / "config"
         "systemd-analyze security --offline=true --threshold=20 dynamo.service",
     ],
 )
-def test_the_program_accepts_its_file(command):
+def test_config_file_passes_validation(command):
     run(*command.split(), cwd=CONFIG)
 
 
-def test_systemd_knows_every_line_of_the_unit(tmp_path):
+def test_systemd_unit_is_valid(tmp_path):
     unit = (CONFIG / "dynamo.service").read_text().replace("/opt/dynamo/bin/dynamo", sys.executable)
     (file := tmp_path / "dynamo.service").write_text(unit)
     run("systemd-analyze", "verify", "--recursive-errors=no", file)
 
 
-def test_prometheus_can_parse_each_query_of_the_dashboard(tmp_path):
+def test_dashboard_queries_are_valid_promql(tmp_path):
     panels = json.loads((CONFIG / "dashboard.json").read_text())["panels"]
     rules = [
         {"record": f"query{panel['id']}{target['refId']}", "expr": target["expr"]}

@@ -76,7 +76,7 @@ def kubernetes(tmp_path):
         yield made
 
 
-def test_pods_find_each_other_before_they_serve_and_are_evicted_one_at_a_time(kubernetes):
+def test_pods_resolve_before_ready_and_are_evicted_one_at_a_time(kubernetes):
     assert len(set(machines_of(kubernetes).values())) == 3
     for pod in PODS:
         assert has_its_certificates(kubernetes, pod)
@@ -96,7 +96,7 @@ def test_pods_find_each_other_before_they_serve_and_are_evicted_one_at_a_time(ku
     until(lambda: served_by(kubernetes, "dynamo") == front_ends_of(PODS - {"dynamo-0"}))
 
 
-def test_an_upgrade_stops_the_next_pod_only_when_the_last_has_been_ready_for_30_s(kubernetes):
+def test_rolling_update_waits_30_s_after_each_pod_is_ready(kubernetes):
     for pod in PODS:
         kubernetes.report(pod, is_ready=True)
     kubernetes.do("kubectl set image statefulset/dynamo dynamo=dynamo:next")
@@ -108,7 +108,7 @@ def test_an_upgrade_stops_the_next_pod_only_when_the_last_has_been_ready_for_30_
     assert time.time() - ready_s >= 30, "minReadySeconds needs Kubernetes 1.34"
 
 
-def test_a_fourth_pod_waits_for_a_fourth_machine_and_is_retired_with_its_claim(kubernetes):
+def test_fourth_pod_needs_fourth_machine_and_is_retired_with_its_volume(kubernetes):
     def is_kept_apart():
         pod = kubernetes.get("pods").get("dynamo-3")
         conditions = pod["status"].get("conditions", ()) if pod else ()

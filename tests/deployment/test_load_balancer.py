@@ -136,7 +136,7 @@ def failures(pool, **options):
     return sum(not one.writes(**options) for _ in range(10) for one in pool)
 
 
-def test_clients_reach_the_nodes_that_have_a_quorum_or_else_those_that_run(tmp_path):
+def test_haproxy_prefers_nodes_with_quorum_and_falls_back_to_live_nodes(tmp_path):
     with ExitStack() as stack:
         site = Deployment(stack, tmp_path)
         http, redis = ([front_end(site) for _ in range(POOL)] for front_end in (Http, Redis))

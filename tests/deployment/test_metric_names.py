@@ -10,7 +10,7 @@ from tests.manual.references import DOCS, metrics_page, scrape
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
 
-async def test_every_metric_that_is_named_exists_and_the_reference_has_all(tmp_path):
+async def test_referenced_metrics_exist_and_reference_page_is_complete(tmp_path):
     scraped = await scrape(tmp_path)
     reference = (DOCS / "reference/metrics.md").read_text()
     assert reference == metrics_page(scraped), "run: python -m tests.manual.references"

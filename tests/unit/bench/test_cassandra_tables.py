@@ -15,7 +15,7 @@ def cells_of(table):
     return [cell.strip() for cell in table.splitlines()[2].split("|")[2:-1]]
 
 
-def test_only_the_cells_that_this_store_loses_are_bold():
+def test_only_losing_cells_are_bold():
     table = closed_loop_table({"PUT": ([run_of(900, 0.001, 300.0)], [run_of(1000, 0.002, 200.0)])})
     assert cells_of(table)[:3] == ["**900; 1,000**", "**300 µs; 200 µs**", "1.0 ms; 2.0 ms"]
 
@@ -23,6 +23,6 @@ def test_only_the_cells_that_this_store_loses_are_bold():
 @pytest.mark.parametrize(
     ("runs", "requests", "is_shown"), [(3, 33_334, True), (3, 33_333, False), (2, 50_000, False)]
 )
-def test_a_p999_needs_100_000_requests_in_three_runs(runs, requests, is_shown):
+def test_p999_requires_100_000_requests_in_three_runs(runs, requests, is_shown):
     both = [run_of(requests, 0.004)] * runs, [run_of(50_000, 0.005)] * runs
     assert (cells_of(open_loop_table({"calm": both}, 500))[3] == "4.0 ms; 5.0 ms") == is_shown

@@ -110,7 +110,7 @@ def rig(
     return Rig(Script(*choices), kind, pace or ClosedLoop(end_s=100.0))
 
 
-async def test_the_next_request_goes_out_when_the_answer_is_whole() -> None:
+async def test_next_request_is_sent_after_complete_response() -> None:
     made = rig(READ_0, WRITE_2)
     assert made.wire.written == [REQUESTS.read(b"k0")]
     made.now_s = 10.001
@@ -127,7 +127,7 @@ async def test_the_next_request_goes_out_when_the_answer_is_whole() -> None:
     assert list(answers["write"][2]) == [pytest.approx(3000, abs=1)]
 
 
-async def test_a_connection_with_nothing_to_do_waits_among_the_idle() -> None:
+async def test_connection_without_work_joins_idle_pool() -> None:
     made = rig(READ_0)
     assert not made.phase.idle
     made.connection.data_received(SHOWN)
@@ -135,21 +135,21 @@ async def test_a_connection_with_nothing_to_do_waits_among_the_idle() -> None:
     assert made.connection.sent_s is None
 
 
-async def test_after_the_end_nothing_is_sent() -> None:
+async def test_nothing_is_sent_after_end_time() -> None:
     made = rig(READ_0, READ_1, pace=ClosedLoop(end_s=10.5))
     made.now_s = 10.6
     made.connection.data_received(SHOWN)
     assert len(made.wire.written) == 1
 
 
-async def test_in_an_open_loop_latency_counts_from_when_the_request_was_due() -> None:
+async def test_open_loop_latency_starts_at_scheduled_time() -> None:
     made = rig(READ_0, READ_1, pace=OpenLoop(rate=1.0, start_s=8.0, end_s=100.0))
     made.now_s = 10.25
     made.connection.data_received(SHOWN)
     assert made.answers()["read"][2] == {2_250_000: 1}
 
 
-async def test_a_failed_write_is_reported_to_the_work() -> None:
+async def test_failed_write_is_reported_to_workload() -> None:
     made = rig(WRITE_0, WRITE_2)
     made.connection.data_received(FAILED)
     made.connection.data_received(STORED)
@@ -157,7 +157,7 @@ async def test_a_failed_write_is_reported_to_the_work() -> None:
     assert made.answers()["write"][0] == {204: 1, 503: 1}
 
 
-async def test_a_lost_connection_fails_the_request_under_way_only() -> None:
+async def test_lost_connection_fails_only_in_flight_request() -> None:
     made = rig(WRITE_0)
     made.connection.connection_lost(None)
     assert made.answers()["write"][1] == {"connection lost": 1}
@@ -171,7 +171,7 @@ async def test_a_lost_connection_fails_the_request_under_way_only() -> None:
     assert not idle.phase.idle
 
 
-async def test_a_connection_that_is_given_up_reports_the_reason() -> None:
+async def test_aborted_request_records_reason() -> None:
     made = rig(READ_0)
     made.connection.abort_request("timeout")
     assert made.wire.aborted
@@ -181,14 +181,14 @@ async def test_a_connection_that_is_given_up_reports_the_reason() -> None:
 
 
 @pytest.mark.parametrize("data", [b"220 mail ESMTP\r\n", SHOWN + SHOWN])
-async def test_a_malformed_answer_ends_the_connection(data: bytes) -> None:
+async def test_malformed_response_aborts_connection(data: bytes) -> None:
     made = rig(READ_0)
     made.connection.data_received(data)
     assert made.wire.aborted
     assert not made.connection.left
 
 
-async def test_a_server_that_closes_is_left_after_its_answer() -> None:
+async def test_connection_close_header_closes_after_response() -> None:
     made = rig(READ_0, READ_1)
     made.connection.data_received(MISSING.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"))
     assert made.wire.aborted
@@ -197,7 +197,7 @@ async def test_a_server_that_closes_is_left_after_its_answer() -> None:
     assert len(made.wire.written) == 1
 
 
-async def test_a_connection_leaves_between_two_requests() -> None:
+async def test_leave_waits_for_in_flight_request() -> None:
     made = rig(READ_0, READ_1)
     made.connection.leave = True
     assert not made.wire.aborted
@@ -207,14 +207,14 @@ async def test_a_connection_leaves_between_two_requests() -> None:
     assert made.answers()["read"][1] == {}
 
 
-async def test_a_closed_connection_is_not_handed_a_request_any_more() -> None:
+async def test_closed_connection_is_removed_from_idle_pool() -> None:
     made = rig(READ_0)
     made.connection.data_received(SHOWN)
     made.connection.close()
     assert not made.phase.idle
 
 
-async def test_a_write_with_context_reads_the_key_first() -> None:
+async def test_write_with_context_reads_key_first() -> None:
     made = rig(WRITE_2, READ_1, kind=ContextConnection)
     assert made.wire.written == [REQUESTS.read(b"k2")]
     made.connection.data_received(SHOWN)
@@ -226,7 +226,7 @@ async def test_a_write_with_context_reads_the_key_first() -> None:
     assert (answers["read"][0], answers["write"][0]) == ({200: 2}, {204: 1})
 
 
-async def test_a_write_after_a_missing_key_is_blind() -> None:
+async def test_write_has_no_context_after_not_found_read() -> None:
     made = rig(WRITE_0, WRITE_2, kind=ContextConnection)
     made.connection.data_received(SHOWN)
     made.connection.data_received(STORED)
@@ -234,13 +234,13 @@ async def test_a_write_after_a_missing_key_is_blind() -> None:
     assert made.wire.written[3:] == [REQUESTS.write(b"k2")]
 
 
-async def test_a_write_whose_read_failed_is_not_made() -> None:
+async def test_write_is_skipped_if_its_read_fails() -> None:
     made = rig(WRITE_0, READ_1, kind=ContextConnection)
     made.connection.data_received(FAILED)
     assert made.wire.written[1:] == [REQUESTS.read(b"k1")]
 
 
-def test_nothing_is_written_to_a_connection_that_has_just_ended() -> None:
+def test_nothing_is_written_to_closing_connection() -> None:
     pace = OpenLoop(rate=1.0, start_s=20.0, end_s=30.0)
     rig = Rig(Script(PlannedRequest(True, 0)), BenchConnection, pace)
     rig.wire.abort()

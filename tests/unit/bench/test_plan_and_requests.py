@@ -38,7 +38,7 @@ def a_plan(
     )
 
 
-def test_a_node_is_read_from_its_url() -> None:
+def test_node_address_is_parsed_from_url() -> None:
     assert NodeAddress.parse("http://127.0.0.1:8098/") == NODE
     assert NodeAddress.parse("http://[::1]:8098") == NodeAddress(host="::1", port=8098)
     assert str(NodeAddress(host="::1", port=8098)) == "[::1]:8098"
@@ -48,19 +48,19 @@ def test_a_node_is_read_from_its_url() -> None:
     "url",
     ["", "127.0.0.1:8098", "ftp://a:1", "http://a", "http://a:0", "http://a:1/x", "http://[a"],
 )
-def test_a_malformed_node_url_is_refused(url: str) -> None:
+def test_malformed_node_url_is_rejected(url: str) -> None:
     with pytest.raises(ValueError):
         NodeAddress.parse(url)
 
 
-def test_a_read_is_a_get_with_the_parameters_of_reads() -> None:
+def test_read_is_encoded_as_get_with_read_parameters() -> None:
     plan = a_plan(quorums=(("r", "2"), ("w", "3"), ("node_confirms", "1")))
     assert BenchRequestEncoder(plan, NODE).read(b"k") == (
         b"GET /buckets/bench/keys/k?r=2&node_confirms=1 HTTP/1.1\r\nHost: 127.0.0.1:8098\r\n\r\n"
     )
 
 
-def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
+def test_write_is_encoded_as_put_with_write_parameters_and_body() -> None:
     plan = a_plan(quorums=(("r", "2"), ("w", "3"), ("dw", "one")))
     head, _, body = BenchRequestEncoder(plan, NODE).write(b"k").partition(b"\r\n\r\n")
     assert head.split(b"\r\n") == [
@@ -72,7 +72,7 @@ def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
     assert body == Random(7).randbytes(4)
 
 
-def test_a_write_after_a_read_carries_its_context() -> None:
+def test_write_with_context_adds_vclock_header() -> None:
     requests = BenchRequestEncoder(a_plan(value_bytes=0), NODE)
     head = requests.write_with_context(b"k", b"AQI=").split(b"\r\n")
     assert b"X-Riak-Vclock: AQI=" in head
@@ -81,7 +81,7 @@ def test_a_write_after_a_read_carries_its_context() -> None:
     )
 
 
-def test_types_and_odd_names_stand_in_the_path() -> None:
+def test_path_includes_bucket_type_and_escapes_names() -> None:
     plan = a_plan(bucket_type="multi", bucket="a/b")
     assert (
         BenchRequestEncoder(plan, NODE)
@@ -90,7 +90,7 @@ def test_types_and_odd_names_stand_in_the_path() -> None:
     )
 
 
-def test_keys_are_distinct_and_of_one_length() -> None:
+def test_keys_are_unique_and_equal_length() -> None:
     keys = key_names(1000)
     assert len(set(keys)) == 1000
     assert {len(key) for key in keys} == {11}

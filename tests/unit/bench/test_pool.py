@@ -10,7 +10,7 @@ def pool_of(*connections):
     return pool
 
 
-def test_nodes_take_turns_with_the_connection_that_was_used_last():
+def test_pool_rotates_nodes_and_reuses_most_recent_connection():
     pool, used = pool_of("a1", "a2", "b1", "b2"), []
     for _ in range(4):
         used.append(connection := pool.pop())
@@ -18,7 +18,7 @@ def test_nodes_take_turns_with_the_connection_that_was_used_last():
     assert sorted(used) == ["a2", "a2", "b2", "b2"]
 
 
-def test_a_node_without_an_idle_connection_is_passed_over():
+def test_pool_skips_node_without_idle_connection():
     pool = pool_of("a1", "a2", "b1")
     pool.discard("b", "b1")
     assert [pool.pop(), pool.pop()] == ["a2", "a1"]

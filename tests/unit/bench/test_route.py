@@ -3,11 +3,11 @@
 from dynamo.bench.load import REST_S_MAX, REST_S_MIN, NodeSelector
 
 
-def test_a_connection_starts_with_its_first_choice() -> None:
+def test_selector_starts_with_home_node() -> None:
     assert NodeSelector(nodes=3, home=1).pick_node(100.0) == (1, 0.0)
 
 
-def test_a_node_that_failed_is_left_alone_and_then_tried_again() -> None:
+def test_failed_node_is_retried_after_backoff() -> None:
     route = NodeSelector(nodes=3, home=1)
     route.record_failure(1, 100.0)
     assert route.pick_node(100.0) == (2, 0.0)
@@ -16,7 +16,7 @@ def test_a_node_that_failed_is_left_alone_and_then_tried_again() -> None:
     assert route.pick_node(100.0 + REST_S_MIN) == (1, 0.0)
 
 
-def test_when_all_nodes_pause_the_first_to_end_its_pause_is_next() -> None:
+def test_node_with_earliest_backoff_expiry_is_picked_when_all_fail() -> None:
     route = NodeSelector(nodes=2, home=0)
     route.record_failure(0, 100.0)
     route.record_failure(1, 100.05)
@@ -25,7 +25,7 @@ def test_when_all_nodes_pause_the_first_to_end_its_pause_is_next() -> None:
     assert abs(wait_s - (REST_S_MIN - 0.05)) < 1e-9
 
 
-def test_the_pause_grows_to_a_limit_and_is_reset_by_success() -> None:
+def test_backoff_grows_to_limit_and_resets_on_success() -> None:
     route = NodeSelector(nodes=1, home=0)
     waits = []
     for _ in range(8):
@@ -38,7 +38,7 @@ def test_the_pause_grows_to_a_limit_and_is_reset_by_success() -> None:
     assert round(route.pick_node(200.0)[1], 6) == REST_S_MIN
 
 
-def test_a_connection_returns_to_its_first_choice_after_the_pause() -> None:
+def test_selector_returns_to_home_node_after_backoff() -> None:
     route = NodeSelector(nodes=2, home=0)
     route.record_failure(0, 100.0)
     assert not route.should_return_to_first_choice(1, 100.0)

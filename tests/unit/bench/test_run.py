@@ -92,7 +92,7 @@ class Store:
         return web.Response(status=200 if request.path in self.held else 404)
 
 
-async def test_a_run_writes_the_keys_then_mixes_reads_and_writes() -> None:
+async def test_run_preloads_keys_then_mixes_reads_and_writes() -> None:
     store, phases = Store(), set[str]()
     async with server(store) as node:
         summary = await run_benchmark(replace(a_plan(node), preload=True), environment(phases), ())
@@ -104,14 +104,14 @@ async def test_a_run_writes_the_keys_then_mixes_reads_and_writes() -> None:
     assert phases == {"preload", "load"}
 
 
-async def test_an_open_loop_sends_no_more_than_its_rate() -> None:
+async def test_open_loop_does_not_exceed_rate() -> None:
     async with server(Store()) as node:
         summary = await run_benchmark(replace(a_plan(node), rate=100.0), environment(), ())
     assert summary.ok > 8  # more than each connection sends by itself
     assert summary.ok + summary.never_sent == 30
 
 
-async def test_a_preload_goes_on_after_failures() -> None:
+async def test_preload_retries_failed_writes() -> None:
     store, refused = Store(), iter(range(7))
 
     def balky(request: web.Request) -> web.Response:
@@ -126,7 +126,7 @@ async def test_a_preload_goes_on_after_failures() -> None:
     assert len(store.held) == 10
 
 
-async def test_a_preload_that_is_refused_stops_at_once_with_what_the_server_says() -> None:
+async def test_rejected_preload_fails_immediately_with_server_message() -> None:
     def refuse(request: web.Request) -> web.Response:
         return web.Response(status=404, text="Unknown bucket type: nope\n")
 
@@ -137,7 +137,7 @@ async def test_a_preload_that_is_refused_stops_at_once_with_what_the_server_says
     assert "404: Unknown bucket type: nope" in str(caught.value)
 
 
-async def test_a_preload_of_which_the_nodes_go_away_ends() -> None:
+async def test_preload_fails_if_nodes_disconnect() -> None:
     store = Store()
 
     def going_away(request: web.Request) -> web.Response:
@@ -153,7 +153,7 @@ async def test_a_preload_of_which_the_nodes_go_away_ends() -> None:
             await run_benchmark(plan, environment(), ())
 
 
-async def test_nodes_that_are_silent_are_not_asked_for_their_processes_for_long(
+async def test_process_discovery_times_out_on_unresponsive_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("dynamo.bench.cluster.ANSWERS_S", 0.05)
@@ -174,7 +174,7 @@ async def test_nodes_that_are_silent_are_not_asked_for_their_processes_for_long(
     assert found.unknown
 
 
-async def test_a_connection_whose_end_is_never_reported_does_not_keep_the_load(
+async def test_run_finishes_if_connection_lost_is_never_called(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("dynamo.bench.load.CLOSE_S", 0.05)
@@ -184,7 +184,7 @@ async def test_a_connection_whose_end_is_never_reported_does_not_keep_the_load(
     assert summary.ok > 0
 
 
-async def test_a_preload_that_gets_nowhere_says_why() -> None:
+async def test_stalled_preload_reports_cause() -> None:
     plan = replace(
         a_plan(NodeAddress(host="127.0.0.1", port=unused_port())), preload=True, timeout_s=0.1
     )
@@ -192,7 +192,7 @@ async def test_a_preload_that_gets_nowhere_says_why() -> None:
         await run_benchmark(plan, environment(), ())
 
 
-async def test_a_dead_node_costs_dials_and_no_requests() -> None:
+async def test_dead_node_fails_dials_but_not_requests() -> None:
     async with server(Store()) as node:
         dead = NodeAddress(host="127.0.0.1", port=unused_port())
         summary = await run_benchmark(a_plan(dead, node), environment(), ())
@@ -201,7 +201,7 @@ async def test_a_dead_node_costs_dials_and_no_requests() -> None:
     assert summary.dials_failed["refused"] > 0
 
 
-async def test_a_silent_node_costs_timeouts() -> None:
+async def test_unresponsive_node_causes_timeouts() -> None:
     silent = await asyncio.start_server(_swallow, "127.0.0.1", 0)
     node = NodeAddress(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
     async with silent:
@@ -213,7 +213,7 @@ async def test_a_silent_node_costs_timeouts() -> None:
     assert summary.ok == 0
 
 
-async def test_a_node_that_hangs_up_is_left_alone_for_a_while() -> None:
+async def test_disconnecting_node_triggers_backoff() -> None:
     def hang_up(request: web.Request) -> web.Response:
         assert request.transport is not None
         request.transport.abort()
@@ -237,7 +237,7 @@ async def test_n_val_is_set_before_anything_else() -> None:
     assert store.requests[0] == ("PUT", "/buckets/b/props")
 
 
-async def test_an_n_val_that_cannot_be_set_is_an_error() -> None:
+async def test_failure_to_set_n_val_raises_config_error() -> None:
     def refuse(request: web.Request) -> web.Response:
         return web.Response(status=400, text="not this one")
 
@@ -247,7 +247,7 @@ async def test_an_n_val_that_cannot_be_set_is_an_error() -> None:
             await run_benchmark(replace(a_plan(dead, node), n_val=5), environment(), ())
 
 
-async def test_processes_are_found_only_if_all_members_tell_theirs(
+async def test_process_discovery_requires_pids_of_all_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     members: list[dict[str, str]] = []
@@ -280,7 +280,7 @@ async def test_processes_are_found_only_if_all_members_tell_theirs(
         assert "192.0.2.1:8098" in found.unknown
 
 
-async def test_a_server_without_members_has_no_processes() -> None:
+async def test_process_discovery_finds_nothing_without_member_list() -> None:
     async with server(Store()) as node:
         found = await find_node_processes(a_plan(node))
     assert found.pids == ()
@@ -320,7 +320,7 @@ SHORT = ["--connections=2", "--duration-s=0.2", "--warmup-s=0", "--keys=5"]
 
 
 @pytest.mark.slow
-def test_the_command_prints_json_and_a_table() -> None:
+def test_command_prints_json_and_table() -> None:
     with server_in_a_thread() as url:
         result = CliRunner().invoke(bench, ["--node", url, *SHORT, "--r=1", "--json", "-"])
     assert result.exit_code == 0, result.output
@@ -331,7 +331,7 @@ def test_the_command_prints_json_and_a_table() -> None:
 
 
 @pytest.mark.parametrize("where", ["none/result.json", ""])
-def test_a_result_that_cannot_be_written_prevents_the_run(tmp_path: Path, where: str) -> None:
+def test_unwritable_json_path_fails_before_run(tmp_path: Path, where: str) -> None:
     path = tmp_path / where
     url = f"http://127.0.0.1:{unused_port()}"
     result = CliRunner().invoke(bench, ["--node", url, *SHORT, "--json", str(path)])
@@ -340,7 +340,7 @@ def test_a_result_that_cannot_be_written_prevents_the_run(tmp_path: Path, where:
     assert result.stderr.count("\n") == 1
 
 
-def test_more_connections_than_files_may_be_open_are_refused(
+def test_connections_above_open_file_limit_are_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(command, "raise_open_file_limit", lambda wanted: 100)
@@ -352,7 +352,7 @@ def test_more_connections_than_files_may_be_open_are_refused(
 
 
 @pytest.mark.slow
-def test_the_environment_may_name_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodes_can_be_set_by_environment_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     with server_in_a_thread() as url:
         monkeypatch.setenv("DYNAMO_NODES", f"{url},{url}")
         result = CliRunner().invoke(bench, [*SHORT, "--json", "-"])
@@ -360,7 +360,7 @@ def test_the_environment_may_name_the_nodes(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.slow
-def test_the_command_fails_if_nothing_worked() -> None:
+def test_command_fails_if_no_request_succeeds() -> None:
     url = f"http://127.0.0.1:{unused_port()}"
     options = ["--node", url, *SHORT, "--timeout-s=0.2"]
     result = CliRunner().invoke(bench, [*options, "--no-preload"])
@@ -370,7 +370,7 @@ def test_the_command_fails_if_nothing_worked() -> None:
 
 
 @pytest.mark.slow
-def test_the_command_takes_node_lists() -> None:
+def test_command_accepts_node_lists() -> None:
     with server_in_a_thread() as one, server_in_a_thread() as two:
         nodes = ["--node", f"{one},{two}", "--node", one]
         result = CliRunner().invoke(bench, [*nodes, *SHORT, "--json", "-"])
@@ -398,14 +398,14 @@ def test_the_command_takes_node_lists() -> None:
         ["--node-confirms", "-1"],
     ],
 )
-def test_wrong_options_are_refused_by_name(options) -> None:
+def test_invalid_option_is_named_in_error(options) -> None:
     result = CliRunner().invoke(bench, options)
     assert result.exit_code == 2
     assert options[0] in result.stderr
 
 
 @pytest.mark.parametrize("rate", [None, 300.0])
-async def test_a_direct_run_sends_each_key_to_its_first_primary(rate):
+async def test_direct_run_sends_each_key_to_first_primary(rate):
     stores = Store(), Store()
     table = {"node": "c", "epoch": 1, "moving": 0, "replicas": [["a", "b"], ["b", "a"]]}
     async with (
@@ -425,7 +425,7 @@ async def test_a_direct_run_sends_each_key_to_its_first_primary(rate):
         assert len(store.requests) > len(store.held)
 
 
-async def test_a_direct_run_is_refused_without_a_placement():
+async def test_direct_run_requires_placement():
     async with server(Store()) as node:
         with pytest.raises(ConfigError, match="/admin/placement"):
             await run_benchmark(replace(a_plan(node), direct=True), environment(), ())
@@ -441,5 +441,5 @@ async def test_a_direct_run_is_refused_without_a_placement():
         (None, "unknown"),
     ],
 )
-def test_the_optimisations_of_the_interpreter_are_told(configured, told):
+def test_interpreter_optimisations_are_described(configured, told):
     assert told in describe_optimisations(configured)

@@ -35,7 +35,7 @@ def one_client(answer):
         server.join(10)
 
 
-def test_a_stall_counts_from_the_scheduled_time_of_each_request():
+def test_stall_latency_starts_at_scheduled_time():
     resumed = threading.Event()
 
     def answer():
@@ -51,12 +51,12 @@ def test_a_stall_counts_from_the_scheduled_time_of_each_request():
 
 
 @pytest.mark.parametrize("wrong", [reply(200, value_of(8)), reply(404, b"")], ids=["value", "404"])
-def test_a_wrong_reply_ends_the_run(wrong):
+def test_wrong_reply_aborts_run(wrong):
     with one_client(lambda: wrong) as clients, pytest.raises(WrongReply):
         clients.run([READ])
 
 
-def test_a_refusal_is_counted_and_the_run_goes_on():
+def test_error_response_is_counted_and_run_continues():
     replies = iter([reply(503, b"busy"), reply(200, value_of(READ.key))])
     with one_client(replies.__next__) as clients:
         outcome = clients.run([READ, READ])
@@ -64,6 +64,6 @@ def test_a_refusal_is_counted_and_the_run_goes_on():
     assert len(outcome.latencies_s) == 1
 
 
-def test_values_are_json_of_one_size_and_differ_by_key():
+def test_values_are_fixed_size_json_and_differ_by_key():
     assert {len(value_of(key)) for key in range(100)} == {VALUE_BYTES}
     assert len({json.loads(value_of(key))[0]["sku"] for key in range(100)}) == 100

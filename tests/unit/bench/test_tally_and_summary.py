@@ -30,7 +30,7 @@ def some_tally() -> BenchResults:
     return tally
 
 
-def test_reads_and_writes_are_counted_apart() -> None:
+def test_reads_and_writes_are_counted_separately() -> None:
     operations = sum_up(some_tally()).operations
     assert (operations["read"].ok, operations["read"].failed) == (100, 0)
     assert (operations["write"].ok, operations["write"].failed) == (1, 2)
@@ -39,7 +39,7 @@ def test_reads_and_writes_are_counted_apart() -> None:
     assert operations["read"].ok_per_s == 50.0
 
 
-def test_percentiles_are_of_the_requests_that_succeeded() -> None:
+def test_percentiles_include_only_successful_requests() -> None:
     operations = sum_up(some_tally()).operations
     reads, writes = operations["read"].latencies, operations["write"].latencies
     assert reads is not None
@@ -51,7 +51,7 @@ def test_percentiles_are_of_the_requests_that_succeeded() -> None:
     assert writes.p50_ms == pytest.approx(500, abs=0.0011)
 
 
-def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
+def test_per_second_summary_includes_empty_seconds() -> None:
     tally = BenchResults(start_s=100.0)
     tally.record_answer(False, 200, 100.0, 100.9)
     tally.record_no_answer(True, "timeout", 100.0, 103.0)
@@ -74,7 +74,7 @@ def test_table_by_second_shows_the_percentiles_of_each_second() -> None:
     ]
 
 
-def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> None:
+def test_response_after_deadline_is_counted_as_late() -> None:
     tally = BenchResults(start_s=100.0, deadline_s=0.5)
     tally.record_answer(True, 204, 100.0, 100.4)
     tally.record_answer(True, 204, 100.0, 100.6)
@@ -88,7 +88,7 @@ def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> No
     assert writes.statuses == {204: 2, 503: 1}
 
 
-def test_what_began_in_the_warm_up_does_not_count() -> None:
+def test_requests_started_during_warmup_are_excluded() -> None:
     tally = BenchResults(start_s=100.0)
     tally.record_answer(False, 200, 99.9, 100.1)
     tally.record_answer(False, 503, 99.9, 100.1)
@@ -113,9 +113,7 @@ def test_what_began_in_the_warm_up_does_not_count() -> None:
         (True, 500, False),
     ],
 )
-def test_a_success_is_an_answer_that_does_what_was_asked(
-    is_write: bool, status: int, ok: bool
-) -> None:
+def test_success_depends_on_operation_and_status(is_write: bool, status: int, ok: bool) -> None:
     tally = BenchResults(start_s=0.0)
     assert tally.record_answer(is_write, status, 1.0, 2.0) is ok
     summary = sum_up(tally)
@@ -124,7 +122,7 @@ def test_a_success_is_an_answer_that_does_what_was_asked(
 
 @settings(deadline=None, max_examples=50)
 @given(st.lists(st.integers(0, 5_000_000), min_size=1, max_size=60), st.integers(1, 20))
-def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
+def test_histogram_merge_preserves_all_latencies(latencies_us: list[int], every: int) -> None:
     folded, plain = BenchResults(start_s=0.0), BenchResults(start_s=0.0)
     for number, latency_us in enumerate(latencies_us):
         for tally in (folded, plain):
@@ -140,7 +138,7 @@ def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
     assert sum(counts[0][0].values()) == len(latencies_us)
 
 
-def test_a_long_run_folds_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_histogram_merge_happens_only_above_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.bench.tally._FOLD_AT", 3)
     tally = BenchResults(start_s=0.0)
     for _ in range(5):
@@ -151,7 +149,7 @@ def test_a_long_run_folds_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     assert sum_up(tally).ok == 5
 
 
-def test_cpu_is_given_per_operation_that_succeeded() -> None:
+def test_cpu_time_is_reported_per_successful_operation() -> None:
     cpu = CpuUse(node_pids=(7, 8), nodes_s=0.0101, unknown="", load_s=0.00202)
     summary = sum_up(some_tally(), cpu=cpu).cpu
     assert summary.nodes_us == pytest.approx(100)
@@ -164,7 +162,7 @@ def test_failures_are_listed_by_frequency() -> None:
     assert BenchResults(start_s=0.0).describe_failures() == ""
 
 
-def test_a_run_without_requests_can_be_summed_up() -> None:
+def test_empty_run_can_be_summarized() -> None:
     summary = sum_up(BenchResults(start_s=0.0))
     assert (summary.ok, summary.failed, summary.cpu.nodes_us) == (0, 0, None)
 
@@ -191,7 +189,7 @@ def a_plan() -> BenchPlan:
     )
 
 
-def test_json_holds_the_parameters_and_the_result() -> None:
+def test_json_contains_plan_and_result() -> None:
     document = json.loads(to_json(a_plan(), sum_up(some_tally())))
     assert document["plan"]["connections"] == 32
     assert document["plan"]["quorums"] == [["r", "2"]]
@@ -203,7 +201,7 @@ def test_json_holds_the_parameters_and_the_result() -> None:
     assert result["cpu"]["unknown"] == "not asked"
 
 
-def test_the_table_shows_numbers_and_what_went_wrong() -> None:
+def test_table_shows_results_and_failures() -> None:
     console = Console(width=60, record=True, quiet=False, file=None, force_terminal=False)
     with console.capture() as captured:
         console.print(to_table(sum_up(some_tally())), crop=False)
@@ -223,7 +221,9 @@ def test_the_table_shows_numbers_and_what_went_wrong() -> None:
     [(200, True, True), (204, True, True), (300, True, True), (404, True, False)]
     + [(status, False, False) for status in (301, 304, 400, 412, 500, 503)],
 )
-def test_which_answers_are_successes(status: int, read_ok: bool, write_ok: bool) -> None:
+def test_record_answer_classifies_status_for_reads_and_writes(
+    status: int, read_ok: bool, write_ok: bool
+) -> None:
     tally = BenchResults(start_s=0.0)
     assert tally.record_answer(False, status, 1.0, 2.0) is read_ok
     assert tally.record_answer(True, status, 1.0, 2.0) is write_ok
