@@ -201,12 +201,12 @@ class Cluster:
 
     Attributes:
         done: what was done to nodes and links, in order.
-        said: what the one who waits was told.
+        progress: the progress messages that were reported.
     """
 
     def __init__(self, addresses: Mapping[Link, Address] | None = None) -> None:
         self.done: list[str] = []
-        self.said: list[str] = []
+        self.progress: list[str] = []
         self.clock_s = Clock()
         self.nodes = {name: Node(name, self.done) for name in NAMES}
         self.mesh = MeshStandIn(self.done, self.clock_s, frozenset(addresses or ()))
@@ -257,7 +257,7 @@ class Cluster:
             clients={"c1": LabClient("c1", "A", {"n1": "http://127.0.0.1:1"}, history, 0.05)},
             rng=Random(1),
             clock_s=self.clock_s,
-            say=self.said.append,
+            say=self.progress.append,
         )
 
 

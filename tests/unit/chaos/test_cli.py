@@ -1,4 +1,4 @@
-"""The command line: what it asks of the lab, what repeats it, how a wrong one is refused."""
+"""The lab's command line: options, replay and error messages."""
 
 import asyncio
 import os
@@ -23,12 +23,12 @@ from chaos.experiments.runner import batch
 from chaos.experiments.runner.batch import ExperimentBatch
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.faults.links import Link
-from tests.unit.chaos.checkers.histories import Told
+from tests.unit.chaos.checkers.histories import HistoryBuilder
 from tests.unit.chaos.experiments.recordings import named
 
 
 @pytest.mark.parametrize("command", ["doctor", "--help"])
-def test_without_its_packages_the_lab_says_which_are_missing(command: str) -> None:
+def test_missing_packages_are_listed(command: str) -> None:
     without = (
         "import runpy, sys; sys.modules.update(numpy=None, redis=None);"
         "runpy.run_module('chaos', run_name='__main__')"
@@ -38,9 +38,9 @@ def test_without_its_packages_the_lab_says_which_are_missing(command: str) -> No
     )
     is_help = command == "--help"
     assert (ended.returncode, ended.stderr.count("\n")) == ((0, 0) if is_help else (2, 1))
-    said = ended.stdout if is_help else ended.stderr
-    assert "numpy, redis" in said
-    assert "[chaos]" in said
+    output = ended.stdout if is_help else ended.stderr
+    assert "numpy, redis" in output
+    assert "[chaos]" in output
 
 
 @pytest.fixture
@@ -92,31 +92,31 @@ def kept(directory: Path, command: str, trials: tuple[str, ...] = ()) -> str:
 # What is asked for
 
 
-def test_an_experiment_is_run_by_its_name_or_its_number(asked: list[ExperimentBatch]) -> None:
+def test_run_accepts_experiment_name_or_id(asked: list[ExperimentBatch]) -> None:
     for name in ("half-split", "E1", "e1"):
         assert typed("run", name).exit_code == 0
     assert {order.experiment.name for order in orders(asked)} == {"half-split"}
 
 
-def test_what_is_as_usual_needs_not_be_typed_again(asked: list[ExperimentBatch]) -> None:
+def test_replay_command_omits_defaults(asked: list[ExperimentBatch]) -> None:
     typed("run", "half-split", "--seed", "3")
     assert [order.command for order in orders(asked)] == ["dynamo chaos run half-split --seed 3"]
 
 
-def test_links_are_cut_in_all_ways_unless_some_are_chosen(asked: list[ExperimentBatch]) -> None:
+def test_run_uses_all_cut_kinds_by_default(asked: list[ExperimentBatch]) -> None:
     typed("run", "half-split")
     typed("run", "half-split", "--cut", "stall", "--cut", "drop")
     assert [order.cuts for order in orders(asked)] == [ALL_CUTS, ("stall", "drop")]
 
 
-def test_a_way_to_cut_that_is_asked_for_twice_is_tried_once(asked: list[ExperimentBatch]) -> None:
+def test_duplicate_cut_option_is_deduplicated(asked: list[ExperimentBatch]) -> None:
     typed("run", "half-split", "--seed", "3", "--cut", "stall", "--cut", "stall")
     [order] = orders(asked)
     assert order.cuts == ("stall",)
     assert order.command == "dynamo chaos run half-split --seed 3 --cut stall"
 
 
-def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[ExperimentBatch]) -> None:
+def test_set_runs_each_experiment_in_own_directory(asked: list[ExperimentBatch]) -> None:
     typed("run", "quick", "--seed", "5", "--out", "runs")
     [wanted] = asked
     assert wanted.directory.parent == Path("runs")
@@ -127,20 +127,20 @@ def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[Experiment
     assert {(order.seed, order.cuts) for order in found} == {(5, ("drop",))}
 
 
-def test_a_single_run_is_kept_where_the_command_says(asked: list[ExperimentBatch]) -> None:
+def test_single_run_uses_batch_directory(asked: list[ExperimentBatch]) -> None:
     typed("run", "baseline", "--out", "runs")
     [order] = orders(asked)
     assert order.directory == asked[0].directory
 
 
-def test_a_seed_that_nobody_gave_is_drawn_and_said(asked: list[ExperimentBatch]) -> None:
+def test_default_seed_is_random_and_recorded(asked: list[ExperimentBatch]) -> None:
     for _ in range(20):
         typed("run", "baseline")
     assert len({order.seed for order in orders(asked)}) > 1
     assert all(f"--seed {order.seed}" in order.command for order in orders(asked))
 
 
-def test_the_lab_may_be_broken_on_purpose(asked: list[ExperimentBatch]) -> None:
+def test_bypass_and_node_command_options_set_wiring(asked: list[ExperimentBatch]) -> None:
     typed(
         "run", "E1", "--bypass", "n1>n2", "--bypass", "n2>n1", "--node-command", "python 'a b.py'"
     )
@@ -153,7 +153,7 @@ def test_the_lab_may_be_broken_on_purpose(asked: list[ExperimentBatch]) -> None:
 @pytest.mark.parametrize(
     ("verdict", "status"), [(Verdict.PASS, 0), (Verdict.FAIL, 1), (Verdict.INVALID, 3)]
 )
-def test_the_exit_status_is_the_verdict(
+def test_exit_status_reflects_verdict(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, verdict: Verdict, status: int
 ) -> None:
     async def end(wanted: ExperimentBatch, console: Console) -> Verdict:
@@ -187,7 +187,7 @@ COMMANDS += [
 
 
 @pytest.mark.parametrize("arguments", COMMANDS, ids=shlex.join)
-def test_the_command_of_a_run_repeats_it(
+def test_replay_repeats_run(
     asked: list[ExperimentBatch], tmp_path: Path, arguments: tuple[str, ...]
 ) -> None:
     assert typed(*arguments).exit_code == 0
@@ -199,7 +199,7 @@ def test_the_command_of_a_run_repeats_it(
     assert [repeated(order) for order in second] == [repeated(order) for order in first]
 
 
-def test_a_set_is_repeated_as_a_whole(asked, tmp_path):
+def test_replay_repeats_whole_set(asked, tmp_path):
     typed("run", "quick", "--secure")
     first = orders(asked)
     kept(first[0].directory, first[0].command)
@@ -207,7 +207,7 @@ def test_a_set_is_repeated_as_a_whole(asked, tmp_path):
     assert [*map(repeated, orders(asked[1:]))] == [*map(repeated, first)]
 
 
-def test_a_set_gets_its_overview_again_if_it_is_complete(asked):
+def test_report_rebuilds_index_of_complete_set(asked):
     typed("run", "quick")
     for order in orders(asked):
         assert not (asked[0].directory / "index.html").exists()
@@ -226,32 +226,30 @@ def repeated(order: RunRequest) -> tuple[object, ...]:
 # Wrong command lines
 
 
-def test_an_experiment_that_there_is_not_is_refused_with_those_there_are(
+def test_unknown_experiment_error_lists_choices(
     asked: list[ExperimentBatch],
 ) -> None:
-    said = refused("run", "split-brain")
-    assert said.startswith("there is no experiment 'split-brain'; there are: quick baseline ")
+    message = refused("run", "split-brain")
+    assert message.startswith("there is no experiment 'split-brain'; there are: quick baseline ")
     assert asked == []
 
 
 @pytest.mark.parametrize("link", ["n1", "n1>", ">n2", ">", ""])
-def test_a_link_is_written_with_both_ends(asked: list[ExperimentBatch], link: str) -> None:
+def test_malformed_link_is_rejected(asked: list[ExperimentBatch], link: str) -> None:
     assert refused("run", "E0", "--bypass", link) == f"{link!r} is no link; write it as n1>n2"
     assert asked == []
 
 
-def test_a_program_whose_quotes_do_not_end_is_refused(asked: list[ExperimentBatch]) -> None:
-    said = refused("run", "E0", "--node-command", "python 'a b.py")
-    assert said == '"python \'a b.py" is no command: No closing quotation'
+def test_node_command_with_unclosed_quote_is_rejected(asked: list[ExperimentBatch]) -> None:
+    message = refused("run", "E0", "--node-command", "python 'a b.py")
+    assert message == '"python \'a b.py" is no command: No closing quotation'
     assert asked == []
 
 
 @pytest.mark.parametrize(
     "wrong", [("--cut", "snip"), ("--seed", "-1"), ("--seed", "x"), ("--sneeze", "3")]
 )
-def test_options_that_there_are_not_are_refused(
-    asked: list[ExperimentBatch], wrong: tuple[str, str]
-) -> None:
+def test_invalid_options_are_rejected(asked: list[ExperimentBatch], wrong: tuple[str, str]) -> None:
     assert wrong[0] in refused("run", "E0", *wrong)
     assert asked == []
 
@@ -260,40 +258,40 @@ def nothing_to_proxy(say: object) -> NoReturn:
     pytest.fail("Toxiproxy was looked for")
 
 
-def test_a_link_that_there_is_not_is_refused_before_anything_is_started(
+def test_unknown_link_is_rejected_before_start(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     out = tmp_path / "runs"
-    said = refused("run", "E0", "--bypass", "n1>n9", "--out", str(out))
-    assert said == "no such links in baseline: n1>n9"
-    said = refused("run", "quick", "--bypass", "n1>n2", "--bypass", "all1>n2", "--out", str(out))
-    assert said == "no such links in half-split: all1>n2"
+    message = refused("run", "E0", "--bypass", "n1>n9", "--out", str(out))
+    assert message == "no such links in baseline: n1>n9"
+    message = refused("run", "quick", "--bypass", "n1>n2", "--bypass", "all1>n2", "--out", str(out))
+    assert message == "no such links in half-split: all1>n2"
     assert not out.exists()
 
 
-def test_where_nothing_can_be_kept_the_place_is_blamed(
+def test_unusable_output_directory_is_reported(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     file = tmp_path / "file"
     file.write_text("")
-    said = refused("run", "E0", "--out", str(file / "runs"))
-    assert said.startswith(f"nothing can be kept in {file / 'runs'}/")
-    assert said.endswith("-E0: Not a directory")
+    message = refused("run", "E0", "--out", str(file / "runs"))
+    assert message.startswith(f"nothing can be kept in {file / 'runs'}/")
+    assert message.endswith("-E0: Not a directory")
 
 
-def test_a_run_has_its_directory_for_itself(
+def test_existing_run_directory_is_rejected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     monkeypatch.setattr(time, "strftime", lambda form: "now")
     (tmp_path / "now-E0").mkdir()
-    said = refused("run", "E0", "--out", str(tmp_path))
-    assert said == f"nothing can be kept in {tmp_path / 'now-E0'}: File exists"
+    message = refused("run", "E0", "--out", str(tmp_path))
+    assert message == f"nothing can be kept in {tmp_path / 'now-E0'}: File exists"
 
 
-def test_where_the_lab_cannot_work_it_says_so_in_one_sentence(
+def test_missing_toxiproxy_gives_one_line_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def fail(wanted: ExperimentBatch, console: Console) -> Verdict:
@@ -304,24 +302,24 @@ def test_where_the_lab_cannot_work_it_says_so_in_one_sentence(
 
 
 @pytest.mark.parametrize(
-    ("error", "said"),
+    ("error", "message"),
     [
         (KeyboardInterrupt(), "interrupted: there is no verdict"),
         (asyncio.CancelledError(), "interrupted: there is no verdict"),
         (KeyError("a bug"), "this is a bug in the lab: there is no verdict"),
     ],
 )
-def test_what_ends_without_a_verdict_has_not_the_status_of_one(
-    monkeypatch: pytest.MonkeyPatch, error: BaseException, said: str
+def test_errors_do_not_use_verdict_exit_status(
+    monkeypatch: pytest.MonkeyPatch, error: BaseException, message: str
 ) -> None:
     async def fail(wanted: ExperimentBatch, console: Console) -> Verdict:
         raise error
 
     monkeypatch.setattr(batch, "run_batch", fail)
-    assert refused("run", "E0") == said
+    assert refused("run", "E0") == message
 
 
-def test_a_run_that_is_told_to_end_puts_all_away(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sigterm_cleans_up_run(monkeypatch: pytest.MonkeyPatch) -> None:
     done = []
 
     async def last(wanted: ExperimentBatch, console: Console) -> Verdict:
@@ -338,40 +336,38 @@ def test_a_run_that_is_told_to_end_puts_all_away(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("command", ["report", "replay"])
-def test_a_directory_that_is_no_run_is_refused(command: str, tmp_path: Path) -> None:
-    said = refused(command, str(tmp_path))
-    assert said == f"cannot read {tmp_path / 'run.json'}: No such file or directory"
+def test_directory_without_recording_is_rejected(command: str, tmp_path: Path) -> None:
+    message = refused(command, str(tmp_path))
+    assert message == f"cannot read {tmp_path / 'run.json'}: No such file or directory"
     (tmp_path / "run.json").write_text("{}")
     assert "is no recording of this lab" in refused(command, str(tmp_path))
     assert "does not exist" in refused(command, str(tmp_path / "nowhere"))
 
 
-def test_a_report_on_nothing_is_invalid(tmp_path: Path) -> None:
+def test_report_without_trials_is_invalid(tmp_path: Path) -> None:
     assert typed("report", kept(tmp_path, "python -m chaos run baseline")).exit_code == 3
 
 
-def test_a_run_of_which_an_experiment_can_conclude_nothing_is_refused(tmp_path: Path) -> None:
-    told = Told()
-    told.ends(told.write("x"))
+def test_report_rejects_recording_with_missing_trial(tmp_path: Path) -> None:
+    history = HistoryBuilder()
+    history.ends(history.write("x"))
     for name in ("mesh", "direct"):
-        save_trial(tmp_path, named(told.trial(), name))
+        save_trial(tmp_path, named(history.trial(), name))
     kept(tmp_path, "python -m chaos run baseline", trials=("mesh",))
-    said = refused("report", str(tmp_path))
-    assert said == f"{tmp_path} is not what baseline leaves behind now: KeyError('direct')"
+    message = refused("report", str(tmp_path))
+    assert message == f"{tmp_path} is not what baseline leaves behind now: KeyError('direct')"
 
 
 @pytest.mark.parametrize("command", ["", "make coffee", "python -m chaos run 'half"])
-def test_a_run_that_does_not_say_what_repeats_it_is_not_repeated(
+def test_replay_rejects_unrecognized_command(
     asked: list[ExperimentBatch], tmp_path: Path, command: str
 ) -> None:
-    said = refused("replay", kept(tmp_path, command))
-    assert said == f"{tmp_path} does not say what was run: {command!r}"
+    message = refused("replay", kept(tmp_path, command))
+    assert message == f"{tmp_path} does not say what was run: {command!r}"
     assert asked == []
 
 
-def test_what_was_run_with_an_experiment_that_is_gone_is_not_repeated(
-    asked: list[ExperimentBatch], tmp_path: Path
-) -> None:
-    said = refused("replay", kept(tmp_path, "python -m chaos run gone --seed 1"))
-    assert said.startswith("there is no experiment 'gone'")
+def test_replay_rejects_unknown_experiment(asked: list[ExperimentBatch], tmp_path: Path) -> None:
+    message = refused("replay", kept(tmp_path, "python -m chaos run gone --seed 1"))
+    assert message.startswith("there is no experiment 'gone'")
     assert asked == []

@@ -1,4 +1,4 @@
-"""What the verbs say about a broken cluster."""
+"""Descriptions of a cluster's faults and reachable quorums."""
 
 import re
 from itertools import combinations, permutations, product
@@ -25,39 +25,39 @@ def situation(ways=(), *words, **states):
     return ClusterState.of({name: ("", states.get(name, "serving")) for name in NODES}, faults)
 
 
-def test_each_key_has_its_strict_quorum_on_one_side_of_a_split():
+def test_split_reports_strict_quorum_share_per_side():
     split = situation(links.split([NODES[:2], NODES[2:]]))
     assert split.split_sides == [NODES[:2], NODES[2:]]
     assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.describe_reachable_quorums(PRIMARIES)
 
 
-def test_a_lone_node_is_not_said_to_have_a_quorum():
+def test_isolated_node_has_no_quorum():
     assert "no quorum works at n1" in situation(isolate("n1", NODES)).describe_reachable_quorums(
         PRIMARIES
     )
 
 
 @pytest.mark.parametrize(("delay_ms", "is_promised"), [(400, True), (3000, False)])
-def test_no_quorum_is_promised_over_links_that_are_too_slow(delay_ms, is_promised):
+def test_quorums_exclude_links_that_are_too_slow(delay_ms, is_promised):
     slow = situation((), f"delay n1 --ms {delay_ms}")
     assert ("all keys at n1" in slow.describe_reachable_quorums(PRIMARIES)) is is_promised
 
 
-def test_no_quorum_is_promised_that_needs_a_full_disk():
+def test_quorums_exclude_nodes_with_full_disk():
     full = situation((), "fill-disk n1,n2")
     assert "strict ones for 70 % at n3,n4,n5" in full.describe_reachable_quorums(PRIMARIES)
     assert full.expects_up("n3", "n1") is None
     assert len(full.describe_faults()) == 2
 
 
-def test_a_bridge_joins_two_sides_only_while_it_serves():
+def test_bridge_joins_sides_only_while_serving():
     ways = bridge(NODES[:2], "n3", NODES[3:])
     assert situation(ways).split_sides == [NODES]
     assert situation(ways, n3="paused").split_sides == [NODES[:2], NODES[3:]]
 
 
 @given(st.sets(st.sampled_from(list(permutations(NODES, 2)))))
-def test_the_faults_name_exactly_the_ways_that_are_cut(ways):
+def test_fault_descriptions_match_cut_directions(ways):
     named = set()
     for fault in situation(ways).describe_faults():
         sources, targets = (group.split(",") for group in re.findall(r"n\d\S*", fault))
@@ -68,6 +68,6 @@ def test_the_faults_name_exactly_the_ways_that_are_cut(ways):
 
 
 @pytest.mark.parametrize("groups", [["n1,"], [""], ["n9"], ["n1,n1"], ["n1,n2", "n2"], ["n1 n2"]])
-def test_a_wrong_group_is_refused(groups):
+def test_parse_groups_rejects_invalid_group(groups):
     with pytest.raises(SettingError):
         parse_groups(groups, NODES)

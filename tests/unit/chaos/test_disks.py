@@ -30,7 +30,7 @@ for _ in sys.stdin:
 
 
 @pytest.mark.linux
-def test_a_full_disk_refuses_writes_only_while_it_lasts(tmp_path):
+def test_full_disk_rejects_writes_until_healed(tmp_path):
     (tmp_path / "log").touch()
     command = [sys.executable, "-S", "-c", WRITES, tmp_path / "file"]
     with subprocess.Popen(command, stdin=-1, stdout=-1, text=True) as child:
@@ -68,7 +68,7 @@ async def some_turns():
         await asyncio.sleep(0)
 
 
-async def test_a_kill_waits_for_an_acknowledged_write(cluster):
+async def test_triggered_kill_waits_for_acknowledged_write(cluster):
     stage = cluster.stage()
 
     def answer(action, outcome):
@@ -87,7 +87,7 @@ async def test_a_kill_waits_for_an_acknowledged_write(cluster):
     assert cluster.done[:2] == ["n1 killed", "n2 killed"]
 
 
-async def test_a_kill_pauses_the_load_and_waits_until_the_store_is_written(cluster):
+async def test_checkpoint_kill_pauses_load_until_store_is_written(cluster):
     stage = cluster.stage()
     killing = asyncio.create_task(broken_once(stage, "kill n1", KillTrigger.CHECKPOINT))
     await some_turns()
@@ -100,16 +100,14 @@ async def test_a_kill_pauses_the_load_and_waits_until_the_store_is_written(clust
     )
 
 
-async def test_a_kill_whose_moment_does_not_come_happens_and_does_not_claim_it(
-    cluster, monkeypatch
-):
+async def test_kill_proceeds_without_trigger_label_after_timeout(cluster, monkeypatch):
     monkeypatch.setattr(nemesis, "_TRIGGER_S_MAX", 0.0)
     stage = cluster.stage()
     await broken_once(stage, "kill n1", KillTrigger.CHECKPOINT)
     assert stage.faults[0].description == "n1 is killed"
 
 
-async def test_a_pause_of_the_load_is_no_fault(cluster):
+async def test_load_pause_is_not_recorded_as_fault(cluster):
     stage = cluster.stage()
     with stage.pause_load():
         assert stage.pauses == 1
@@ -117,7 +115,7 @@ async def test_a_pause_of_the_load_is_no_fault(cluster):
 
 
 @pytest.mark.parametrize("refuses", [True, False])
-async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeypatch, refuses):
+async def test_old_disk_fault_restarts_node_on_old_then_empty_disk(cluster, monkeypatch, refuses):
     monkeypatch.setattr(clusters, "_REFUSAL_S_MAX", 0.01)
     monkeypatch.setattr(disks, "set_disk_faults", lambda *_, **__: None)
     stage, node, found = cluster.stage(), cluster.nodes["n1"], []
@@ -134,7 +132,7 @@ async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeyp
     assert [fault.kind for fault in stage.faults] == ["kill", "wipe"]
 
 
-async def test_a_count_finds_a_hint_that_is_delivered_between_two_answers(cluster):
+async def test_holder_count_finds_hint_delivered_between_responses(cluster):
     stage, nothing = cluster.stage(), (False, False)
     answers = [dict.fromkeys(cluster.nodes, nothing), {"n1": (True, False), "n2": nothing}]
 

@@ -1,4 +1,4 @@
-"""The words for faults, and the forms that follow from them."""
+"""Parsing and formatting of faults."""
 
 import re
 from pathlib import Path
@@ -51,18 +51,18 @@ FORMS = [
 ]
 
 
-@pytest.mark.parametrize(("words", "call", "said"), FORMS)
-def test_a_fault_is_printed_as_it_was_written_and_as_a_call(words, call, said):
+@pytest.mark.parametrize(("words", "call", "sentence"), FORMS)
+def test_fault_formats_as_command_call_and_sentence(words, call, sentence):
     fault = Fault.parse(words)
     assert (str(fault), fault.python_call) == (words, call)
-    assert said in fault.sentence
+    assert sentence in fault.sentence
 
 
-def test_every_verb_has_an_example_above():
+def test_examples_cover_every_fault_kind():
     assert {words.split()[0] for words, _, _ in FORMS} == set(KINDS)
 
 
-def test_the_manual_gives_each_verb_with_its_call():
+def test_manual_lists_every_fault_kind_with_python_call():
     page = (Path(__file__).parents[3] / "docs/reference/faults.md").read_text().split("##")[0]
     rows = re.findall(r"^\| `(.+?)` \| `(.+?)` \|", page, re.M)
     assert [Fault.parse(words).python_call for words, _ in rows] == [call for _, call in rows]
@@ -79,7 +79,7 @@ def test_the_manual_gives_each_verb_with_its_call():
         ("clock n1 30", "clock n1 +30"),
     ],
 )
-def test_other_spellings_mean_the_same(loose, words):
+def test_alternative_spellings_are_equivalent(loose, words):
     assert Fault.parse(loose).resolve_nodes(NODES) == Fault.parse(words)
 
 
@@ -106,7 +106,7 @@ def test_other_spellings_mean_the_same(loose, words):
         ("throttle n1 --kb-per-s 0", "from 1"),
     ],
 )
-def test_a_mistake_is_named(words, named):
+def test_invalid_fault_error_names_cause(words, named):
     with pytest.raises(SettingError, match=named):
         Fault.parse(words).resolve_nodes(NODES)
 
@@ -123,7 +123,7 @@ def test_a_mistake_is_named(words, named):
         ("kill n1", set()),
     ],
 )
-def test_a_fault_affects_these_directions(words, directions):
+def test_fault_directions(words, directions):
     assert Fault.parse(words).directions(NODES, ["c1"]) == directions
 
 
@@ -139,7 +139,7 @@ class Recorder(FaultMethods):
 
 
 @pytest.mark.parametrize("words", [words for words, _, _ in FORMS])
-def test_the_printed_call_makes_the_fault(words):
+def test_python_call_recreates_fault(words):
     fault = Fault.parse(words)
     assert eval(f"fixture.{fault.python_call}", {"fixture": Recorder()}) == fault
 
@@ -150,7 +150,7 @@ WORDS = [*KINDS, *(one.flag for one in OPTIONS.values()), *NODES, "n1,n2", "0", 
 @given(
     st.sampled_from([*KINDS]), st.lists(st.sampled_from(WORDS) | st.text(max_size=3), max_size=5)
 )
-def test_any_words_are_refused_or_are_a_fault_that_reads_back(kind, words):
+def test_arbitrary_input_is_rejected_or_round_trips(kind, words):
     try:
         fault = Fault.parse(" ".join([kind, *words])).resolve_nodes(NODES)
     except SettingError:

@@ -1,4 +1,4 @@
-"""Every key is read through every node, and again where no answer came."""
+"""Every key is read through every node, and failed reads are retried."""
 
 import itertools
 
@@ -39,7 +39,7 @@ async def test_every_key_is_read_through_every_node(monkeypatch):
     assert {one.key for one in fewer} == {"k1", "k2", "k3"}
 
 
-async def test_a_read_without_an_answer_is_tried_again():
+async def test_failed_read_is_retried():
     async with little_store() as store:
         asked = itertools.count()
 

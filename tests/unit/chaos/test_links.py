@@ -1,4 +1,4 @@
-"""What partitions, cuts and toxics do to links, and in which steps a link gets there."""
+"""The effect of partitions, cuts and toxics on links, and the order of proxy changes."""
 
 import random
 from itertools import combinations
@@ -52,24 +52,24 @@ def pairs(ways: frozenset[Direction]) -> set[tuple[str, str]]:
     return {(way.source, way.target) for way in ways}
 
 
-def test_a_link_prints_who_dials_whom() -> None:
+def test_link_and_direction_str() -> None:
     assert str(Link("n1", "n2")) == "n1>n2"
     assert str(Direction("n1", "n2")) == "n1->n2"
     assert str(next(iter(replies_only([Direction("n1", "n2")])))) == "n1->n2 (replies)"
 
 
-def test_the_bytes_of_a_way_are_requests_of_one_link_and_replies_of_the_other() -> None:
+def test_direction_covers_request_and_reply_streams() -> None:
     assert Direction("n1", "n2").streams == ((Link("n1", "n2"), UP), (Link("n2", "n1"), DOWN))
 
 
-def test_a_split_cuts_every_way_between_its_sides_and_none_within() -> None:
+def test_split_cuts_only_directions_between_sides() -> None:
     ways = pairs(split((["n1", "n2"], ["n3", "n4", "n5"])))
     assert ways == {
         (a, b) for a in NODES for b in NODES if (a in {"n1", "n2"}) != (b in {"n1", "n2"})
     }
 
 
-def test_an_isolated_node_sees_nobody_and_all_others_see_each_other() -> None:
+def test_isolate_cuts_only_directions_of_given_node() -> None:
     assert pairs(isolate("n2", NODES)) == {(a, b) for a, b in pairs(ALL) if "n2" in (a, b)}
 
 
@@ -77,7 +77,7 @@ ALL = split([[node] for node in NODES])
 
 
 @pytest.mark.parametrize("count", range(4, 12))
-def test_in_a_ring_of_majorities_each_node_sees_a_majority_of_its_own(count: int) -> None:
+def test_majorities_ring_gives_each_node_distinct_majority(count: int) -> None:
     nodes = [f"n{i}" for i in range(count)]
     cut_off = pairs(majorities_ring_directions(nodes))
     views = [frozenset(b for b in nodes if (a, b) not in cut_off) for a in nodes]
@@ -87,12 +87,12 @@ def test_in_a_ring_of_majorities_each_node_sees_a_majority_of_its_own(count: int
     assert cut_off == {(b, a) for a, b in cut_off}
 
 
-def test_a_ring_of_majorities_of_three_is_refused() -> None:
+def test_majorities_ring_rejects_three_nodes() -> None:
     with pytest.raises(SettingError, match="4 nodes"):
         majorities_ring_directions(["n1", "n2", "n3"])
 
 
-def test_a_bridge_sees_both_sides() -> None:
+def test_bridge_node_reaches_both_sides() -> None:
     ways = bridge(["n1", "n2"], "n3", ["n4", "n5"])
     assert ways == split((["n1", "n2"], ["n4", "n5"]))
     assert not any("n3" in way for way in ways)
@@ -100,11 +100,11 @@ def test_a_bridge_sees_both_sides() -> None:
         bridge(["n1"], "n3", ["n1"])
 
 
-def test_one_way_leaves_the_way_back() -> None:
+def test_one_way_cuts_only_outgoing_directions() -> None:
     assert pairs(one_way(["n1"], NODES)) == {("n1", other) for other in NODES[1:]}
 
 
-def test_dropping_a_way_touches_both_links_in_one_direction_each() -> None:
+def test_drop_affects_one_stream_of_each_link() -> None:
     effect = cut([Direction("n1", "n2")], CutKind.DROP, LINKS)
     assert effect.toxics == {
         Link("n1", "n2"): {"drop_upstream": timeout(UP, 0)},
@@ -112,7 +112,7 @@ def test_dropping_a_way_touches_both_links_in_one_direction_each() -> None:
     }
 
 
-def test_requests_alone_and_replies_alone_touch_one_link() -> None:
+def test_requests_only_and_replies_only_affect_one_link() -> None:
     ways = one_way(["n1"], ["n2"])
     requests = cut(requests_only(ways), CutKind.STALL, LINKS)
     replies = cut(replies_only(ways), CutKind.STALL, LINKS)
@@ -121,20 +121,20 @@ def test_requests_alone_and_replies_alone_touch_one_link() -> None:
     assert all(t.is_stall for toxics in requests.toxics.values() for t in toxics.values())
 
 
-def test_a_full_cut_touches_both_streams_of_both_links() -> None:
+def test_full_cut_affects_both_streams_of_both_links() -> None:
     effect = cut(between("n1", "n2"), CutKind.DROP, LINKS)
     assert effect.links == {Link("n1", "n2"), Link("n2", "n1")}
     assert all(len(toxics) == 2 for toxics in effect.toxics.values())
 
 
-def test_refusing_closes_the_links_that_the_sources_dial() -> None:
+def test_refuse_closes_outgoing_links() -> None:
     assert cut(between("n1", "n2"), CutKind.REFUSE, LINKS) == LinkEffect(
         refused=frozenset({Link("n1", "n2"), Link("n2", "n1")})
     )
     assert cut(one_way(["n1"], ["n2"]), CutKind.REFUSE, LINKS).refused == {Link("n1", "n2")}
 
 
-def test_who_asks_needs_the_way_there_for_the_request_and_the_way_back_for_the_reply() -> None:
+def test_cut_of_either_stream_leaves_request_unanswered() -> None:
     ways = one_way(["n1"], ["n2"])
     for kind in (CutKind.DROP, CutKind.STALL):
         assert unanswered_pairs(ways, kind) == {("n1", "n2"), ("n2", "n1")}
@@ -142,34 +142,34 @@ def test_who_asks_needs_the_way_there_for_the_request_and_the_way_back_for_the_r
         assert unanswered_pairs(replies_only(ways), kind) == {("n2", "n1")}
 
 
-def test_who_is_not_refused_is_answered() -> None:
+def test_one_way_refuse_does_not_block_replies() -> None:
     assert unanswered_pairs(one_way(["n1"], ["n2"]), CutKind.REFUSE) == {("n1", "n2")}
     assert unanswered_pairs(between("n1", "n2"), CutKind.REFUSE) == {("n1", "n2"), ("n2", "n1")}
 
 
-def test_replies_alone_cannot_be_refused() -> None:
+def test_refuse_rejects_replies_only() -> None:
     with pytest.raises(SettingError, match="replies alone"):
         cut(replies_only(one_way(["n1"], ["n2"])), CutKind.REFUSE, LINKS)
 
 
 @pytest.mark.parametrize("kind", CutKind)
-def test_a_client_is_cut_off_by_its_one_link(kind: CutKind) -> None:
+def test_client_cut_affects_single_link(kind: CutKind) -> None:
     effect = cut(between("c1", "n2"), kind, CLIENT_LINKS)
     assert effect.links == {Link("c1", "n2")}
 
 
-def test_a_way_to_a_client_is_the_replies_of_its_link() -> None:
+def test_direction_to_client_is_reply_stream() -> None:
     effect = cut([Direction("n2", "c1")], CutKind.DROP, CLIENT_LINKS)
     assert effect.toxics == {Link("c1", "n2"): {"drop_downstream": timeout(DOWN, 0)}}
 
 
 @pytest.mark.parametrize("kind", CutKind)
-def test_a_way_without_a_link_cannot_be_cut(kind: CutKind) -> None:
+def test_cut_without_link_is_rejected(kind: CutKind) -> None:
     with pytest.raises(SettingError, match="no link"):
         cut([Direction("c1", "c2")], kind, CLIENT_LINKS)
 
 
-def test_toxics_have_all_their_attributes_as_the_server_names_them() -> None:
+def test_toxic_attributes_match_toxiproxy_api() -> None:
     assert [dict(toxic.attributes) for toxic in (
         latency(UP, 5, 2), bandwidth(UP, 50), slicer(UP, 10, 3, 7), limit_data(UP, 6),
         reset_peer(UP), timeout(UP, 300),
@@ -191,7 +191,7 @@ def test_toxics_have_all_their_attributes_as_the_server_names_them() -> None:
         lambda: limit_data(UP, -1),
     ],
 )
-def test_toxics_that_make_no_sense_are_refused(make: object) -> None:
+def test_invalid_toxics_are_rejected(make: object) -> None:
     assert callable(make)
     with pytest.raises(SettingError):
         make()
@@ -209,7 +209,7 @@ def test_healing_one_of_two_overlapping_cuts_keeps_the_other() -> None:
     assert link_state_under_effects(link, []) == LinkState()
 
 
-def test_a_latency_stands_beside_a_cut() -> None:
+def test_latency_and_cut_toxics_coexist() -> None:
     slow = same_toxics_on_links("wan", LINKS, [latency(UP, 5)])
     cut_off = cut(between("n1", "n2"), CutKind.STALL, LINKS)
     toxics = link_state_under_effects(Link("n1", "n2"), [slow, cut_off]).toxics
@@ -229,12 +229,12 @@ def with_toxics(**toxics: Toxic) -> LinkState:
     return LinkState(toxics=toxics)
 
 
-def test_nothing_is_done_where_nothing_changes() -> None:
+def test_unchanged_state_needs_no_steps() -> None:
     same = with_toxics(wan=SLOW)
     assert plan_proxy_changes(same, same) == ()
 
 
-def test_a_link_is_closed_first_and_opened_last() -> None:
+def test_proxy_is_disabled_first_and_enabled_last() -> None:
     refused = LinkState(enabled=False)
     assert plan_proxy_changes(with_toxics(wan=SLOW), refused) == (
         EnableProxy(False),
@@ -246,33 +246,33 @@ def test_a_link_is_closed_first_and_opened_last() -> None:
     )
 
 
-def test_a_toxic_with_other_attributes_is_changed_in_place() -> None:
+def test_toxic_attributes_are_updated_in_place() -> None:
     assert plan_proxy_changes(with_toxics(wan=SLOW), with_toxics(wan=latency(UP, 9))) == (
         ChangeToxic("wan", latency(UP, 9)),
     )
 
 
-def test_a_toxic_of_another_kind_takes_its_place() -> None:
+def test_incompatible_toxic_is_replaced() -> None:
     assert plan_proxy_changes(with_toxics(wan=SLOW), with_toxics(wan=latency(DOWN, 5))) == (
         RemoveToxic("wan"),
         AddToxic("wan", latency(DOWN, 5)),
     )
 
 
-def test_a_stall_is_the_last_of_its_chain() -> None:
+def test_stall_is_added_last() -> None:
     assert plan_proxy_changes(LinkState(), with_toxics(stall=STALL, wan=SLOW)) == (
         AddToxic("wan", SLOW),
         AddToxic("stall", STALL),
     )
 
 
-def test_while_a_stall_lasts_nothing_else_on_its_stream_is_touched() -> None:
+def test_stalled_stream_defers_other_changes() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
     wanted = with_toxics(stall=STALL, other=latency(UP, 9), back=latency(DOWN, 9))
     assert plan_proxy_changes(stalled, wanted) == (AddToxic("back", latency(DOWN, 9)),)
 
 
-def test_a_stall_is_opened_before_it_is_removed() -> None:
+def test_stall_is_released_before_removal() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
     first = plan_proxy_changes(stalled, LinkState())
     assert first == (ChangeToxic("stall", stall_without_delay(STALL)),)
@@ -283,13 +283,13 @@ def test_a_stall_is_opened_before_it_is_removed() -> None:
     }
 
 
-def test_what_waited_is_dropped_where_a_drop_outlasts_the_stall() -> None:
+def test_drop_is_added_before_stall_is_released() -> None:
     stalled = with_toxics(stall=STALL)
     first = plan_proxy_changes(stalled, with_toxics(drop=DROP))
     assert first == (AddToxic("drop", DROP), ChangeToxic("stall", stall_without_delay(STALL)))
 
 
-def test_replies_are_opened_before_requests_and_requests_are_cut_before_replies() -> None:
+def test_requests_are_cut_first_and_healed_last() -> None:
     both = link_state_under_effects(
         Link("n1", "n2"), [cut(between("n1", "n2"), CutKind.STALL, LINKS)]
     )
@@ -334,7 +334,7 @@ def chain_after(chain: list[str], step: Step, actual: LinkState) -> list[str]:
 
 
 @given(st.lists(EFFECTS, min_size=1, max_size=6))
-def test_every_change_gets_there_and_asks_nothing_that_the_server_cannot_take(
+def test_planned_changes_are_valid_and_reach_target_state(
     history: list[list[LinkEffect]],
 ) -> None:
     link, actual = Link("n1", "n2"), LinkState()
@@ -357,7 +357,7 @@ def test_every_change_gets_there_and_asks_nothing_that_the_server_cannot_take(
     assert actual == LinkState()
 
 
-def test_partitions_of_drawn_sides_never_cut_within_a_side() -> None:
+def test_random_splits_never_cut_within_side() -> None:
     rng = random.Random(5)
     for _ in range(50):
         sides: list[list[str]] = [[], [], []]
@@ -368,6 +368,6 @@ def test_partitions_of_drawn_sides_never_cut_within_a_side() -> None:
             assert not any((a, b) in ways for a, b in combinations(side, 2))
 
 
-def test_dropped_bytes_are_preferred_where_they_are_asked_for() -> None:
+def test_preferred_cut_is_drop_when_available() -> None:
     assert preferred_cut(("refuse", "drop", "stall")) == "drop"
     assert preferred_cut(("stall", "refuse")) == "stall"

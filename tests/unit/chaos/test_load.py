@@ -1,4 +1,4 @@
-"""The load: arrivals keep to their plan, nothing is hidden, and nothing outlives it."""
+"""The load generator: arrival times, concurrency limits, errors and shutdown."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -79,14 +79,14 @@ def distances(intended_s: Iterator[float]) -> list[float]:
 
 
 @given(st.floats(0.01, 10_000), st.integers(0, 2**32), st.integers(1, 200))
-def test_even_arrivals_are_as_many_as_their_rate_says(rate: float, seed: int, count: int) -> None:
+def test_even_arrivals_match_rate(rate: float, seed: int, count: int) -> None:
     due_s = list(islice(even_arrivals(rate, Random(seed)), count))
     assert all(number <= at_s * rate + 1e-6 for number, at_s in enumerate(due_s))
     assert all(at_s * rate <= number + 1 + 1e-6 for number, at_s in enumerate(due_s))
 
 
 @given(st.integers(0, 2**32))
-def test_random_arrivals_come_in_order_at_their_rate_on_average(seed: int) -> None:
+def test_poisson_arrivals_are_ordered_and_match_mean_rate(seed: int) -> None:
     due_s = list(islice(poisson_arrivals(50.0, Random(seed)), 4000))
     assert due_s == sorted(due_s)
     assert 50 * 0.85 < 4000 / due_s[-1] < 50 * 1.15
@@ -94,7 +94,7 @@ def test_random_arrivals_come_in_order_at_their_rate_on_average(seed: int) -> No
     assert sum(distance < 0.02 for distance in spread) > sum(d >= 0.02 for d in spread)
 
 
-async def test_arrivals_keep_to_their_plan_while_requests_wait(history: RequestLog) -> None:
+async def test_arrivals_continue_while_requests_are_pending(history: RequestLog) -> None:
     answered = asyncio.Event()
 
     async def wait(client: LabClient) -> None:
@@ -110,7 +110,7 @@ async def test_arrivals_keep_to_their_plan_while_requests_wait(history: RequestL
     assert names == tuple(f"c1.{number}" for number in range(1, 11))
 
 
-async def test_a_name_is_free_again_when_its_step_is_over(history: RequestLog) -> None:
+async def test_lane_name_is_reused_after_step_ends(history: RequestLog) -> None:
     steps = Steps()
     async with load(
         history, RequestStream(workload=steps, client=client(history), rate_hz=500)
@@ -119,7 +119,7 @@ async def test_a_name_is_free_again_when_its_step_is_over(history: RequestLog) -
     assert {name for name, _, _ in steps.begun} == {"c1.1"}
 
 
-async def test_a_sequential_step_waits_for_the_one_before_and_is_due_all_the_same(
+async def test_sequential_steps_do_not_overlap_and_keep_intended_times(
     history: RequestLog,
 ) -> None:
     at_once = [0, 0]
@@ -146,7 +146,7 @@ async def test_a_sequential_step_waits_for_the_one_before_and_is_due_all_the_sam
     assert running.overdue > 0, "arrivals whose turn never came are counted"
 
 
-async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
+async def test_arrival_over_limit_is_recorded_as_unsent(
     history: RequestLog,
 ) -> None:
     answered = asyncio.Event()
@@ -175,7 +175,7 @@ async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
     assert running.sent == len(steps.begun) >= 3
 
 
-async def test_a_client_has_room_for_so_many_steps_in_all_its_streams_together(
+async def test_concurrency_limit_is_shared_across_client_streams(
     history: RequestLog,
 ) -> None:
     async def wait(client: LabClient) -> None:
@@ -195,7 +195,7 @@ async def test_a_client_has_room_for_so_many_steps_in_all_its_streams_together(
     assert sorted(names) == ["c1.1", "c1.2", "c1.3", "c1.4"]
 
 
-async def test_steps_under_way_may_end_when_the_load_is_stopped(history: RequestLog) -> None:
+async def test_stop_waits_for_in_flight_steps(history: RequestLog) -> None:
     answered = asyncio.Event()
 
     async def wait(client: LabClient) -> None:
@@ -213,7 +213,7 @@ async def test_steps_under_way_may_end_when_the_load_is_stopped(history: Request
     assert steps.ended == len(steps.begun) == begun
 
 
-async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(
+async def test_hung_steps_are_cancelled_after_request_timeout(
     history: RequestLog,
 ) -> None:
     async def hang(client: LabClient) -> None:
@@ -233,7 +233,7 @@ async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(
 
 
 @pytest.mark.parametrize("sequential", [False, True])
-async def test_an_exception_in_a_step_ends_the_block_and_is_raised(
+async def test_step_exception_ends_block_and_propagates(
     history: RequestLog, sequential: bool
 ) -> None:
     async def fail(client: LabClient) -> None:
@@ -251,7 +251,7 @@ async def test_an_exception_in_a_step_ends_the_block_and_is_raised(
         await wait_for_it()
 
 
-async def test_an_exception_in_the_block_ends_the_load_and_is_raised_as_it_is(
+async def test_block_exception_stops_load_and_propagates(
     history: RequestLog,
 ) -> None:
     steps = Steps()
@@ -267,7 +267,7 @@ async def test_an_exception_in_the_block_ends_the_load_and_is_raised_as_it_is(
 
 
 @pytest.mark.parametrize("at_random", [False, True])
-async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: bool) -> None:
+async def test_load_is_deterministic_for_seed(at_random: bool) -> None:
     async def drawn(seed: int) -> list[tuple[float, float]]:
         history = RequestLog(lambda: 0.0)
         steps = Steps()
@@ -282,19 +282,19 @@ async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: 
 
 
 @pytest.mark.parametrize("rate_hz", [0.0, -1.0, float("nan")])
-async def test_a_rate_that_is_none_is_refused(history: RequestLog, rate_hz: float) -> None:
+async def test_invalid_rate_is_rejected(history: RequestLog, rate_hz: float) -> None:
     with pytest.raises(SettingError):
         load(history, RequestStream(workload=Steps(), client=client(history), rate_hz=rate_hz))
 
 
-async def test_a_client_cannot_have_two_streams_of_one_workload(history: RequestLog) -> None:
+async def test_duplicate_stream_is_rejected(history: RequestLog) -> None:
     stream = RequestStream(workload=Steps(), client=client(history), rate_hz=1)
     with pytest.raises(SettingError, match="c1 has two streams"):
         load(history, stream, stream)
 
 
 @pytest.mark.parametrize("sequential", [False, True])
-async def test_arrivals_in_a_pause_are_left_out(history, sequential):
+async def test_arrivals_are_skipped_while_paused(history, sequential):
     pauses, left = [False, True, True, True], []
 
     async def note(_):

@@ -1,4 +1,4 @@
-"""What the observer makes of the nodes' answers, and of nodes that give none."""
+"""How the observer interprets node responses and unresponsive nodes."""
 
 import base64
 from collections.abc import AsyncIterator
@@ -99,7 +99,7 @@ async def observer(nodes: Nodes) -> AsyncIterator[Observer]:
         yield await put_away.enter_async_context(Observer(urls))
 
 
-async def test_figures_are_numbers_and_whom_a_node_takes_for_up(
+async def test_read_stats_returns_numeric_metrics_and_up_count(
     nodes: Nodes, observer: Observer
 ) -> None:
     nodes.n1.answers["/stats"] = {"a": 1, "b": 0.5, "ready": True, "version": "0.1.0", "c": None}
@@ -108,16 +108,14 @@ async def test_figures_are_numbers_and_whom_a_node_takes_for_up(
 
 
 @pytest.mark.parametrize("path", ["/stats", "/admin/members"])
-async def test_a_node_that_says_half_of_it_has_no_figures(
+async def test_read_stats_omits_node_with_partial_response(
     nodes: Nodes, observer: Observer, path: str
 ) -> None:
     del nodes.n2.answers[path]
     assert (await observer.read_stats(["n1", "n2"])).keys() == {"n1"}
 
 
-async def test_whom_a_node_takes_for_up_is_asked_of_that_node(
-    nodes: Nodes, observer: Observer
-) -> None:
+async def test_read_members_up_queries_given_node(nodes: Nodes, observer: Observer) -> None:
     nodes.n2.answers["/admin/members"] = members(n1="suspect", n2="up", n3="up")
     assert await observer.read_members_up("n1") == {"n1", "n2"}
     assert await observer.read_members_up("n2") == {"n2", "n3"}
@@ -126,7 +124,7 @@ async def test_whom_a_node_takes_for_up_is_asked_of_that_node(
         await observer.read_members_up("n2")
 
 
-async def test_where_objects_belong_is_as_the_ring_has_it(nodes: Nodes, observer: Observer) -> None:
+async def test_locate_objects_returns_placements(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.answers[LOCATE] = {
         "primaries": [{"node": "n2"}, {"node": "n1"}],
         "stand_ins": [{"node": "n3"}],
@@ -135,14 +133,14 @@ async def test_where_objects_belong_is_as_the_ring_has_it(nodes: Nodes, observer
     assert found == Placement(bucket="b", key="k", primaries=("n2", "n1"), stand_ins=("n3",))
 
 
-async def test_a_cluster_that_does_not_say_where_objects_belong_ends_the_run(
+async def test_locate_objects_raises_on_error_response(
     observer: Observer,
 ) -> None:
     with pytest.raises(ClusterError, match="does not say where keys belong"):
         await observer.locate_objects([PLACE], "n1")
 
 
-async def test_a_dump_is_what_each_node_holds(nodes: Nodes, observer: Observer) -> None:
+async def test_dump_returns_state_of_each_node(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x", b"", digest="d7")
     nodes.n2.holds(digest=None, hinted_for=("n1",))
     states = await observer.dump_replicas(["n1", "n2"], [PLACE], {PLACE: ("n1",)})
@@ -158,9 +156,7 @@ async def test_a_dump_is_what_each_node_holds(nodes: Nodes, observer: Observer) 
     )
 
 
-async def test_a_dump_has_the_names_of_long_values_and_what_is_wrong_with_others(
-    nodes: Nodes, observer: Observer
-) -> None:
+async def test_dump_summarizes_long_and_damaged_values(nodes: Nodes, observer: Observer) -> None:
     value = TaggedValue(key="k", client="c1", number=1, filler_bytes=100_000)
     nodes.n1.holds(value.body, value.body[:16_384], b"\xff\xfe")
     [state] = await observer.dump_replicas(["n1"], [PLACE], PRIMARIES)
@@ -171,14 +167,14 @@ async def test_a_dump_has_the_names_of_long_values_and_what_is_wrong_with_others
     assert unknown == r"\xff\xfe"
 
 
-async def test_without_one_node_there_is_no_dump(nodes: Nodes, observer: Observer) -> None:
+async def test_dump_raises_if_any_node_fails(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
     with pytest.raises(ClusterError, match="a node does not say what it holds"):
         await observer.dump_replicas(["n1", "n2"], [PLACE], PRIMARIES)
 
 
 @pytest.mark.parametrize(("digest", "unlike"), [("d1", 0), ("d2", 1), (None, 1)])
-async def test_objects_diverge_if_their_homes_hold_them_unlike(
+async def test_objects_diverge_when_primary_digests_differ(
     nodes: Nodes, observer: Observer, digest: str | None, unlike: int
 ) -> None:
     nodes.n1.holds(b"x", digest="d1")
@@ -186,12 +182,12 @@ async def test_objects_diverge_if_their_homes_hold_them_unlike(
     assert await observer.count_divergent_objects([PLACE], PRIMARIES) == unlike
 
 
-async def test_a_home_that_does_not_answer_is_not_unlike(nodes: Nodes, observer: Observer) -> None:
+async def test_unresponsive_primary_is_not_divergent(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
     assert await observer.count_divergent_objects([PLACE], PRIMARIES) == 0
 
 
-async def test_all_is_equal_if_no_hint_is_left_and_all_trees_agree(
+async def test_replicas_equal_without_hints_and_with_matching_trees(
     nodes: Nodes, observer: Observer
 ) -> None:
     nodes.compared()
@@ -199,29 +195,27 @@ async def test_all_is_equal_if_no_hint_is_left_and_all_trees_agree(
 
 
 @pytest.mark.parametrize("left", ["hints_held", "orphan_partitions"])
-async def test_a_copy_at_another_node_has_yet_to_be_handed_over(nodes, observer, left):
+async def test_replicas_not_equal_with_pending_handoff(nodes, observer, left):
     nodes.compared()
     nodes.n2.answers["/stats"][left] = 1
     assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
-async def test_of_a_node_that_does_not_answer_nobody_knows(
-    nodes: Nodes, observer: Observer
-) -> None:
+async def test_replicas_not_equal_with_unresponsive_node(nodes: Nodes, observer: Observer) -> None:
     nodes.compared()
     del nodes.n2.answers["/stats"]
     assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
-async def test_trees_that_differ_are_not_equal(nodes: Nodes, observer: Observer) -> None:
+async def test_replicas_not_equal_with_differing_trees(nodes: Nodes, observer: Observer) -> None:
     nodes.compared(equal=False)
     assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
-async def test_trees_of_a_silent_replica_are_not_equal(nodes: Nodes, observer: Observer) -> None:
+async def test_replicas_not_equal_with_missing_tree(nodes: Nodes, observer: Observer) -> None:
     nodes.compared(silent=("n2",))
     assert not await observer.are_replicas_equal(["n1", "n2"])
 
 
-async def test_if_nobody_compares_it_is_not_known(nodes: Nodes, observer: Observer) -> None:
+async def test_replicas_not_equal_without_comparison(nodes: Nodes, observer: Observer) -> None:
     assert not await observer.are_replicas_equal(["n1", "n2"])

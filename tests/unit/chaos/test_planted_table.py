@@ -1,4 +1,4 @@
-"""The table of which experiment finds which planted bug names only what exists."""
+"""The table of planted bugs refers only to bugs and experiments that exist."""
 
 from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.catalogue.soak import Soak
@@ -13,7 +13,7 @@ def test_the_table_names_bugs_and_experiments_that_exist():
         assert find_experiments(experiment)
 
 
-def test_the_seed_of_the_soak_still_draws_what_finds_its_bugs():
+def test_soak_seed_generates_workloads_for_planted_bugs():
     [plan] = Soak(SOAK_S).plan_trials(["refuse"], SOAK_SEED)
     drawn = {(flow.workload, flow.mode) for flow in plan.load}
     for feature in "loose locks", "rival TTLs", "expiry":

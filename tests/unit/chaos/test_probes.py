@@ -1,4 +1,4 @@
-"""What the probes take for a fault that works, where the kernel has a choice."""
+"""Results that fault probes accept, and when probes are retried."""
 
 import asyncio
 import socket
@@ -29,27 +29,27 @@ COME_S_MAX = 5.0
 
 
 @pytest.mark.parametrize("primitive", PRIMITIVES, ids=lambda primitive: primitive.name)
-def test_what_is_expected_of_a_primitive_fits_it(primitive: LinkFaultProbe) -> None:
+def test_primitive_matches_expected_result(primitive: LinkFaultProbe) -> None:
     assert primitive.matches(primitive.expected)
     assert not primitive.matches(replace(primitive.expected, done=9))
 
 
-def test_a_request_may_come_just_as_its_connection_is_closed() -> None:
+def test_delayed_close_may_reset_active_connection() -> None:
     seen = CLOSES_LATE.expected
     assert CLOSES_LATE.matches(replace(seen, busy=ProbeAnswer.RESET))
     assert CLOSES_LATE.matches(replace(seen, fresh=ProbeAnswer.RESET))
 
 
-def test_who_sent_nothing_is_not_reset() -> None:
+def test_delayed_close_must_not_reset_idle_connection() -> None:
     assert not CLOSES_LATE.matches(replace(CLOSES_LATE.expected, idle=ProbeAnswer.RESET))
 
 
 @pytest.mark.parametrize("answer", [ProbeAnswer.SILENCE, ProbeAnswer.OK, ProbeAnswer.TORN])
-def test_a_connection_that_is_to_be_closed_must_end(answer: ProbeAnswer) -> None:
+def test_delayed_close_must_end_connection(answer: ProbeAnswer) -> None:
     assert not CLOSES_LATE.matches(replace(CLOSES_LATE.expected, busy=answer))
 
 
-def test_where_nothing_is_closed_by_the_clock_an_end_is_no_reset() -> None:
+def test_close_and_reset_are_distinct_for_other_primitives() -> None:
     for name in ("refuse", "torn requests"):
         primitive = PRIMITIVE[name]
         assert not primitive.matches(replace(primitive.expected, busy=ProbeAnswer.RESET))
@@ -58,9 +58,7 @@ def test_where_nothing_is_closed_by_the_clock_an_end_is_no_reset() -> None:
 
 
 @pytest.mark.parametrize(("read", "ends"), [(True, ProbeAnswer.CLOSED), (False, ProbeAnswer.RESET)])
-async def test_a_connection_closed_before_its_bytes_were_read_is_reset(
-    read: bool, ends: ProbeAnswer
-) -> None:
+async def test_closing_with_unread_bytes_resets_connection(read: bool, ends: ProbeAnswer) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(COME_S_MAX)
         connection = await ProbeConnection.open(Address(*server.getsockname()))
@@ -96,7 +94,7 @@ async def tried(
     return await primitive.probe(EchoServer()), waited_s
 
 
-async def test_what_is_as_expected_is_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_passing_probe_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     primitive = PRIMITIVE["drop both"]
     probe, waited_s = await tried(monkeypatch, primitive, primitive.expected)
     assert probe.passed
@@ -113,7 +111,7 @@ async def test_what_is_as_expected_is_not_tried_again(monkeypatch: pytest.Monkey
         ("refuse", {"busy": ProbeAnswer.RESET}),
     ],
 )
-async def test_what_a_busy_machine_does_too_late_is_tried_again_twice_with_more_patience(
+async def test_slow_probe_is_retried_twice_with_longer_timeouts(
     monkeypatch: pytest.MonkeyPatch, name: str, late: dict[str, Any]
 ) -> None:
     primitive = PRIMITIVE[name]
@@ -126,7 +124,7 @@ async def test_what_a_busy_machine_does_too_late_is_tried_again_twice_with_more_
     assert waited_s == [ANSWER_S_MAX, *RETRY_TIMEOUTS_S]
 
 
-async def test_what_fails_three_times_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_probe_fails_after_three_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     primitive = PRIMITIVE["reset at requests"]
     seen = replace(primitive.expected, busy=ProbeAnswer.SILENCE)
     probe, waited_s = await tried(monkeypatch, primitive, *[seen] * 3)
@@ -146,7 +144,7 @@ async def test_what_fails_three_times_counts(monkeypatch: pytest.MonkeyPatch) ->
         ("refuse", {"connecting": ProbeAnswer.OK, "fresh": ProbeAnswer.SILENCE}),
     ],
 )
-async def test_what_gets_through_a_cut_counts_at_once(
+async def test_leak_fails_probe_without_retry(
     monkeypatch: pytest.MonkeyPatch, name: str, through: dict[str, Any]
 ) -> None:
     primitive = PRIMITIVE[name]

@@ -1,4 +1,4 @@
-"""What the runner makes of the nodes' logs, and of nodes that are not as the script left them."""
+"""The runner's log scan, and its handling of crashed or stopped nodes."""
 
 import itertools
 import json
@@ -45,7 +45,7 @@ def logged(directory: Path, node: str, *lines: object, log: str = "log") -> None
     (directory / node / log).write_text("".join(f"{text}\n" for text in texts))
 
 
-def test_what_nodes_usually_say_is_no_problem(directory: Path) -> None:
+def test_routine_log_lines_are_ignored(directory: Path) -> None:
     usual = {"level": "info", "message": "serving"}
     warning = {"level": "warning", "message": "an error of a peer"}
     logged(
@@ -54,13 +54,13 @@ def test_what_nodes_usually_say_is_no_problem(directory: Path) -> None:
     assert _problems(directory) == []
 
 
-def test_an_error_that_a_fault_calls_for_is_no_problem_unless_nobody_caught_it(directory):
+def test_expected_error_is_ignored_unless_uncaught(directory):
     logged(directory, "n1", {"level": "error", "reason": "no room"}, "Traceback: no room")
     assert _problems(directory, ["no room"]) == ["n1: Traceback: no room"]
 
 
 @pytest.mark.parametrize("level", ["error", "ERROR", "critical"])
-def test_an_error_in_a_log_is_a_problem(directory: Path, level: str) -> None:
+def test_logged_error_is_reported(directory: Path, level: str) -> None:
     line = {"level": level, "message": "the store is gone"}
     logged(directory, "n2", {"level": "info"}, line)
     assert _problems(directory) == [f"n2: {json.dumps(line)}"]
@@ -75,30 +75,30 @@ def test_an_error_in_a_log_is_a_problem(directory: Path, level: str) -> None:
         '{"level": "info", "message": "Future exception was never retrieved"}',
     ],
 )
-def test_what_nobody_caught_is_a_problem_however_it_is_said(directory: Path, line: str) -> None:
+def test_uncaught_exception_is_reported_in_any_format(directory: Path, line: str) -> None:
     logged(directory, "n1", line)
     assert _problems(directory) == [f"n1: {line}"]
 
 
-def test_logs_that_were_put_aside_are_read_too(directory: Path) -> None:
+def test_rotated_logs_are_scanned(directory: Path) -> None:
     logged(directory, "n1", "Traceback: newer")
     logged(directory, "n1", "Traceback: older", log="log.1")
     assert _problems(directory) == ["n1: Traceback: newer", "n1: Traceback: older"]
 
 
-def test_a_few_lines_and_not_their_whole_length_are_enough(directory: Path) -> None:
+def test_reported_log_lines_are_limited_and_truncated(directory: Path) -> None:
     logged(directory, "n1", *(["Traceback " + "x" * 10_000] * 100))
     found = _problems(directory)
     assert len(found) == 20
     assert {len(line) for line in found} == {len("n1: ") + 500}
 
 
-def test_a_log_that_is_no_text_is_read_all_the_same(directory: Path) -> None:
+def test_log_with_invalid_utf8_is_scanned(directory: Path) -> None:
     (directory / "n1" / "log").write_bytes(b"\xff\xfe\nTraceback \xff\n")
     assert _problems(directory) == ["n1: Traceback \ufffd"]
 
 
-def test_what_nodes_stored_is_not_kept(directory: Path) -> None:
+def test_node_data_is_removed_and_logs_are_kept(directory: Path) -> None:
     (directory / "n1" / "data" / "data.mdb").write_bytes(b"much")
     _problems(directory)
     assert not (directory / "n1" / "data").exists()
@@ -125,14 +125,14 @@ def nothing() -> None:
     """Leave all as it is."""
 
 
-async def test_who_is_still_there_at_the_end_has_not_died() -> None:
+async def test_healthy_nodes_are_not_reported_as_dead() -> None:
     stage = Cluster().stage()
     assert await _performed(Script(nothing), stage, ()) == ""
     assert await _died(stage) == []
     assert stage.events == []
 
 
-async def test_a_node_that_ends_by_itself_is_a_problem_of_the_store() -> None:
+async def test_crashed_node_is_reported_and_restarted() -> None:
     cluster = Cluster()
 
     def die() -> None:
@@ -147,15 +147,15 @@ async def test_a_node_that_ends_by_itself_is_a_problem_of_the_store() -> None:
 
 
 @pytest.mark.parametrize(("level", "is_quoted"), [("info", False), ("error", True)])
-async def test_a_routine_line_of_the_log_is_not_quoted_as_the_cause_of_an_exit(level, is_quoted):
+async def test_routine_log_line_is_not_quoted_as_exit_cause(level, is_quoted):
     cluster = Cluster()
     cluster.nodes["n2"].state = "died"
     cluster.nodes["n2"].last_line = json.dumps({"level": level, "message": "slow request"})
-    [said] = await _died(cluster.stage())
-    assert ("slow request" in said) == is_quoted
+    [problem] = await _died(cluster.stage())
+    assert ("slow request" in problem) == is_quoted
 
 
-async def test_a_node_that_is_still_starting_cuts_the_trial_short_but_has_not_died():
+async def test_starting_node_aborts_trial_but_is_not_dead():
     cluster = Cluster()
     cluster.nodes["n2"].state = "starting"
     stage = cluster.stage()
@@ -163,7 +163,7 @@ async def test_a_node_that_is_still_starting_cuts_the_trial_short_but_has_not_di
     assert await _died(stage) == []
 
 
-async def test_what_a_node_holds_that_cannot_be_started_again_is_not_known() -> None:
+async def test_node_that_cannot_restart_is_omitted_from_dump() -> None:
     cluster = Cluster()
 
     def die() -> None:
@@ -179,35 +179,35 @@ async def test_what_a_node_holds_that_cannot_be_started_again_is_not_known() -> 
     assert {state.node for state in await stage.dump_replicas()} == {"n1", "n3"}
 
 
-async def test_what_a_script_cannot_do_without_a_node_is_no_failure_of_the_lab() -> None:
+async def test_script_error_after_node_crash_is_recorded() -> None:
     cluster = Cluster()
 
     def die() -> None:
         cluster.nodes["n2"].state = "died"
         raise ClusterError("the nodes do not know whom they reach")
 
-    said = await _performed(Script(die), cluster.stage(), (WORKS,))
-    assert said == "the nodes do not know whom they reach"
-    assert cluster.said == [f"cut short: {said}"]
+    reason = await _performed(Script(die), cluster.stage(), (WORKS,))
+    assert reason == "the nodes do not know whom they reach"
+    assert cluster.progress == [f"cut short: {reason}"]
 
 
 def fail() -> None:
     raise ClusterError("the cluster does not take it")
 
 
-async def test_what_a_script_cannot_do_with_tools_that_do_not_work_is_recorded() -> None:
+async def test_script_error_after_failed_probe_is_recorded() -> None:
     """Who reaches another past the mesh never takes it for down, and scripts wait for that."""
     leaks = SelfTestResult(name="leak test", passed=False, description="n2 heard 7 requests")
-    said = await _performed(Script(fail), Cluster().stage(), (WORKS, leaks))
-    assert said == "the cluster does not take it"
+    reason = await _performed(Script(fail), Cluster().stage(), (WORKS, leaks))
+    assert reason == "the cluster does not take it"
 
 
-async def test_what_a_script_cannot_do_with_all_nodes_and_tools_ends_the_run() -> None:
+async def test_script_error_on_healthy_cluster_is_raised() -> None:
     with pytest.raises(ClusterError, match="does not take it"):
         await _performed(Script(fail), Cluster().stage(), (WORKS,))
 
 
-async def test_a_script_that_leaves_a_node_stopped_is_wrong() -> None:
+async def test_script_leaving_node_stopped_raises() -> None:
     cluster = Cluster()
 
     def stop() -> None:
@@ -220,7 +220,7 @@ async def test_a_script_that_leaves_a_node_stopped_is_wrong() -> None:
 # The end of a trial, and of a run
 
 
-async def test_the_last_look_shows_all_who_serve(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_final_sample_waits_for_all_serving_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(waiting, "_POLL_S", 0.0)
     cluster = Cluster()
     figures = cluster.observer.seen.pop("n2")
@@ -240,7 +240,7 @@ async def test_the_last_look_shows_all_who_serve(monkeypatch: pytest.MonkeyPatch
     ]
 
 
-async def test_who_tells_no_figures_at_the_end_ends_the_run(
+async def test_final_sample_raises_if_node_has_no_metrics(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(real_run, "_LAST_LOOK_S_MAX", 0.01)
@@ -250,7 +250,7 @@ async def test_who_tells_no_figures_at_the_end_ends_the_run(
         await _last_look(cluster.sampler, NAMES)
 
 
-async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
+async def test_interrupted_run_keeps_command_but_cannot_be_loaded(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     async def fail(*_: object) -> Trial:

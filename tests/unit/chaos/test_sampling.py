@@ -1,4 +1,4 @@
-"""Looks at the cluster: what is kept of them, hints over all disks, errors that are not hidden."""
+"""Periodic sampling of the cluster, hint counter totals and error propagation."""
 
 import asyncio
 from functools import partial
@@ -30,7 +30,7 @@ def hints(cluster: Cluster, node: str, **counted: float) -> None:
     cluster.observer.seen[node].update({f"hints_{name}": n for name, n in figures.items()})
 
 
-async def test_a_sample_shows_what_every_node_says_and_does(cluster: Cluster) -> None:
+async def test_sample_includes_node_states_metrics_and_link_bytes(cluster: Cluster) -> None:
     await cluster.nodes["n2"].kill()
     cluster.nodes["n3"].pause()
     cluster.observer.seen["n1"] |= {"up": 1.0, "sys_logger_version": 3.0}
@@ -44,7 +44,7 @@ async def test_a_sample_shows_what_every_node_says_and_does(cluster: Cluster) ->
     assert sample.link_bytes == {"n1>n2": 7}
 
 
-async def test_objects_are_compared_only_if_some_are_watched(cluster: Cluster) -> None:
+async def test_divergence_is_sampled_only_for_watched_objects(cluster: Cluster) -> None:
     cluster.observer.unlike = 1
     await cluster.sampler.take_sample()
     cluster.sampler.watched = {PLACE: NAMES}
@@ -52,7 +52,7 @@ async def test_objects_are_compared_only_if_some_are_watched(cluster: Cluster) -
     assert [(s.watched, s.divergent) for s in cluster.sampler.samples] == [(0, None), (1, 1)]
 
 
-async def test_a_sample_without_what_links_carried_is_better_than_none(cluster: Cluster) -> None:
+async def test_sample_tolerates_missing_link_bytes(cluster: Cluster) -> None:
     async def fail():
         raise MeshError("the server does not answer")
 
@@ -63,7 +63,7 @@ async def test_a_sample_without_what_links_carried_is_better_than_none(cluster: 
     assert cluster.sampler.samples[0].nodes.keys() == set(NAMES)
 
 
-async def test_looks_go_on_for_as_long_as_the_block_and_no_longer(
+async def test_background_sampling_stops_with_block(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sampling, "INTERVAL_S", 0.0)
@@ -80,20 +80,20 @@ async def test_looks_go_on_for_as_long_as_the_block_and_no_longer(
     assert len(sampler.samples) == seen
 
 
-async def test_a_look_that_fails_ends_the_block_with_the_error_itself(cluster: Cluster) -> None:
+async def test_sampling_error_ends_block_and_propagates(cluster: Cluster) -> None:
     cluster.observer.broken = Rotten("a figure that is none")
     with pytest.raises(Rotten, match="a figure that is none"):
         async with asyncio.timeout(5), cluster.sampler.run_in_background():
             await asyncio.Event().wait()
 
 
-async def test_what_ends_the_block_is_not_hidden_by_the_looks(cluster: Cluster) -> None:
+async def test_block_exception_propagates(cluster: Cluster) -> None:
     with pytest.raises(Rotten, match="the script"):
         async with cluster.sampler.run_in_background():
             raise Rotten("the script")
 
 
-async def test_hints_are_summed_over_nodes_and_only_the_newest_count(cluster: Cluster) -> None:
+async def test_hint_counters_sum_latest_sample_of_each_node(cluster: Cluster) -> None:
     hints(cluster, "n1", stored=2, held=2)
     await cluster.sampler.take_sample()
     hints(cluster, "n1", stored=5, delivered=3, superseded=1, expired=1, held=0)
@@ -103,7 +103,7 @@ async def test_hints_are_summed_over_nodes_and_only_the_newest_count(cluster: Cl
     assert cluster.sampler.sum_hint_counters() == expected
 
 
-async def test_hints_of_a_process_that_came_back_are_counted_once(cluster: Cluster) -> None:
+async def test_hint_counters_are_not_doubled_after_restart(cluster: Cluster) -> None:
     hints(cluster, "n1", stored=5, held=5)
     await cluster.sampler.take_sample()
     await cluster.nodes["n1"].kill()
@@ -116,7 +116,7 @@ async def test_hints_of_a_process_that_came_back_are_counted_once(cluster: Clust
     assert (kept["stored"], kept["delivered"], kept["held"]) == (5, 5, 0)
 
 
-async def test_hints_of_a_disk_that_was_lost_are_still_counted(cluster: Cluster) -> None:
+async def test_hint_counters_include_lost_disk(cluster: Cluster) -> None:
     hints(cluster, "n1", stored=5, held=5)
     await cluster.sampler.take_sample()
     cluster.sampler.note_lost_disk("n1")
@@ -126,6 +126,6 @@ async def test_hints_of_a_disk_that_was_lost_are_still_counted(cluster: Cluster)
     assert (kept["stored"], kept["held"]) == (6, 1)
 
 
-def test_where_nobody_looked_there_are_no_hints(cluster: Cluster) -> None:
+def test_hint_counters_are_zero_without_samples(cluster: Cluster) -> None:
     kept = Sampler(cluster.lab, cluster.clock_s).sum_hint_counters()
     assert kept == dict.fromkeys(("stored", "delivered", "superseded", "expired", "held"), 0)

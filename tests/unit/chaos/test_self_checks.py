@@ -1,4 +1,4 @@
-"""The leak test: who is heard although all links are cut, and who cannot be asked."""
+"""The leak probe, which checks that no traffic bypasses cut links."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -51,7 +51,7 @@ async def looked_at(changes: Iterable[Change], cluster: Cluster | None = None) -
     return probe
 
 
-async def test_silence_passes() -> None:
+async def test_leak_probe_passes_without_traffic() -> None:
     cluster = Cluster()
     probe = await looked_at([], cluster)
     assert probe.passed
@@ -62,7 +62,7 @@ async def test_silence_passes() -> None:
     assert cluster.done == [f"links: {pairs}", "links: healed"]
 
 
-async def test_who_hears_another_is_named() -> None:
+async def test_leak_probe_names_node_that_receives_requests() -> None:
     def leak(eyes: Eyes) -> None:
         eyes.seen["n2"][HEARD] += 4
 
@@ -72,7 +72,7 @@ async def test_who_hears_another_is_named() -> None:
     assert "n1" not in probe.description
 
 
-async def test_what_was_under_way_when_the_links_were_cut_is_no_leak() -> None:
+async def test_leak_probe_ignores_in_flight_requests() -> None:
     def arrive(eyes: Eyes) -> None:
         eyes.seen["n2"][HEARD] += 1
 
@@ -82,7 +82,7 @@ async def test_what_was_under_way_when_the_links_were_cut_is_no_leak() -> None:
 
 
 @pytest.mark.parametrize("looks", [0, 1])
-async def test_of_a_node_that_does_not_answer_nothing_is_known(looks: int) -> None:
+async def test_leak_probe_fails_for_unresponsive_node(looks: int) -> None:
     def fall_silent(eyes: Eyes) -> None:
         eyes.seen.pop("n3", None)
 
@@ -94,7 +94,7 @@ async def test_of_a_node_that_does_not_answer_nothing_is_known(looks: int) -> No
     assert probe.description == "a node did not answer while all links were cut"
 
 
-async def test_a_node_that_answers_late_is_looked_at_again() -> None:
+async def test_leak_probe_retries_slow_node() -> None:
     cluster = Cluster()
     figures = cluster.observer.seen.pop("n3")
 
@@ -104,7 +104,7 @@ async def test_a_node_that_answers_late_is_looked_at_again() -> None:
     assert (await looked_at([speak], cluster)).passed
 
 
-async def test_a_client_that_reaches_a_node_is_named() -> None:
+async def test_leak_probe_names_leaking_client_link() -> None:
     async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
@@ -119,7 +119,7 @@ async def test_a_client_that_reaches_a_node_is_named() -> None:
     assert "c1>n1 c1>n2" in cluster.done[0]
 
 
-async def test_the_links_are_open_again_however_it_ends() -> None:
+async def test_leak_probe_restores_links_on_error() -> None:
     def break_down(eyes: Eyes) -> None:
         eyes.broken = RuntimeError("no more looks")
 
@@ -129,26 +129,26 @@ async def test_the_links_are_open_again_however_it_ends() -> None:
     assert cluster.mesh.effect == LinkEffect()
 
 
-async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
+async def test_fault_detection_retries_slow_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = Cluster()
     opinion = cluster.observer.opinions.pop("n2")
     up = cluster.observer.read_members_up
 
-    async def said_late(node: str) -> frozenset[str]:
+    async def respond_late(node: str) -> frozenset[str]:
         try:
             return await up(node)
         finally:
             if node == "n2":
                 cluster.observer.opinions["n2"] = opinion
 
-    monkeypatch.setattr(cluster.observer, "read_members_up", said_late)
+    monkeypatch.setattr(cluster.observer, "read_members_up", respond_late)
     await cluster.cluster.wait_until_faults_noticed()
     assert cluster.observer.looks == 5
 
 
-async def test_nodes_that_do_not_find_each_other_again_end_the_run(
+async def test_leak_probe_raises_if_nodes_do_not_reconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = Cluster()

@@ -61,7 +61,7 @@ def split(*modes):
 
 
 @pytest.mark.slow
-def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path):
+def test_modes_get_same_requests_and_match_predictions(tmp_path):
     modes = STRICT, ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW), PRIMARY_QUORUM
     trial, broken = simulated(split(*modes), tmp_path, check_predicted_availability)
     assert not broken
@@ -79,14 +79,14 @@ def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path)
 
 
 @pytest.mark.slow
-def test_a_node_that_counts_stand_ins_as_primaries_is_convicted(tmp_path):
+def test_counting_stand_ins_as_primaries_is_detected(tmp_path):
     with BUGS["counts_stand_ins_as_primaries"]():
         _, broken = simulated(split(PRIMARY_QUORUM), tmp_path)
     assert primaries.RULE.name in broken
 
 
 @pytest.mark.slow
-def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
+def test_every_fault_kind_has_observable_effect(tmp_path):
     clients = clients_for_sides(SIDES)
     words = "clock n1 +30", "lose-replies n2", "delay n3", "pause n4", "kill n5", "cut n1 n2"
     words += "fill-disk n1", "power-cut n2", "ring n1,n2,n3,n4,n5", "reset-links n4", "wipe n3"
@@ -118,7 +118,7 @@ def test_every_verb_has_an_effect_that_the_lab_sees(tmp_path):
         (["matrix", "--secure"], "--secure"),
     ],
 )
-def test_what_cannot_be_simulated_is_refused_before_anything_starts(arguments, cause, tmp_path):
+def test_unsupported_simulation_is_rejected_before_start(arguments, cause, tmp_path):
     result = CliRunner().invoke(main, [*arguments, "--simulated", "--out", str(tmp_path)])
     assert result.exit_code == 2
     assert cause in result.output
@@ -134,17 +134,17 @@ def map_without_the_extra(out, hash_seed):
     )
     arguments = f"matrix --simulated --light --fault split --seed 1 --out {out}".split()
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}
-    said = subprocess.check_output([sys.executable, "-c", program, *arguments], env=environment)
+    output = subprocess.check_output([sys.executable, "-c", program, *arguments], env=environment)
     [directory] = out.iterdir()
-    return said.decode(), directory
+    return output.decode(), directory
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_without_the_extra_the_map_is_a_table_that_says_it_is_simulated(tmp_path):
-    said, directory = map_without_the_extra(tmp_path, "1")
-    assert "The CAP map: split 2 | 3 (simulated)" in said
-    assert "[chaos]" in said
+def test_cap_map_falls_back_to_table_without_chaos_extra(tmp_path):
+    output, directory = map_without_the_extra(tmp_path, "1")
+    assert "The CAP map: split 2 | 3 (simulated)" in output
+    assert "[chaos]" in output
     summary = json.loads((directory / "summary.json").read_text())
     assert summary["simulated"]
     dots = [dot for dot in summary["findings"]["cap"] if dot["requests"]]
@@ -154,7 +154,7 @@ def test_without_the_extra_the_map_is_a_table_that_says_it_is_simulated(tmp_path
 
 @pytest.mark.thorough
 @pytest.mark.timeout(600)
-def test_a_seed_gives_the_same_recording_in_another_process(tmp_path):
+def test_recording_is_reproducible_across_processes(tmp_path):
     first, second = (
         {path.name: path.read_bytes() for path in directory.glob("split/*.json*")}
         for hash_seed in "12"

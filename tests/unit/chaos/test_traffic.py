@@ -1,9 +1,9 @@
-"""What a link has carried, where Toxiproxy forgets some connections."""
+"""Byte counts per link, including connections that Toxiproxy does not count."""
 
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, ConnectionTraffic
 
 
-def test_open_and_ended_connections_are_added_up():
+def test_open_and_closed_connections_are_summed():
     assert ByteCounter().update(
         [ConnectionTraffic(1, 50, 7), ConnectionTraffic(1, 51, 2)], {1: 10, 2: 3}
     ) == {
@@ -12,26 +12,26 @@ def test_open_and_ended_connections_are_added_up():
     }
 
 
-def test_a_connection_that_toxiproxy_does_not_count_is_not_lost():
+def test_connection_missed_by_toxiproxy_is_counted():
     carried = ByteCounter()
     carried.update([ConnectionTraffic(1, 50, 7)], {1: 0})
     assert carried.update([], {1: 0}) == {1: 7}
     assert carried.update([ConnectionTraffic(1, 50, 1)], {1: 0}) == {1: 8}
 
 
-def test_a_connection_that_toxiproxy_counts_is_counted_once():
+def test_connection_counted_by_toxiproxy_is_not_doubled():
     carried = ByteCounter()
     carried.update([ConnectionTraffic(1, 50, 7)], {1: 0})
     assert carried.update([], {1: 9}) == {1: 9}
 
 
-def test_a_port_that_is_used_again_is_another_connection():
+def test_reused_port_is_new_connection():
     carried = ByteCounter()
     carried.update([ConnectionTraffic(1, 50, 7)], {1: 0})
     assert carried.update([ConnectionTraffic(1, 50, 2)], {1: 0}) == {1: 9}
 
 
-def test_what_was_carried_never_shrinks():
+def test_byte_count_never_decreases():
     carried = ByteCounter()
     carried.update([ConnectionTraffic(1, 50, 7)], {1: 7})
     assert carried.update([], {1: 7}) == {1: 14}

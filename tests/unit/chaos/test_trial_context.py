@@ -1,4 +1,4 @@
-"""The stage: faults are logged and taken back, waits wait for what must be, the load is counted."""
+"""The trial context: injecting and healing faults, waiting, and running load."""
 
 import asyncio
 import dataclasses
@@ -58,7 +58,7 @@ def breaking(stage: TrialContext, what: str) -> AbstractAsyncContextManager[str]
 
 
 @pytest.mark.parametrize("what", FAULTS)
-async def test_a_fault_is_logged_from_edge_to_edge(cluster: Cluster, what: str) -> None:
+async def test_fault_is_logged_with_time_bounds(cluster: Cluster, what: str) -> None:
     stage = cluster.stage()
     begun_s = cluster.clock_s()
     async with breaking(stage, what):
@@ -76,7 +76,7 @@ async def test_a_fault_is_logged_from_edge_to_edge(cluster: Cluster, what: str) 
 
 
 @pytest.mark.parametrize("what", FAULTS)
-async def test_a_fault_is_taken_back_however_its_block_ends(cluster: Cluster, what: str) -> None:
+async def test_fault_is_healed_when_block_raises(cluster: Cluster, what: str) -> None:
     stage = cluster.stage()
     with pytest.raises(GivenUp):
         async with breaking(stage, what):
@@ -86,7 +86,7 @@ async def test_a_fault_is_taken_back_however_its_block_ends(cluster: Cluster, wh
     assert {node.state for node in cluster.nodes.values()} == {"serving"}
 
 
-async def test_what_a_fault_is_called_and_what_it_hit_are_for_a_legend(cluster: Cluster) -> None:
+async def test_faults_record_kind_and_targets(cluster: Cluster) -> None:
     stage = cluster.stage()
     for what in FAULTS:
         async with breaking(stage, what):
@@ -101,7 +101,7 @@ async def test_what_a_fault_is_called_and_what_it_hit_are_for_a_legend(cluster: 
     ]
 
 
-async def test_a_wipe_is_over_as_soon_as_it_is_done(cluster: Cluster) -> None:
+async def test_wipe_is_recorded_as_instantaneous(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "wipe n1"):
         pass
@@ -118,14 +118,14 @@ async def test_a_wipe_is_over_as_soon_as_it_is_done(cluster: Cluster) -> None:
     assert stage.expected_errors == {"some keys may have been lost with the disk"}
 
 
-async def test_a_clock_is_wrong_from_one_start_of_its_node_to_the_next(cluster: Cluster) -> None:
+async def test_clock_fault_restarts_node_at_both_ends(cluster: Cluster) -> None:
     async with breaking(cluster.stage(), "clock n2 +5"):
         during = list(cluster.done)
     assert during == ["n2 stopped", "n2 is +5 s off", "n2 started"]
     assert cluster.done[3:] == ["n2 stopped", "n2 is +0 s off", "n2 started"]
 
 
-async def test_what_a_node_counted_is_looked_at_before_it_goes(cluster: Cluster) -> None:
+async def test_counters_are_sampled_before_kill(cluster: Cluster) -> None:
     stage = cluster.stage()
     cluster.observer.seen["n1"]["hints_stored_total"] = 3.0
     async with breaking(stage, "killed"):
@@ -133,7 +133,7 @@ async def test_what_a_node_counted_is_looked_at_before_it_goes(cluster: Cluster)
         assert cluster.sampler.sum_hint_counters()["stored"] == 3
 
 
-async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster: Cluster) -> None:
+async def test_counters_survive_wipe(cluster: Cluster) -> None:
     stage = cluster.stage()
     cluster.observer.seen["n1"]["hints_stored_total"] = 3.0
     async with breaking(stage, "wipe n1"):
@@ -143,7 +143,7 @@ async def test_what_was_counted_on_a_disk_that_is_lost_is_not_forgotten(cluster:
     assert cluster.sampler.sum_hint_counters()["stored"] == 4
 
 
-async def test_a_node_that_does_not_come_back_ends_the_run(cluster: Cluster) -> None:
+async def test_failed_restart_raises(cluster: Cluster) -> None:
     stage = cluster.stage()
     with pytest.raises(ClusterError, match="did not come back: n1 cannot open its store"):
         async with breaking(stage, "killed"):
@@ -151,13 +151,13 @@ async def test_a_node_that_does_not_come_back_ends_the_run(cluster: Cluster) -> 
     assert stage.faults[0].ended is None
 
 
-async def test_a_disk_that_cannot_be_wiped_ends_the_run(cluster: Cluster) -> None:
+async def test_failed_wipe_raises(cluster: Cluster) -> None:
     cluster.nodes["n1"].is_wipeable = False
     with pytest.raises(ClusterError, match="n1 cannot remove"):
         await breaking(cluster.stage(), "wipe n1").__aenter__()
 
 
-async def test_two_cuts_that_begin_at_once_are_two(cluster: Cluster) -> None:
+async def test_concurrent_cuts_are_recorded_separately(cluster: Cluster) -> None:
     stage = cluster.stage()
     both = asyncio.Barrier(2)
 
@@ -198,7 +198,7 @@ def cluster_of(stage: TrialContext) -> Cluster:
     return lab
 
 
-async def test_a_cut_is_noticed_when_both_sides_take_the_other_for_down(cluster: Cluster) -> None:
+async def test_cut_is_detected_when_both_sides_mark_peers_down(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "cut"):
         assert not await settles(stage)
@@ -211,7 +211,7 @@ async def test_a_cut_is_noticed_when_both_sides_take_the_other_for_down(cluster:
     assert await settles(stage)
 
 
-async def test_whom_a_node_does_not_reach_one_way_it_does_not_reach(cluster: Cluster) -> None:
+async def test_one_way_cut_is_detected_by_both_nodes(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "cut n1 n2 --one-way"):
         assert not await settles(stage)
@@ -219,7 +219,7 @@ async def test_whom_a_node_does_not_reach_one_way_it_does_not_reach(cluster: Clu
         assert await settles(stage)
 
 
-async def test_who_gets_every_answer_is_reached_whatever_else_is_lost(cluster: Cluster) -> None:
+async def test_reply_cut_is_detected_only_by_requester(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "cut n2 n1 --one-way --only replies"):
         assert not await settles(stage)
@@ -228,7 +228,7 @@ async def test_who_gets_every_answer_is_reached_whatever_else_is_lost(cluster: C
 
 
 @pytest.mark.parametrize("what", ["killed", "paused"])
-async def test_of_a_node_that_is_away_the_others_know(cluster: Cluster, what: str) -> None:
+async def test_down_node_is_detected_by_peers(cluster: Cluster, what: str) -> None:
     stage = cluster.stage()
     async with breaking(stage, what):
         del cluster.observer.opinions["n1"]  # it is not asked, and could not answer
@@ -237,19 +237,19 @@ async def test_of_a_node_that_is_away_the_others_know(cluster: Cluster, what: st
         assert await settles(stage)
 
 
-async def test_a_slow_link_keeps_nobody_apart(cluster: Cluster) -> None:
+async def test_slow_link_needs_no_detection(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "toxic"):
         assert await settles(stage)
 
 
-async def test_a_node_that_serves_and_does_not_answer_is_waited_for(cluster: Cluster) -> None:
+async def test_detection_waits_for_unresponsive_serving_node(cluster: Cluster) -> None:
     stage = cluster.stage()
     del cluster.observer.opinions["n2"]
     assert not await settles(stage)
 
 
-async def test_if_the_nodes_never_notice_the_run_ends(
+async def test_undetected_fault_raises_after_timeout(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster.cluster, "wait_s_max", 0.01)
@@ -260,7 +260,7 @@ async def test_if_the_nodes_never_notice_the_run_ends(
     assert names(stage) == ["broken", "healed"]
 
 
-async def test_replicas_have_converged_once_all_are_equal(cluster: Cluster) -> None:
+async def test_convergence_waits_until_replicas_are_equal(cluster: Cluster) -> None:
     stage = cluster.stage()
     cluster.observer.equal_after = 3
     await stage.wait_until_converged()
@@ -284,7 +284,7 @@ async def test_convergence_counts_from_the_later_of_healed_and_quiet(cluster: Cl
     assert stage.converged_after_s() == at_s["converged"] - at_s["healed"] == 1.0
 
 
-async def test_replicas_that_stay_apart_have_not_converged(cluster: Cluster) -> None:
+async def test_convergence_time_is_none_after_timeout(cluster: Cluster) -> None:
     stage = cluster.stage(convergence_s_max=0.01)
     cluster.observer.equal_after = 1_000_000
     await stage.wait_until_converged()
@@ -310,7 +310,7 @@ class Steps(Workload):
         self.begun.set()
 
 
-async def test_a_load_prepares_what_nobody_prepared_yet(cluster: Cluster) -> None:
+async def test_workloads_are_prepared_once(cluster: Cluster) -> None:
     stage, known, new = cluster.stage(), Steps("known"), Steps("new")
     await stage.prepare(known)
     for _ in range(2):
@@ -321,14 +321,14 @@ async def test_a_load_prepares_what_nobody_prepared_yet(cluster: Cluster) -> Non
     assert dict(cluster.sampler.watched) == dict.fromkeys(stage.placements, NAMES)
 
 
-async def test_no_more_objects_are_watched_than_looks_can_bear(cluster: Cluster) -> None:
+async def test_watched_objects_are_capped(cluster: Cluster) -> None:
     stage = cluster.stage()
     await stage.prepare(Steps(keys=50))
     assert len(cluster.sampler.watched) == WATCHED_MAX
     assert len(await stage.dump_replicas()) == 3 * 50
 
 
-async def test_a_load_lasts_as_long_as_its_block_and_is_counted(cluster: Cluster) -> None:
+async def test_load_runs_during_block_and_counts_arrivals(cluster: Cluster) -> None:
     stage, workload = cluster.stage(), Steps()
     async with stage.run_load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
         await workload.begun.wait()
@@ -343,7 +343,7 @@ async def test_a_load_lasts_as_long_as_its_block_and_is_counted(cluster: Cluster
     assert stage.figures["arrivals"] == once + load.sent
 
 
-async def test_a_load_that_is_cut_short_still_says_how_late_it_was(cluster):
+async def test_aborted_load_still_records_lateness(cluster):
     stage, workload = cluster.stage(), Steps()
 
     async def lose_a_node():
@@ -356,14 +356,14 @@ async def test_a_load_that_is_cut_short_still_says_how_late_it_was(cluster):
     assert stage.figures[LATE] > 0  # each look at this clock takes a second
 
 
-async def test_the_one_who_waits_is_told_what_is_going_on(cluster: Cluster) -> None:
+async def test_waits_report_progress(cluster: Cluster) -> None:
     stage = cluster.stage()
     await stage.run_for(0, "all is well")
     await stage.wait_until_converged()
-    assert cluster.said == ["all is well", "waiting until all replicas are equal"]
+    assert cluster.progress == ["all is well", "waiting until all replicas are equal"]
 
 
-async def test_an_edge_lasts_from_before_the_work_to_after_it(cluster: Cluster) -> None:
+async def test_fault_start_bounds_enclose_injection(cluster: Cluster) -> None:
     stage = cluster.stage()
     async with breaking(stage, "paused"):
         pass
@@ -373,13 +373,13 @@ async def test_an_edge_lasts_from_before_the_work_to_after_it(cluster: Cluster) 
 # What a plan may ask for
 
 
-async def test_nodes_that_die_together_start_together(cluster):
+async def test_nodes_killed_together_restart_together(cluster):
     async with breaking(cluster.stage(), "kill n1,n2"):
         assert cluster.done == ["n1 killed", "n2 killed"]
     assert cluster.done[2:] == ["n1 started", "n2 started"]
 
 
-async def test_a_node_that_does_not_come_back_keeps_no_other_from_it(cluster):
+async def test_failed_restart_does_not_block_other_nodes(cluster):
     stage = cluster.stage()
     cluster.nodes["n1"].comes_back = False
     with pytest.raises(NodeLost, match="n1 cannot open its store"):
@@ -388,7 +388,7 @@ async def test_a_node_that_does_not_come_back_keeps_no_other_from_it(cluster):
     assert stage.serving_nodes == ("n2", "n3")
 
 
-async def test_a_crash_is_not_hidden_by_the_next_kill(cluster):
+async def test_crash_is_not_hidden_by_later_kill(cluster):
     stage = cluster.stage()
     cluster.nodes["n1"].state = "died"
     with pytest.raises(NodeLost, match="n1 exited by itself"):
@@ -403,7 +403,7 @@ async def test_a_crash_is_not_hidden_by_the_next_kill(cluster):
         (Fault.parse("cut n1 n2"), ["links: n1>n2 n2>n1", "links: healed"]),
     ],
 )
-async def test_a_plan_is_played_load_first_and_faults_in_their_time(cluster, fault, done):
+async def test_plan_starts_load_before_scheduled_faults(cluster, fault, done):
     stage = cluster.stage()
     stage.plan = dataclasses.replace(
         stage.plan, calm_s=0.0, after_s=0.0, faults=(ScheduledFault(fault, lasts_s=0.0),)
@@ -435,7 +435,7 @@ async def test_faults_with_the_same_times_begin_and_end_together(cluster):
     )
 
 
-async def test_a_fault_of_nodes_waits_for_a_restart_that_was_planned_before_it(cluster):
+async def test_node_fault_waits_for_earlier_restart(cluster):
     start = cluster.nodes["n1"].start
 
     async def start_late():
@@ -449,7 +449,7 @@ async def test_a_fault_of_nodes_waits_for_a_restart_that_was_planned_before_it(c
 
 
 @pytest.mark.parametrize("what", ["paused", "clock_off"])
-async def test_a_crash_is_not_hidden_by_the_end_of_a_fault(cluster, what):
+async def test_crash_is_not_hidden_by_healing(cluster, what):
     async with breaking(cluster.stage(), what):
         cluster.nodes["n1"].state = "died"
     assert cluster.nodes["n1"].state == "died"
@@ -467,7 +467,7 @@ async def test_a_node_stays_down_until_its_last_fault_has_ended(cluster):
 @pytest.mark.parametrize(
     ("words", "remedy"), [("lose-replies n1", "fixture"), ("power-cut n1", "experiment file")]
 )
-async def test_a_fault_that_the_nodes_cannot_suffer_names_those_that_can(cluster, words, remedy):
+async def test_unsupported_fault_error_suggests_alternative(cluster, words, remedy):
     with pytest.raises(SettingError, match=remedy):
         await cluster.cluster.inject(Fault.parse(words))
     assert not list(cluster.cluster.faults)

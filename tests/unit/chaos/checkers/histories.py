@@ -1,11 +1,11 @@
 """Histories by hand: one readable line per operation, and what was left in the end.
 
-    told = Told()
-    x = told.write("x", by="c1")
-    seen = told.read(x, by="c2")
-    y = told.write("y", by="c2", after=seen)
-    told.ends(y)
-    lost_writes.check(told.trial())
+    history = HistoryBuilder()
+    x = history.write("x", by="c1")
+    seen = history.read(x, by="c2")
+    y = history.write("y", by="c2", after=seen)
+    history.ends(y)
+    lost_writes.check(history.trial())
 
 An operation begins when the one before has returned, unless `at` says otherwise.
 """
@@ -62,8 +62,8 @@ HINTS = {"stored": 7, "delivered": 4, "superseded": 3, "expired": 0, "held": 0}
 
 
 @dataclass(kw_only=True)
-class Told:
-    """A trial that is being made up.
+class HistoryBuilder:
+    """Builds a synthetic trial, one operation at a time.
 
     Attributes:
         states: of what every node held in the end, by key and node.

@@ -1,4 +1,4 @@
-"""A consistent key is a compare-and-set register: one order, one winner, no needless refusal."""
+"""A key in a consistent bucket must behave as a compare-and-set register."""
 
 import pytest
 
@@ -47,7 +47,7 @@ def verdict_of(*requests):
         [put(4, "gone", 1, action=Action.DELETE), put(6, "b"), get(8, "b")],
     ],
 )
-def test_one_winner_of_each_value_passes(requests):
+def test_single_winner_per_value_passes(requests):
     assert verdict_of(*requests) is Verdict.PASS
 
 
@@ -61,5 +61,5 @@ def test_one_winner_of_each_value_passes(requests):
         pytest.param([put(4, "b", 1, 412), put(6, "c", 1)], id="a needless refusal"),
     ],
 )
-def test_a_wrong_decision_fails(requests):
+def test_incorrect_compare_and_set_result_fails(requests):
     assert verdict_of(*requests) is Verdict.FAIL

@@ -16,7 +16,7 @@ from chaos.checkers.recordings.recording import (
     Trial,
 )
 from chaos.faults.links import split
-from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
+from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault, marks
 
 
 def recording(*trials: Trial, experiment: str = "made-up") -> Recording:
@@ -97,4 +97,4 @@ class Cut:
                 Placement(bucket="b", key="k", primaries=self.primaries, stand_ins=stand_ins),
             ),
         }
-        return Told(operations=self.operations, head=head).trial()
+        return HistoryBuilder(operations=self.operations, head=head).trial()

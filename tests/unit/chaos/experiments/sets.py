@@ -19,7 +19,14 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.workloads.elements import encode_elements
-from tests.unit.chaos.checkers.histories import NODES, PRIMARIES, Told, fault, placed, text_of
+from tests.unit.chaos.checkers.histories import (
+    NODES,
+    PRIMARIES,
+    HistoryBuilder,
+    fault,
+    placed,
+    text_of,
+)
 
 
 class Kept(NamedTuple):
@@ -100,7 +107,7 @@ class Sets:
 
     def trial(self) -> Trial:
         places = sorted({operation.bucket_and_key for operation in self.operations})
-        told = Told(
+        history = HistoryBuilder(
             head={
                 "modes": self.modes,
                 "sides": {"A": NODES[:2], "B": NODES[2:]},
@@ -112,7 +119,7 @@ class Sets:
             }
         )
         return msgspec.structs.replace(
-            told.trial(),
+            history.trial(),
             operations=tuple(self.operations),
             samples=self.samples,
             final=tuple(self.states),

@@ -1,4 +1,4 @@
-"""Users' experiment files: what they become, and how their mistakes are named."""
+"""Loading of user-written experiment files, and their error messages."""
 
 from importlib.resources import files
 
@@ -15,7 +15,7 @@ from chaos.experiments.catalogue import index
 from chaos.experiments.file_format import TEMPLATE
 from chaos.experiments.runner.files import read_experiment
 from chaos.faults.schedule import KillTrigger
-from tests.unit.chaos.checkers.histories import Told, fault
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault
 from tests.unit.chaos.experiments.recordings import recording
 
 SPLIT = '"split n1,n2 n3,n4,n5"'
@@ -35,7 +35,7 @@ def plan_of(experiment):
     return plan
 
 
-def test_new_writes_a_file_that_can_run_and_replaces_none(tmp_path):
+def test_new_writes_valid_file_and_never_overwrites(tmp_path):
     path = tmp_path / "mine.toml"
     assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 0
     assert (
@@ -46,7 +46,7 @@ def test_new_writes_a_file_that_can_run_and_replaces_none(tmp_path):
     assert path.read_text() == "edited"
 
 
-def test_sides_and_captions_follow_from_the_faults(read):
+def test_sides_and_captions_are_derived_from_faults(read):
     experiment = read(TEMPLATE.replace(SPLIT, '"split n4"').replace("lasts_s = 6", "lasts_s = 9"))
     assert plan_of(experiment).sides == {"A": ("n4",), "B": ("n1", "n2", "n3", "n5")}
     assert experiment.faults == "For 9 s, n4 is cut off from n1, n2, n3 and n5."
@@ -69,7 +69,7 @@ def test_clients_avoid_dead_nodes_unless_their_side_has_no_other(read):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_from_windows_gives_the_same_plan(read, encoding):
+def test_windows_file_gives_same_plan(read, encoding):
     assert plan_of(read(TEMPLATE.replace("\n", "\r\n"), encoding)) == plan_of(read(TEMPLATE))
 
 
@@ -126,13 +126,13 @@ def test_a_file_from_windows_gives_the_same_plan(read, encoding):
     ],
     ids=lambda value: value[:20],
 )
-def test_a_mistake_is_named_with_its_place(read, old, new, named):
+def test_error_names_file_and_field(read, old, new, named):
     assert old in TEMPLATE
     with pytest.raises(SettingError, match=f"mine.toml: .*{named}"):
         read(TEMPLATE.replace(old, new))
 
 
-def test_a_mistake_starts_nothing(tmp_path):
+def test_invalid_file_does_not_start_run(tmp_path):
     (tmp_path / "mine.toml").write_text("nodes = 0")
     arguments = ["run", str(tmp_path / "mine.toml"), "--out", str(tmp_path / "runs")]
     assert CliRunner().invoke(main, arguments).exit_code == 2
@@ -145,7 +145,7 @@ SHIPPED = [
 
 
 @pytest.mark.parametrize("shipped", SHIPPED, ids=lambda one: one.name)
-def test_a_copy_of_a_file_of_the_catalogue_is_the_same_experiment(read, shipped):
+def test_copy_of_catalogue_file_gives_same_experiment(read, shipped):
     [listed], copy = (
         index.find_experiments(shipped.name.removesuffix(".toml")),
         read(shipped.read_text()),
@@ -156,7 +156,7 @@ def test_a_copy_of_a_file_of_the_catalogue_is_the_same_experiment(read, shipped)
 
 
 @pytest.mark.parametrize("workload", file_format.WORKLOADS)
-def test_every_workload_can_be_made_in_each_mode_that_it_allows(read, workload):
+def test_every_workload_builds_in_each_allowed_mode(read, workload):
     for conflicts in file_format.WORKLOADS[workload]:
         quorum = f'r = 2, w = 2, sloppy = false, conflicts = "{conflicts}"'
         text = f'faults = {{ fault = "kill n1" }}\nquorums = {{ {quorum} }}\n'
@@ -164,7 +164,7 @@ def test_every_workload_can_be_made_in_each_mode_that_it_allows(read, workload):
         assert (len(load.make_workload().keys), load.mode.conflicts) == (7, conflicts)
 
 
-def test_a_file_gives_settings_clients_triggers_and_a_change_of_the_members(read):
+def test_file_configures_settings_clients_triggers_and_members(read):
     top = """
     clients = ["n1,n2"]
     before_s = 1
@@ -179,11 +179,14 @@ def test_a_file_gives_settings_clients_triggers_and_a_change_of_the_members(read
 
 
 @pytest.mark.parametrize(("refusals", "verdict"), [(1, Verdict.PASS), (0, Verdict.FAIL)])
-def test_a_node_must_refuse_its_old_disk(read, refusals, verdict):
+def test_old_disk_fault_requires_rejection_by_node(read, refusals, verdict):
     [check] = read(TEMPLATE.replace(SPLIT, '"old-disk n1"')).safety
-    assert check(Told(head={"figures": {OLD_DISKS_REFUSED: refusals}}).trial()).verdict is verdict
+    assert (
+        check(HistoryBuilder(head={"figures": {OLD_DISKS_REFUSED: refusals}}).trial()).verdict
+        is verdict
+    )
 
 
-def test_expectations_are_checked_whatever_the_report_shows(read):
-    trial = Told(head={"faults": (fault("cut", 1.0, 5.0, "n1->n3"),)}).trial()
+def test_expectations_are_checked_with_empty_report(read):
+    trial = HistoryBuilder(head={"faults": (fault("cut", 1.0, 5.0, "n1->n3"),)}).trial()
     assert len(read(f"report = []\n{TEMPLATE}").conclude(recording(trial)).rules) == 4

@@ -109,7 +109,7 @@ for name, way in json.loads(ways).items():
 """
 
 
-def test_each_way_of_writing_is_undone_unless_synced(machine):
+def test_each_write_method_is_undone_unless_synced(machine):
     def files():
         return {way: machine[f"{way}/f"] for way in WAYS}
 
@@ -145,14 +145,14 @@ SYNCS = {
 
 
 @pytest.mark.parametrize("sync", SYNCS.values(), ids=SYNCS)
-def test_each_way_of_syncing_counts(machine, sync):
+def test_each_sync_method_persists_data(machine, sync):
     machine["f"] = OLD
     machine.live("f = os.open('f', os.O_RDWR)\n" + sync)
     assert machine.cut() == set()
     assert machine["f"] == b"01NEW56789"
 
 
-def test_of_two_lives_between_cuts_the_second_syncs_for_both(machine):
+def test_sync_persists_writes_of_earlier_process(machine):
     machine["f"] = OLD
     machine.live("os.pwrite(os.open('f', os.O_WRONLY), b'A', 0)")
     machine.live("f = os.open('f', os.O_WRONLY); os.pwrite(f, b'B', 9); os.fsync(f)")
@@ -165,13 +165,13 @@ def test_of_two_lives_between_cuts_the_second_syncs_for_both(machine):
     assert machine["f"] == b"A12345678B"
 
 
-def test_a_new_file_that_was_never_synced_is_empty(machine):
+def test_unsynced_new_file_is_empty(machine):
     machine.live("open('new', 'wb').write(b'NEW'); os.rename('new', 'newer')")
     assert machine.cut() == {"newer"}
     assert machine["newer"] == b""
 
 
-def test_a_file_that_gets_the_inode_of_a_deleted_one_is_another_file(machine):
+def test_reused_inode_is_treated_as_new_file(machine):
     machine.live("f = open('f', 'wb', 0); f.write(b'DELETED'); os.fsync(f)")
     (machine.data / "f").unlink()
     machine["g"] = OLD  # on ext4 with the same inode number
@@ -180,7 +180,7 @@ def test_a_file_that_gets_the_inode_of_a_deleted_one_is_another_file(machine):
     assert machine["g"] == OLD
 
 
-def test_a_file_that_is_mapped_to_be_written_is_left_alone(machine):
+def test_writable_mmap_is_not_rolled_back(machine):
     machine["f"] = machine["g"] = OLD
     machine.live(
         "g = open('g', 'r+b', 0); g.write(b'NEW')\n"
@@ -191,14 +191,14 @@ def test_a_file_that_is_mapped_to_be_written_is_left_alone(machine):
     assert machine["f"] == b"NE2345678W"
 
 
-def test_files_elsewhere_are_left_alone(machine, tmp_path):
+def test_files_outside_data_directory_are_not_rolled_back(machine, tmp_path):
     machine["f"] = OLD
     machine.live("open('f', 'wb').write(b'NEW'); open('../data-of-others', 'wb').write(b'NEW')")
     machine.cut()
     assert (tmp_path / "data-of-others").read_bytes() == b"NEW"
 
 
-def test_one_node_of_several_loses_its_power(machine):
+def test_rollback_affects_only_given_node(machine):
     for node in ("n1", "n2"):
         (machine.data / node).mkdir()
         machine.live(f"open('{node}/f', 'wb').write(b'NEW')")
@@ -225,7 +225,7 @@ os.write(shared, b'UNSYNCED')
 """
 
 
-def test_threads_lose_nothing_that_one_of_them_synced(machine):
+def test_synced_writes_from_multiple_threads_survive(machine):
     machine.live(THREADS)
     assert machine.cut() == {"shared", *"abcdefgh"}
     assert sorted(machine["shared"].split(b",")) == [
@@ -285,7 +285,7 @@ def written(content, at, new):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_any_sequence_of_writes_and_syncs_leaves_what_a_disk_would_hold(machine, seed):
+def test_random_writes_and_syncs_match_disk_model(machine, seed):
     rng = random.Random(seed)
     files = {"a": Model(), "b": Model(), "c": Model()}
     for _ in range(4):
@@ -312,7 +312,7 @@ def test_any_sequence_of_writes_and_syncs_leaves_what_a_disk_would_hold(machine,
         }
 
 
-def test_a_directory_of_something_else_is_refused(machine):
+def test_foreign_copies_directory_is_rejected(machine):
     machine["f"] = OLD
     with pytest.raises(PowerError):
         roll_back_unsynced_writes(machine.data, machine.copies)
@@ -323,31 +323,31 @@ def test_a_directory_of_something_else_is_refused(machine):
     assert machine["f"] == b"NEW"
 
 
-def test_a_process_without_the_library_is_noticed(machine):
+def test_missing_preload_library_is_detected(machine):
     machine.copies.mkdir()
     machine["f"] = OLD
     with pytest.raises(PowerError):
         machine.cut()
 
 
-def test_a_process_whose_copies_cannot_be_kept_ends(machine):
+def test_process_exits_if_copies_cannot_be_saved(machine):
     ended = machine.run("import os; os.rmdir('../copies'); open('f', 'wb'); print('goes on')")
     assert ended.returncode == 1
     assert ended.stdout == ""
 
 
-def test_without_a_compiler_it_says_what_to_install(tmp_path, monkeypatch):
+def test_missing_compiler_error_suggests_install(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(PowerError, match="apt install"):
         build_preload_library(tmp_path / "cache")
 
 
-def test_a_library_that_cannot_be_loaded_is_not_built(tmp_path):
+def test_build_rejects_path_with_space(tmp_path):
     with pytest.raises(PowerError):
         build_preload_library(tmp_path / "a b")
 
 
-def test_it_is_built_once(tmp_path, monkeypatch):
+def test_library_build_is_cached(tmp_path, monkeypatch):
     built = build_preload_library(tmp_path / "cache")
     monkeypatch.setenv("PATH", "")
     assert build_preload_library(tmp_path / "cache") == built

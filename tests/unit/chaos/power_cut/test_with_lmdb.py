@@ -1,4 +1,4 @@
-"""LMDB, the store of a node, when the power is cut: it keeps what it committed if it syncs."""
+"""LMDB keeps committed transactions across a simulated power cut only if it syncs."""
 
 import random
 import subprocess
@@ -35,14 +35,14 @@ def life(path, copies, first, *, sync, commits, then_s):
     with subprocess.Popen(
         command_with_sync_tracking(command, path, copies), stdout=subprocess.PIPE
     ) as process:
-        told = [process.stdout.readline() for _ in range(commits)]
+        history = [process.stdout.readline() for _ in range(commits)]
         time.sleep(then_s)
         process.kill()
-        told += process.stdout.readlines()
-    return int(told[-1])
+        history += process.stdout.readlines()
+    return int(history[-1])
 
 
-def test_with_syncs_every_committed_transaction_is_kept_whenever_power_is_cut(tmp_path):
+def test_synced_transactions_survive_power_cut(tmp_path):
     rng = random.Random(1)
     store, copies = tmp_path / "store", tmp_path / "copies"
     last = -1
@@ -62,7 +62,7 @@ def test_with_syncs_every_committed_transaction_is_kept_whenever_power_is_cut(tm
         assert lost == []
 
 
-def test_without_syncs_transactions_are_lost(tmp_path):
+def test_unsynced_transactions_are_lost(tmp_path):
     store, copies = tmp_path / "store", tmp_path / "copies"
     life(store, copies, 0, sync=False, commits=20, then_s=0.0)
     with lmdb.open(str(store), readonly=True) as env, env.begin() as transaction:

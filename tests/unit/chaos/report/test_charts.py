@@ -1,4 +1,4 @@
-"""What the pictures show, and that their words do not stand on each other."""
+"""Content and layout of the report's charts."""
 
 import random
 from collections.abc import Iterable, Iterator
@@ -66,7 +66,7 @@ def with_faults(*faults: RecordedFault, marks: tuple[TrialEvent, ...] = ()) -> T
     return msgspec.structs.replace(TRIAL, head=head)
 
 
-def test_a_timeline_has_a_row_for_each_side_and_each_thing_looked_at() -> None:
+def test_timeline_has_row_per_side_and_metric() -> None:
     assert titles(draw_timeline(TRIAL, NOTES["refuse"])) == [
         "",
         "Latency, side A (n1 n2)",
@@ -82,14 +82,14 @@ def test_a_timeline_has_a_row_for_each_side_and_each_thing_looked_at() -> None:
     ]
 
 
-def test_what_nobody_looked_for_is_left_out() -> None:
+def test_timeline_omits_rows_without_data() -> None:
     assert not any("Stale" in title for title in titles(draw_timeline(TRIAL, Anomalies())))
     unseen = msgspec.structs.replace(TRIAL, samples=())
     assert not any("Hints" in title for title in titles(draw_timeline(unseen, Anomalies())))
     assert not any("silent" in title for title in titles(draw_timeline(unseen, Anomalies())))
 
 
-def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> None:
+def test_fault_spans_merge_overlaps_and_extend_open_faults() -> None:
     trial = with_faults(fault("kill", 8, None), fault("cut", 2, 4), fault("latency", 3, 5))
     early, late = fault_spans(trial)
     assert (early.from_s, early.until_s) == (2, 5)
@@ -101,7 +101,7 @@ def test_availability_window_includes_the_time_before_detection() -> None:
     assert choose_availability_windows(trial).spans == (Window(2, 9),)
 
 
-def test_between_faults_nothing_is_counted_as_during_them() -> None:
+def test_availability_windows_exclude_gaps_between_faults() -> None:
     marks = (TrialEvent(name="settled", at_s=3.5),)
     counted_in = choose_availability_windows(
         with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks)
@@ -116,7 +116,7 @@ def test_between_faults_nothing_is_counted_as_during_them() -> None:
 
 
 @pytest.mark.parametrize("duration_s", [0.0, 0.05, 1.0, 20.0, 61.0, 600.0, 100_000.0])
-def test_bins_cover_a_trial_and_hold_instants_outside_of_it(duration_s: float) -> None:
+def test_bins_cover_trial_and_clamp_out_of_range_times(duration_s: float) -> None:
     bins = make_bins(duration_s)
     assert bins.until_s >= duration_s
     assert [bins.index(-1), bins.index(10 * duration_s + 1)] == [0, bins.count - 1]
@@ -144,7 +144,7 @@ def cap_columns(chart: Chart) -> dict[float, list[Line2D]]:
     return columns
 
 
-def test_the_cap_map_has_a_column_for_each_cost_with_a_mark_for_each_mode_and_fault() -> None:
+def test_cap_map_has_column_per_cost_and_mark_per_point() -> None:
     dots = cap_dots(random.Random(5))
     chart = draw_cap_map(dots)
     assert chart is not None
@@ -154,7 +154,7 @@ def test_the_cap_map_has_a_column_for_each_cost_with_a_mark_for_each_mode_and_fa
         assert sorted(float(mark.get_xdata()[0]) for mark in marks) == sorted(cost)
 
 
-def test_on_the_cap_map_a_quorum_is_a_row_and_siblings_are_another_shape_than_lww() -> None:
+def test_cap_map_uses_row_per_quorum_and_marker_per_conflict_mode() -> None:
     near = [
         CapMapPoint(mode=f"{quorum}{conflicts}", fault="split", unavailable=50, stale=50, lost=50)
         for quorum in ("strict 2/2", "sloppy 2/2")
@@ -171,7 +171,7 @@ def test_on_the_cap_map_a_quorum_is_a_row_and_siblings_are_another_shape_than_lw
 
 @pytest.mark.parametrize("percent", [0, 0.04, 100])
 @pytest.mark.slow
-def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
+def test_cap_map_labels_do_not_overlap(percent: float) -> None:
     modes = [
         f"{kind} {r}/{r}{end}"
         for kind in ("strict", "sloppy")
@@ -194,7 +194,7 @@ def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
     assert all(paper.x0 <= box.x0 and box.x1 <= paper.x1 for _, box in found)
 
 
-def test_labels_in_lanes_do_not_cover_each_other() -> None:
+def test_request_diagram_labels_do_not_overlap() -> None:
     shown = RequestDiagram(
         trial="refuse", title="", description="", operations=tuple(range(300, 330))
     )
@@ -205,7 +205,7 @@ def test_labels_in_lanes_do_not_cover_each_other() -> None:
     assert not overlapping(found)
 
 
-def test_lanes_of_operations_that_are_not_there_are_no_picture() -> None:
+def test_request_diagram_is_none_for_unknown_operations() -> None:
     assert (
         draw_request_diagram(
             TRIAL, RequestDiagram(trial="refuse", title="", description="", operations=(10**6,)), 1
@@ -214,7 +214,7 @@ def test_lanes_of_operations_that_are_not_there_are_no_picture() -> None:
     )
 
 
-def test_lanes_of_one_moment_are_drawn() -> None:
+def test_request_diagram_handles_zero_duration() -> None:
     one = msgspec.structs.replace(TRIAL.operations[0], invoked_s=1.0, returned_s=1.0)
     trial = msgspec.structs.replace(TRIAL, operations=(one,))
     assert (
@@ -225,7 +225,7 @@ def test_lanes_of_one_moment_are_drawn() -> None:
     )
 
 
-def test_shares_that_are_off_are_framed_and_counted() -> None:
+def test_availability_chart_marks_missed_predictions() -> None:
     found = judgement_of(RECORDING).findings.availability
     chart = draw_availability(found)
     assert chart is not None
@@ -245,7 +245,7 @@ def silent_links(trial):
     return dict(zip(names, axes.collections[0].get_array() > 0, strict=True))
 
 
-def test_the_links_across_a_split_are_shown_as_silent_and_one_byte_that_leaks_is_seen():
+def test_silent_links_show_split_and_single_leaked_byte():
     shown = silent_links(TRIAL)
     across = [(a, b) for a in ("n1", "n2") for b in ("n3", "n4", "n5")]
     assert set(shown) == {link for a, b in across for link in (f"{a}>{b}", f"{b}>{a}")}
@@ -259,7 +259,7 @@ def test_the_links_across_a_split_are_shown_as_silent_and_one_byte_that_leaks_is
     assert sum(leaky["n1>n3"]) == sum(shown["n1>n3"]) + 1
 
 
-def test_lost_writes_are_drawn_when_they_were_sent():
+def test_lost_writes_are_plotted_at_invocation_time():
     write = TRIAL.operations[500]
     chart = draw_timeline(TRIAL, Anomalies(lost=frozenset({write.index})))
     [axes] = [one for one in chart.figure.axes if "lost" in one.get_title(loc="left")]
@@ -268,16 +268,16 @@ def test_lost_writes_are_drawn_when_they_were_sent():
     assert at_s <= write.invoked_s < at_s + 0.5
 
 
-def test_the_timeline_tells_how_long_the_repair_took():
+def test_timeline_reports_repair_duration():
     healed, equal = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=11.5)
-    for marks, said in (((healed, equal), "2.5 s after"), ((healed,), "never")):
+    for marks, expected in (((healed, equal), "2.5 s after"), ((healed,), "never")):
         assert (
-            said
+            expected
             in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), Anomalies()).description
         )
 
 
-def test_the_interval_of_a_share_is_wide_of_few_reads_and_never_above_all() -> None:
+def test_confidence_interval_widens_with_few_reads_and_caps_at_100() -> None:
     few = confidence_interval(StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10))
     many = confidence_interval(
         StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10_000)
@@ -287,7 +287,7 @@ def test_the_interval_of_a_share_is_wide_of_few_reads_and_never_above_all() -> N
     assert many[1] <= 100
 
 
-def test_every_mode_has_its_strip() -> None:
+def test_timeline_has_strip_per_mode() -> None:
     chart = draw_timeline(TRIAL, Anomalies())
     assert chart is not None
     row = next(
@@ -296,7 +296,7 @@ def test_every_mode_has_its_strip() -> None:
     assert [label.get_text() for label in row.get_yticklabels()] == [mode.name for mode in MODES]
 
 
-def test_a_cell_with_more_answers_is_always_lighter() -> None:
+def test_cell_lightness_increases_with_availability() -> None:
     colours = (ANSWERED(percent / 100)[:3] for percent in range(0, 101, 5))
     lightness = [0.2126 * red + 0.7152 * green + 0.0722 * blue for red, green, blue in colours]
     assert lightness == sorted(lightness)

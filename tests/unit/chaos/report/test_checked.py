@@ -1,4 +1,4 @@
-"""`python -m chaos check`: what it prints, and how it ends."""
+"""Output and exit status of `python -m chaos check`."""
 
 import gzip
 import json
@@ -42,14 +42,16 @@ def check(*arguments: object, given: bytes = b"") -> Result:
         ("linearizable", 1, "✘ FAIL"),
     ],
 )
-def test_what_the_store_promises_decides(file: Path, level: str, status: int, verdict: str) -> None:
+def test_expect_option_determines_verdict(
+    file: Path, level: str, status: int, verdict: str
+) -> None:
     result = check(file, "--expect", level)
     assert result.exit_code == status
     assert result.output.startswith(f"{verdict} {file}: 4 operations of 2 clients on 1 key\n")
     assert max(map(len, result.output.splitlines()[1:])) <= 80
 
 
-def test_every_rule_is_shown_whatever_is_expected(file: Path) -> None:
+def test_output_lists_every_rule(file: Path) -> None:
     shown = re.findall(r"^([✔✘?]) (.*)$", check(file).output, re.M)[1:]
     assert shown == [
         ("✔", HistoryRule.WRITTEN),
@@ -61,11 +63,11 @@ def test_every_rule_is_shown_whatever_is_expected(file: Path) -> None:
     ]
 
 
-def test_the_file_may_come_from_a_pipe(file: Path) -> None:
+def test_check_reads_from_stdin(file: Path) -> None:
     assert check("-", given=gzip.compress(file.read_bytes())).exit_code == 0
 
 
-def test_a_file_that_cannot_be_read_is_no_verdict(file: Path, tmp_path: Path) -> None:
+def test_unreadable_file_exits_with_status_2(file: Path, tmp_path: Path) -> None:
     with file.open("a") as more:
         more.write('\n{"client": "c"}')
     result = check(file)
@@ -75,7 +77,7 @@ def test_a_file_that_cannot_be_read_is_no_verdict(file: Path, tmp_path: Path) ->
     assert check(tmp_path / "nowhere").exit_code == 2
 
 
-def test_values_cannot_write_to_the_terminal() -> None:
+def test_output_escapes_terminal_control_characters() -> None:
     written = OPERATIONS[0] | {"result": "ok", "key": "\x1b[2J\ud800", "value": "\x1b]0;x\x07"}
     result = check("-", given=json.dumps(written | {"op": "read"}).encode())
     assert result.exit_code == 1

@@ -1,4 +1,4 @@
-"""A FAIL names its rule and shows one case: key, node, answer, what came before, the faults."""
+"""A failed run names the violated rule and shows one counterexample in detail."""
 
 from msgspec.structs import replace
 
@@ -11,15 +11,15 @@ from chaos.report.counterexample import find_counterexamples
 from chaos.report.gallery import Gallery
 from chaos.report.page import render_page
 from chaos.report.words import explain_verdict
-from tests.unit.chaos.checkers.histories import Told, fault, marks
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 from tests.unit.chaos.report.terminal_output import printed
 
 RECORDING, _ = recording_of(rate=5)
 
 
-def judged(told, *checks):
-    trial = told.trial()
+def judged(history, *checks):
+    trial = history.trial()
     rules = tuple(check(trial) for check in checks)
     judgement = judgement_of(RECORDING, verdict_of_run(rules))
     return replace(RECORDING, trials=(trial,)), replace(judgement, findings=Findings(rules=rules))
@@ -27,15 +27,15 @@ def judged(told, *checks):
 
 def stale_read():
     faults = (fault("cut", 0.5, 0.8, "n5"), fault("pause", 2.5, 9.0, "n2"))
-    told = Told(head={"faults": faults, "marks": marks(ordered=2.8, moved=7.0)})
-    write = told.write("x", key="k62", node="n1", at=(2.0, 2.1))
-    read = told.read(key="k62", node="n4", at=(3.0, 3.1))
-    told.operations[read.index] = replace(read, status=404)
-    told.ends(write, key="k62")
-    return told
+    history = HistoryBuilder(head={"faults": faults, "marks": marks(ordered=2.8, moved=7.0)})
+    write = history.write("x", key="k62", node="n1", at=(2.0, 2.1))
+    read = history.read(key="k62", node="n4", at=(3.0, 3.1))
+    history.operations[read.index] = replace(read, status=404)
+    history.ends(write, key="k62")
+    return history
 
 
-def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
+def test_stale_read_includes_key_node_response_write_and_faults():
     [one] = find_counterexamples(*judged(stale_read(), quorum_intersection.check))
     assert "b/k62" in one.facts["key"]
     assert "n4" in one.facts["node"]
@@ -49,34 +49,38 @@ def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
     assert [event.at_s for event in one.events if event.kind == "breach"] == [2.0, 3.0]
 
 
-def test_a_lost_write_is_told_with_the_crash_that_followed_it():
-    told = Told(head={"faults": tuple(fault("kill", 2.107, 4.0, n) for n in ("n1", "n2", "n3"))})
-    told.write("x", at=(2.0, 2.1))
-    [one] = find_counterexamples(*judged(told, lost_writes.check))
+def test_lost_write_includes_subsequent_crash():
+    history = HistoryBuilder(
+        head={"faults": tuple(fault("kill", 2.107, 4.0, n) for n in ("n1", "n2", "n3"))}
+    )
+    history.write("x", at=(2.0, 2.1))
+    [one] = find_counterexamples(*judged(history, lost_writes.check))
     assert "7 ms later: kill of n1; kill of n2; kill of n3" in "".join(one.facts.values())
     assert one.facts["held in the end"] == "n1 n2 n3: nothing"
 
 
-def test_a_crash_in_the_middle_of_a_request_was_not_in_force_when_it_was_sent():
-    told = Told(head={"faults": (fault("kill", 2.05, 4.0, "n1"),)})
-    told.write("x", at=(2.0, 2.1))
-    told.write("y", key="other", at=(1.9, 2.0))
-    [one] = find_counterexamples(*judged(told, lost_writes.check))
+def test_crash_during_request_is_not_reported_as_active():
+    history = HistoryBuilder(head={"faults": (fault("kill", 2.05, 4.0, "n1"),)})
+    history.write("x", at=(2.0, 2.1))
+    history.write("y", key="other", at=(1.9, 2.0))
+    [one] = find_counterexamples(*judged(history, lost_writes.check))
     assert one.facts["the cluster at this request"].startswith(
         "No fault was in force. During the request"
     )
     assert "between 0 ms and 50 ms before the next fault" in one.facts["all cases"]
 
 
-def test_a_fault_that_is_in_force_is_not_told_as_ended_with_others():
-    told = Told(head={"faults": (fault("kill", 1.0, 1.9, "n2"), fault("kill", 1.0, 2.1, "n1"))})
-    told.write("x", at=(2.0, 2.05))
-    [one] = find_counterexamples(*judged(told, lost_writes.check))
+def test_active_fault_is_not_reported_as_ended():
+    history = HistoryBuilder(
+        head={"faults": (fault("kill", 1.0, 1.9, "n2"), fault("kill", 1.0, 2.1, "n1"))}
+    )
+    history.write("x", at=(2.0, 2.05))
+    [one] = find_counterexamples(*judged(history, lost_writes.check))
     assert "In force: kill of n1." in one.facts["the cluster at this request"]
     assert "earlier: end of" not in one.facts["the cluster at this request"]
 
 
-def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
+def test_breach_without_request_uses_detection_time():
     def found_in_the_move(trial):
         breach = Breach("a copy is gone", place=("b", "k62"), node="n3", at_s=5.0)
         return Rule("copies stay").judge(trial, breaches=[breach])
@@ -89,13 +93,13 @@ def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
     assert (5.0, "breach", "a copy is gone") in one.events
 
 
-def test_a_damaged_value_comes_before_the_loss_that_it_looks_like_and_names_its_write():
-    told = Told(head={"faults": (fault("kill", 1.5, 2.5, "n2"),)})
-    write = told.write("x", at=(2.0, 2.1))
+def test_damaged_value_is_listed_before_lost_write():
+    history = HistoryBuilder(head={"faults": (fault("kill", 1.5, 2.5, "n2"),)})
+    write = history.write("x", at=(2.0, 2.1))
     damaged = f"content type none, written as text/csv: {write.written}"
-    told.read(damaged, at=(3.0, 3.1))
-    told.ends(damaged)
-    recording, judgement = judged(told)
+    history.read(damaged, at=(3.0, 3.1))
+    history.ends(damaged)
+    recording, judgement = judged(history)
     findings = Findings(rules=check_standard_rules(recording.trials[0]))
     first, *others = find_counterexamples(recording, replace(judgement, findings=findings))
     assert first.rule == integrity.RULE.name
@@ -103,17 +107,17 @@ def test_a_damaged_value_comes_before_the_loss_that_it_looks_like_and_names_its_
     assert "In force: kill of n2" in first.facts["the cluster at the earlier write"]
 
 
-def test_replicas_that_differ_name_the_odd_node_and_what_differs():
-    told = Told()
-    write = told.write("x")
-    told.ends(write)
-    told.ends(StoredSibling(text=write.written, modified_at_ms=5), on=["n2"])
-    [one] = find_counterexamples(*judged(told, convergence.check))
+def test_divergence_names_node_and_differing_field():
+    history = HistoryBuilder()
+    write = history.write("x")
+    history.ends(write)
+    history.ends(StoredSibling(text=write.written, modified_at_ms=5), on=["n2"])
+    [one] = find_counterexamples(*judged(history, convergence.check))
     assert one.facts["node"] == "n2"
     assert "metadata" in one.facts["held in the end"]
 
 
-def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
+def test_page_and_terminal_show_failed_rule_and_counterexample():
     recording, judgement = judged(stale_read(), lost_writes.check, quorum_intersection.check)
     page = render_page(recording, judgement, Gallery(run_charts=(), by_trial={}))
     [line] = [line for line in page.splitlines() if 'class="verdict' in line]
@@ -125,7 +129,7 @@ def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
     assert any("b/k62" in line for line in lines)
 
 
-def test_the_banner_leaves_out_a_failure_that_a_spoiled_trial_explains():
+def test_banner_omits_failure_explained_by_spoiled_trial():
     rules = (
         RuleOutcome(rule="sent", verdict=Verdict.INVALID, remark="", trial="t"),
         RuleOutcome(rule="quick", verdict=Verdict.FAIL, remark="", trial="t"),

@@ -1,4 +1,4 @@
-"""The judgement for programs: JSON that comes back whole, and JUnit that is never too green."""
+"""The JSON summary and the JUnit report."""
 
 import json
 from xml.etree import ElementTree
@@ -57,12 +57,12 @@ def counts(suite: ElementTree.Element) -> tuple[int, ...]:
     """Tests, failures, errors and skipped ones as the head says; the cases must agree."""
     names = ("failure", "error", "skipped")
     found = (len(suite.findall("testcase")), *(len(suite.findall(f".//{one}")) for one in names))
-    said = tuple(int(suite.attrib[one]) for one in ("tests", "failures", "errors", "skipped"))
-    assert found == said
-    return said
+    declared = tuple(int(suite.attrib[one]) for one in ("tests", "failures", "errors", "skipped"))
+    assert found == declared
+    return declared
 
 
-def test_a_case_for_the_verdict_each_rule_and_each_number_held_to_a_prediction() -> None:
+def test_junit_has_case_per_verdict_rule_and_prediction() -> None:
     suite = suite_of(judged(Verdict.PASS, RuleOutcome(rule="r", verdict=Verdict.PASS, remark="s")))
     assert counts(suite) == (4, 0, 0, 0)
     assert [case.attrib["name"] for case in suite.findall("testcase")] == [
@@ -73,7 +73,7 @@ def test_a_case_for_the_verdict_each_rule_and_each_number_held_to_a_prediction()
     ]
 
 
-def test_a_broken_rule_and_a_number_that_is_off_are_failures_that_say_why() -> None:
+def test_junit_reports_failures_with_messages() -> None:
     broken = RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="#7 is gone.", trial="drop")
     suite = suite_of(judged(Verdict.FAIL, broken, measured=50.0))
     assert counts(suite) == (4, 4, 0, 0)
@@ -83,33 +83,33 @@ def test_a_broken_rule_and_a_number_that_is_off_are_failures_that_say_why() -> N
     assert case[0].attrib["message"] == "#7 is gone."
 
 
-def test_an_invalid_run_is_an_error_and_its_numbers_prove_nothing() -> None:
+def test_junit_reports_invalid_run_as_error_and_skips_predictions() -> None:
     suite = suite_of(judged(Verdict.INVALID, measured=50.0))
     assert counts(suite) == (3, 0, 1, 2)
 
 
 @pytest.mark.parametrize("verdict", list(Verdict))
-def test_a_run_without_any_finding_is_as_green_as_its_verdict(verdict: Verdict) -> None:
+def test_junit_without_findings_follows_verdict(verdict: Verdict) -> None:
     judgement = msgspec.structs.replace(judged(verdict), findings=Findings())
     green = counts(suite_of(judgement))[1:3] == (0, 0)
     assert green == (verdict is Verdict.PASS)
 
 
-def test_what_xml_cannot_hold_does_not_break_the_file() -> None:
-    said = "\x00\x1b[31m\ud800<&>\"'"
+def test_junit_handles_invalid_xml_characters() -> None:
+    text = "\x00\x1b[31m\ud800<&>\"'"
     suite = suite_of(
-        judged(Verdict.FAIL, RuleOutcome(rule=said, verdict=Verdict.FAIL, remark=said))
+        judged(Verdict.FAIL, RuleOutcome(rule=text, verdict=Verdict.FAIL, remark=text))
     )
     assert counts(suite)[0] == 4
 
 
-def test_the_summary_is_the_judgement() -> None:
+def test_summary_round_trip() -> None:
     judgement = judgement_of(RECORDING)
     decoded = msgspec.json.decode(encode_summary(judgement), type=RunJudgement)
     assert json.loads(msgspec.json.encode(decoded)) == json.loads(msgspec.json.encode(judgement))
 
 
-def test_the_summary_has_the_words_and_names_that_programs_read():
+def test_summary_field_names_are_stable():
     broken = Rule("kept", "write").judge(None, 2, breaches=[Breach("#7 is gone")])
     judgement = judgement_of(RECORDING)
     findings = msgspec.structs.replace(judgement.findings, rules=(broken,))
@@ -124,7 +124,7 @@ def test_the_summary_has_the_words_and_names_that_programs_read():
     assert all([found["observed"], table["said"], found["lanes"][0]["said"]])
 
 
-def test_a_number_beyond_its_limit_is_one_breach_in_the_summary():
+def test_summary_reports_exceeded_limit_as_one_breach():
     slow = Rule("quick").judge(None, numbers={"p99_ms": 70}, holds=False)
     [rule] = json.loads(encode_summary(judged(Verdict.FAIL, slow)))["findings"]["rules"]
     assert (rule["breached"], rule["breaches"]) == (1, [{"said": rule["said"]}])

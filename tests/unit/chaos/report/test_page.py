@@ -1,4 +1,4 @@
-"""The page of a run: whole, closed in itself, and safe whatever the run brought."""
+"""The HTML report is complete and self-contained, and escapes untrusted text."""
 
 import re
 from collections.abc import Mapping
@@ -88,7 +88,7 @@ def tags_of(page: str) -> Tags:
     return tags
 
 
-def test_everything_is_written_beside_the_recording(built: Path) -> None:
+def test_report_files_are_written_to_recording_directory(built: Path) -> None:
     names = {path.name for path in (built / "charts").iterdir()}
     assert names == {
         "cap-map.png",
@@ -101,12 +101,12 @@ def test_everything_is_written_beside_the_recording(built: Path) -> None:
     assert {"report.html", "summary.json", "junit.xml"} <= {path.name for path in built.iterdir()}
 
 
-def test_the_page_begins_with_its_picture(page: str) -> None:
+def test_page_starts_with_cap_map(page: str) -> None:
     assert page.index('<figure id="cap-map">') < page.index("Hypothesis")
     assert "simulated" not in page.partition("</style>")[2].lower()
 
 
-def test_a_run_that_compares_nothing_begins_with_its_timeline_and_says_if_it_is_simulated():
+def test_simulated_page_without_comparison_starts_with_labeled_timeline():
     recording, _ = recording_of(rate=5)
     judgement = msgspec.structs.replace(nothing_found(recording, Verdict.PASS), simulated=True)
     page = page_alone(recording, judgement)
@@ -114,7 +114,7 @@ def test_a_run_that_compares_nothing_begins_with_its_timeline_and_says_if_it_is_
     assert page.count('<span class="simulated">') == page.count("<figure") == 1
 
 
-def test_the_page_refers_to_nothing_but_itself(page: str) -> None:
+def test_page_has_no_external_references(page: str) -> None:
     references = re.findall(r'(?:\bsrc|\bhref|\bcontent)\s*=\s*"([^"]*)"', page)
     outside = [one for one in references if not one.startswith(("#", "data:image/png;base64,"))]
     assert sorted(outside) == ["light dark", "width=device-width, initial-scale=1"]
@@ -126,18 +126,18 @@ def test_ten_thousand_operations_stay_below_three_megabytes(page: str) -> None:
     assert len(page.encode()) < 3_000_000
 
 
-def test_the_page_is_well_formed_and_needs_no_script(page: str) -> None:
+def test_page_is_well_formed_without_scripts(page: str) -> None:
     tags = tags_of(page)
     assert "script" not in tags.names
     assert len(tags.ids) == len(set(tags.ids))
 
 
-def test_every_link_within_the_page_leads_somewhere(page: str) -> None:
+def test_internal_links_resolve(page: str) -> None:
     ids = set(tags_of(page).ids)
     assert set(re.findall(r'href="#([^"]+)"', page)) <= ids
 
 
-def test_whatever_is_too_wide_scrolls_and_has_a_shadow_where_there_is_more(page: str) -> None:
+def test_wide_content_scrolls_with_shadow(page: str) -> None:
     wide = re.findall(r'<div class="([^"]+)">\s*<(?:table|svg)\b', page)
     assert len(wide) == page.count("<table") + page.count("<svg") > 0
     css = page.partition("<style>")[2].partition("</style>")[0]
@@ -147,7 +147,7 @@ def test_whatever_is_too_wide_scrolls_and_has_a_shadow_where_there_is_more(page:
     assert {f".{name}" for name in wide} <= set(re.split(r"[\s,]+", scrolling))
 
 
-def test_the_verdict_is_colour_word_and_sign(page: str) -> None:
+def test_verdict_has_colour_word_and_symbol(page: str) -> None:
     recording = without_pictures(recording_of(rate=5)[0])
     assert re.search(r'class="verdict pass"><strong>✔ PASS</strong>', page)
     for verdict, sign in ((Verdict.FAIL, "✘"), (Verdict.INVALID, "⚠")):
@@ -155,13 +155,13 @@ def test_the_verdict_is_colour_word_and_sign(page: str) -> None:
         assert f'class="verdict {verdict}"><strong>{sign} {verdict.upper()}</strong>' in other
 
 
-def test_texts_in_pictures_are_texts_and_parts_have_words_for_the_pointer(page: str) -> None:
+def test_charts_have_svg_text_and_tooltips(page: str) -> None:
     assert re.search(r"<text[^>]*>Latency, side A \(n1 n2\)</text>", page)
     assert "<title>cut: n1 n2 | n3 n4 n5, refuse, from 4.02 s" in page
     assert re.search(r"<text[^>]*>n1&gt;n3</text>", page)
 
 
-def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
+def test_failed_rules_come_first_and_are_merged_across_trials() -> None:
     recording = without_pictures(recording_of(("refuse", "drop"), rate=5)[0])
     outcomes = (
         RuleOutcome(rule="calm", verdict=Verdict.PASS, remark="All 3 held.", trial="refuse"),
@@ -178,7 +178,7 @@ def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
     assert "Broken in 1 of 2 trials. In trial “drop”: #7 is gone." in page
 
 
-def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None:
+def test_report_escapes_untrusted_html(tmp_path: Path) -> None:
     recording, notes = recording_of(rate=30)
     [trial] = recording.trials
     spoilt = tuple(spoil(operation) for operation in trial.operations)
@@ -211,7 +211,7 @@ def spoil(operation: Operation) -> Operation:
     )
 
 
-def test_a_run_of_which_nothing_is_left_still_has_a_page(tmp_path: Path) -> None:
+def test_empty_run_renders_page(tmp_path: Path) -> None:
     recording, _ = recording_of(rate=5)
     empty = Trial(head=TrialMetadata(name="t", title="nothing", duration_s=0, nodes=(), modes=()))
     for trials in ((), (empty,)):
@@ -224,7 +224,7 @@ def test_a_run_of_which_nothing_is_left_still_has_a_page(tmp_path: Path) -> None
         tags_of(page)
 
 
-def test_a_cluster_that_nobody_asked_is_drawn_from_its_samples() -> None:
+def test_trial_without_operations_is_drawn_from_samples() -> None:
     recording, _ = recording_of(rate=5)
     [trial] = recording.trials
     quiet = msgspec.structs.replace(trial, operations=())
@@ -235,14 +235,14 @@ def test_a_cluster_that_nobody_asked_is_drawn_from_its_samples() -> None:
     assert "Latency" not in page
 
 
-def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
+def test_unwritable_directory_raises_recording_error(tmp_path: Path) -> None:
     recording = without_pictures(recording_of(rate=5)[0])
     (tmp_path / "file").write_text("")
     with pytest.raises(RecordingError, match="cannot write"):
         build_report(recording, nothing_found(recording, Verdict.PASS), tmp_path / "file")
 
 
-def test_each_picture_carries_the_verdict(tmp_path: Path) -> None:
+def test_chart_images_differ_by_verdict(tmp_path: Path) -> None:
     recording, _ = recording_of(rate=5)
     for verdict in (Verdict.PASS, Verdict.INVALID):
         build_report(recording, nothing_found(recording, verdict), tmp_path / verdict)

@@ -44,11 +44,11 @@ KNOWN = [12.0 + 0.5 * i for i in range(10)]
         (Rule("quick").judge(None, numbers={"p99_ms": None}, remark="idle"), "p99: -; idle"),
     ],
 )
-def test_an_outcome_is_told_with_its_cases_numbers_breaches_and_doubts(outcome, sentence):
+def test_describe_outcome(outcome, sentence):
     assert describe_outcome(outcome) == sentence
 
 
-def test_a_template_is_filled_with_measurements_and_values_in_their_units():
+def test_template_formats_values_with_units():
     template = "{node} took {took_ms} for {reads:read}, and lost {lost_percent:with}."
     values = {"node": "{n1}", "reads": 1, "lost_percent": {"R=1": 2.5, "R=2": 0}}
     found = collect_findings([Measurement("took_ms", 12.34), make_observation(template, **values)])
@@ -58,7 +58,7 @@ def test_a_template_is_filled_with_measurements_and_values_in_their_units():
     )
 
 
-def test_a_prediction_is_told_beside_what_was_measured():
+def test_comparison_shows_measured_and_predicted_values():
     figure = Measurement("reads_answered_percent", 96.9, 100, 3, group="strict 2/2")
     assert describe_comparison(figure) == (
         "reads answered, strict 2/2",
@@ -66,7 +66,7 @@ def test_a_prediction_is_told_beside_what_was_measured():
     )
 
 
-def test_a_table_has_units_in_its_headings_and_leaves_out_what_was_not_measured():
+def test_table_has_units_in_headings_and_blank_missing_values():
     records = [
         {"mode": "a", "p99_ms": 0, "stale": (12.5, 8)},
         {"mode": "b", "p99_ms": None, "stale": (None, 0)},
@@ -76,7 +76,7 @@ def test_a_table_has_units_in_its_headings_and_leaves_out_what_was_not_measured(
     assert table.rows == (("a", "0", "12.5 % of 8"), ("b", "", ""))
 
 
-def test_words_tell_the_worst_of_a_mode_and_no_average() -> None:
+def test_availability_description_reports_worst_case() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
     cut.asks("B", GET, KNOWN, answered=False)
@@ -85,12 +85,12 @@ def test_words_tell_the_worst_of_a_mode_and_no_average() -> None:
     assert "On side B, the lowest share answered was 0 % of reads with strict 2/2" in words
 
 
-def test_words_name_the_greatest_distance_from_a_prediction() -> None:
+def test_availability_description_reports_largest_deviation() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN[:9])
     cut.asks("A", GET, KNOWN[9:], answered=False)
     assert "10.0 percentage points" in describe_availability(measure_availability([cut.trial()]))
 
 
-def test_words_say_if_nothing_was_measured() -> None:
+def test_availability_description_without_measurements() -> None:
     assert describe_availability(()) == "No request was sent while a fault was known."

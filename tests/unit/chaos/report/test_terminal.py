@@ -15,7 +15,7 @@ def recording() -> Recording:
     return recording_of(("refuse", "drop"), rate=300)[0]
 
 
-def test_a_log_gets_plain_lines_of_eighty_columns(recording: Recording) -> None:
+def test_log_output_is_plain_and_fits_80_columns(recording: Recording) -> None:
     lines = printed(recording, judgement_of(recording))
     assert lines[0] == "✔ PASS Half split: AP or CP is a choice of each request"
     assert max(map(len, lines)) <= 80
@@ -26,13 +26,13 @@ def test_a_log_gets_plain_lines_of_eighty_columns(recording: Recording) -> None:
     ]
 
 
-def test_a_terminal_gets_a_frame_of_eighty_columns(recording: Recording) -> None:
+def test_terminal_output_has_80_column_frame(recording: Recording) -> None:
     lines = printed(recording, judgement_of(recording), terminal=True)
     assert lines[0].startswith("╭─ ✔ PASS Half split")
     assert {len(line) for line in lines[:-2]} == {80}
 
 
-def test_rules_figures_and_shares_stand_beside_their_predictions(recording: Recording) -> None:
+def test_output_lists_rules_measurements_and_predictions(recording: Recording) -> None:
     lines = [" ".join(line.split()) for line in printed(recording, judgement_of(recording))]
     assert "✔ no acknowledged write is lost" in lines
     assert "✔ p99 before the nodes knew 1,012 ms 1,000 ms +12" in lines
@@ -41,7 +41,7 @@ def test_rules_figures_and_shares_stand_beside_their_predictions(recording: Reco
     assert any(line.startswith("strict 1/1 78.7 (71) ✘") for line in lines)
 
 
-def test_a_sparkline_is_low_where_requests_were_not_answered(recording: Recording) -> None:
+def test_sparkline_drops_when_requests_fail(recording: Recording) -> None:
     lines = printed(recording, judgement_of(recording))
     begin = lines.index("Answered over time, refuse")
     strict, sloppy = lines[begin + 1].split("  ")[1], lines[begin + 2].split("  ")[1]
@@ -50,7 +50,7 @@ def test_a_sparkline_is_low_where_requests_were_not_answered(recording: Recordin
     assert "█" not in strict[8:24]
 
 
-def test_what_broke_is_on_top_and_markup_is_only_text(recording: Recording) -> None:
+def test_failed_rules_come_first_and_markup_is_escaped(recording: Recording) -> None:
     outcomes = (
         RuleOutcome(rule="calm", verdict=Verdict.PASS, remark="well"),
         RuleOutcome(rule="[red]kept[/nonsense]", verdict=Verdict.FAIL, remark="gone\x1b[2J\x07"),
@@ -65,7 +65,7 @@ def test_what_broke_is_on_top_and_markup_is_only_text(recording: Recording) -> N
     assert not {"\x1b", "\x07"} & set("".join(lines))
 
 
-def test_a_run_of_which_nothing_is_left_has_a_verdict(recording: Recording) -> None:
+def test_empty_run_prints_verdict(recording: Recording) -> None:
     empty = msgspec.structs.replace(recording, trials=())
     judgement = msgspec.structs.replace(
         judgement_of(recording, Verdict.INVALID), findings=Findings()

@@ -1,4 +1,4 @@
-"""What became of sets and carts, told from hand-made histories."""
+"""Outcomes of sets and carts, computed from hand-written histories."""
 
 from itertools import count
 
@@ -81,16 +81,16 @@ def value(items: str, number: int = 1) -> str:
 
 
 @given(st.lists(st.frozensets(st.integers(0, 99).map(str)), max_size=4))
-def test_siblings_are_one_set(sets: list[frozenset[str]]) -> None:
+def test_decode_elements_unions_siblings(sets: list[frozenset[str]]) -> None:
     texts = [value(" ".join(members), number) for number, members in enumerate(sets)]
     assert decode_elements(texts) == frozenset().union(*sets)
 
 
-def test_a_value_that_is_not_whole_carries_nothing() -> None:
+def test_decode_elements_ignores_damaged_values() -> None:
     assert decode_elements([value("1 2")[:-1], "rubbish", value("3")]) == {"3"}
 
 
-def test_what_homes_hold_is_what_is_there_and_tombstones_and_others_are_not() -> None:
+def test_values_on_primaries_excludes_tombstones_and_other_nodes() -> None:
     def state(key: str, text: str, *, primary: bool = True, deleted: bool = False) -> ReplicaState:
         values = (StoredSibling(text=text, deleted=deleted),)
         return ReplicaState(
@@ -107,7 +107,7 @@ def test_what_homes_hold_is_what_is_there_and_tombstones_and_others_are_not() ->
     assert values_on_primaries(states, "b", "k") == {"a", "b"}
 
 
-def test_a_change_is_told_from_what_the_write_was_based_on() -> None:
+def test_element_changes_are_relative_to_context() -> None:
     story = Story()
     first = story.write("1")
     second = story.write("2")
@@ -118,7 +118,7 @@ def test_a_change_is_told_from_what_the_write_was_based_on() -> None:
     assert change.removed == {"2"}
 
 
-def test_a_set_that_keeps_all_has_lost_nothing() -> None:
+def test_complete_set_has_no_losses() -> None:
     story = Story()
     first = story.write("1")
     read = story.read(first)
@@ -130,7 +130,7 @@ def test_a_set_that_keeps_all_has_lost_nothing() -> None:
     assert outcome.lost_percent == 0.0
 
 
-def test_a_lost_addition_is_told_with_who_missed_it_and_what_hid_it() -> None:
+def test_lost_addition_names_missing_read_and_hiding_write() -> None:
     story = Story()
     start = story.write("1")
     one, other = story.read(start), story.read(start)
@@ -144,14 +144,14 @@ def test_a_lost_addition_is_told_with_who_missed_it_and_what_hid_it() -> None:
     assert round(outcome.lost_percent, 1) == 33.3
 
 
-def test_a_loss_that_nobody_read_is_a_loss() -> None:
+def test_loss_is_detected_without_reads() -> None:
     story = Story()
     story.write("1")
     outcome = outcome_of_set(story.operations, [])
     assert outcome.losses == (LostElement(element="1", write=0),)
 
 
-def test_what_nobody_was_told_of_is_neither_lost_nor_acknowledged() -> None:
+def test_unacknowledged_additions_are_not_lost() -> None:
     story = Story()
     story.write("1", outcome=INFO)
     unknown = story.write("2", outcome=INFO)
@@ -163,7 +163,7 @@ def test_what_nobody_was_told_of_is_neither_lost_nor_acknowledged() -> None:
     assert outcome.lost_percent == 0.0
 
 
-def test_an_element_is_its_first_writers_and_not_those_who_carry_it_on() -> None:
+def test_element_is_attributed_to_first_writer() -> None:
     story = Story()
     unknown = story.write("1", outcome=INFO)
     read = story.read(unknown)
@@ -173,12 +173,12 @@ def test_an_element_is_its_first_writers_and_not_those_who_carry_it_on() -> None
     assert outcome.present_unacknowledged == {"1"}
 
 
-def test_a_set_to_which_nothing_was_added_is_empty() -> None:
+def test_empty_set_has_zero_loss() -> None:
     outcome = outcome_of_set([], [])
     assert outcome.lost_percent == 0.0
 
 
-def test_a_cart_that_lost_an_item_and_one_that_came_back_are_told_apart() -> None:
+def test_cart_distinguishes_lost_and_returned_items() -> None:
     story = Story()
     start = story.write("1 2 3 4")
     one, other = story.read(start), story.read(start)
@@ -193,7 +193,7 @@ def test_a_cart_that_lost_an_item_and_one_that_came_back_are_told_apart() -> Non
     assert outcome.returned == {"1"}
 
 
-def test_a_removal_that_certainly_failed_excuses_nothing() -> None:
+def test_failed_removal_does_not_explain_lost_item() -> None:
     story = Story()
     read = story.read(story.write("1"))
     story.write("", based_on=read, outcome=FAIL)

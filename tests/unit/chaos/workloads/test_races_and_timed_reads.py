@@ -1,4 +1,4 @@
-"""Workloads that must know where objects live, against a store that never errs."""
+"""Workloads that depend on key placement, against a correct store."""
 
 import itertools
 from collections.abc import AsyncIterator
@@ -48,7 +48,7 @@ def of(history: RequestLog, action: Action) -> list[Operation]:
     return [o for o in history.operations() if o.action is action and o.note != PRELOAD]
 
 
-async def test_a_race_is_one_write_and_reads_of_the_other_homes(
+async def test_race_writes_once_and_reads_other_primaries(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     races = ReadWriteRaces(MODE, readers=("r1", "r2"), written_at="n2", keys=2)
@@ -68,14 +68,14 @@ async def test_a_race_is_one_write_and_reads_of_the_other_homes(
         assert after[-1].shown == (write.written,)
 
 
-async def test_a_race_without_a_place_to_be_run_is_refused(clients: dict[str, LabClient]) -> None:
+async def test_race_without_suitable_placement_is_rejected(clients: dict[str, LabClient]) -> None:
     races = ReadWriteRaces(MODE, readers=("r1", "r2"), written_at="n2", keys=1)
     await races.prepare(clients)
     with pytest.raises(SettingError):
         races.set_placements(placed(races.bucket, {"k0": ("n1", "n3", "n4")}))
 
 
-async def test_each_write_is_looked_at_once_at_each_time_and_elsewhere(
+async def test_timed_reads_use_other_node_once_per_lag(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     looks = TimedReads(MODE, readers={"r2": 0.01, "r1": 0.002}, keys=2)
@@ -94,7 +94,7 @@ async def test_each_write_is_looked_at_once_at_each_time_and_elsewhere(
     assert all(read.node != written_at[read.key] for read in reads)
 
 
-async def test_traced_requests_write_at_homes_and_read_anywhere(
+async def test_traced_requests_write_to_primaries_and_read_each_key(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     traced = TracedRequests(MODE, keys=2)
@@ -115,11 +115,11 @@ async def test_traced_requests_write_at_homes_and_read_anywhere(
         ("", {}),
     ],
 )
-def test_notes_tell_what_replicas_took(note: str, expected: dict[str, float]) -> None:
+def test_parse_replica_times(note: str, expected: dict[str, float]) -> None:
     assert parse_replica_times_s(note) == pytest.approx(expected)
 
 
-async def test_a_remark_stands_beside_what_has_returned(
+async def test_add_note_annotates_completed_operation(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     reply = await clients["w"].get(LabRequestTarget(MODE, "made up", "b", "k", "n1"))

@@ -1,4 +1,4 @@
-"""Workloads whose keys a script changes: fates, and data that is only there."""
+"""The scripted delete and cold data workloads."""
 
 import itertools
 from collections.abc import AsyncIterator
@@ -41,7 +41,7 @@ async def refused(_: web.Request) -> web.Response:
     return web.Response(status=503, headers={"X-Dynamo-Definite": "true"}, text="no")
 
 
-async def test_fates_are_dealt_evenly_and_a_new_value_knows_the_deletion(
+async def test_key_groups_are_equal_and_rewrites_use_delete_context(
     client: LabClient, history: RequestLog
 ) -> None:
     doomed, rng = ScriptedDeletes(MODE, each=2), Random(1)
@@ -59,24 +59,20 @@ async def test_fates_are_dealt_evenly_and_a_new_value_knows_the_deletion(
             assert put.based_on is not None
 
 
-async def test_what_is_gone_already_is_not_deleted_again(
-    client: LabClient, history: RequestLog
-) -> None:
+async def test_missing_keys_are_not_deleted(client: LabClient, history: RequestLog) -> None:
     doomed = ScriptedDeletes(MODE, each=1)
     await doomed.delete(client, doomed.keys, Random(1))
     assert {operation.action for operation in history.operations()} == {Action.GET}
 
 
-async def test_a_fate_that_does_not_come_about_is_no_fate(
-    client: LabClient, store: LittleStore
-) -> None:
+async def test_failed_scripted_write_raises(client: LabClient, store: LittleStore) -> None:
     doomed = ScriptedDeletes(MODE, each=1)
     store.instead = refused
     with pytest.raises(ClusterError, match="could not be changed as planned"):
         await doomed.write(client, doomed.keys, Random(1))
 
 
-async def test_an_archive_holds_values_of_a_size_and_replaces_few(
+async def test_cold_data_writes_fixed_size_values_and_replaces_subset(
     client: LabClient, store: LittleStore, history: RequestLog
 ) -> None:
     archive = ColdData(MODE, keys=4, value_bytes=100)
@@ -90,9 +86,7 @@ async def test_an_archive_holds_values_of_a_size_and_replaces_few(
     assert store.siblings == 1
 
 
-async def test_an_archive_that_cannot_be_changed_says_so(
-    client: LabClient, store: LittleStore
-) -> None:
+async def test_failed_cold_data_replace_raises(client: LabClient, store: LittleStore) -> None:
     archive = ColdData(MODE, keys=1)
     store.instead = refused
     with pytest.raises(ClusterError, match="could not be replaced as planned"):

@@ -1,4 +1,4 @@
-"""Workloads that are there to find a bug: rules acquit an honest store, and convict one with it."""
+"""Bug-finding workloads pass on a correct store and fail on a faulty one."""
 
 import asyncio
 import itertools
@@ -83,7 +83,7 @@ async def trial() -> AsyncIterator[Try]:
 # -- claims --------------------------------------------------------------------------------------
 
 
-async def test_names_are_claimed_refused_released_and_claimed_again(trial: Try) -> None:
+async def test_name_claims_pass_on_correct_store(trial: Try) -> None:
     claims = NameClaims(MODE, keys=2)
     await trial.run(claims, steps=100)
     operations = trial.history.operations()
@@ -95,7 +95,7 @@ async def test_names_are_claimed_refused_released_and_claimed_again(trial: Try) 
     assert trial.broken(claims) == set()
 
 
-async def test_a_store_that_keeps_refused_claims_is_convicted(trial: Try) -> None:
+async def test_storing_rejected_claims_is_detected(trial: Try) -> None:
     trial.store.stores_refused = True
     claims = NameClaims(MODE, keys=2)
     await trial.run(claims, steps=30)
@@ -106,7 +106,7 @@ async def test_a_store_that_keeps_refused_claims_is_convicted(trial: Try) -> Non
 
 
 @pytest.mark.parametrize("kind", [Registers, BlindWrites])
-async def test_now_and_then_a_value_is_long(
+async def test_workloads_occasionally_write_long_values(
     kind: type[Registers | BlindWrites], trial: Try
 ) -> None:
     workload = kind(MODE, keys=3)
@@ -118,7 +118,7 @@ async def test_now_and_then_a_value_is_long(
 
 
 @pytest.mark.parametrize("kind", [Registers, BlindWrites])
-async def test_a_store_that_cuts_long_values_is_convicted(
+async def test_truncating_long_values_is_detected(
     kind: type[Registers | BlindWrites], trial: Try
 ) -> None:
     trial.store.kept_bytes_max = 16_384
@@ -130,7 +130,7 @@ async def test_a_store_that_cuts_long_values_is_convicted(
 # -- bulk ----------------------------------------------------------------------------------------
 
 
-async def test_all_nodes_write_as_much_of_the_bulk_and_every_write_is_recorded(trial: Try) -> None:
+async def test_preload_is_balanced_across_nodes_and_recorded(trial: Try) -> None:
     bulk = PreloadedSiblings(MODE, keys=30, each=4)
     await trial.run(bulk, steps=0)
     operations = trial.history.operations()
@@ -142,7 +142,7 @@ async def test_all_nodes_write_as_much_of_the_bulk_and_every_write_is_recorded(t
     assert trial.broken(bulk) == set()
 
 
-async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
+async def test_occasional_dropped_writes_are_detected(trial: Try) -> None:
     numbers = itertools.count(1)
 
     async def drops_one_in_50(request: web.Request) -> web.Response | None:
@@ -159,7 +159,7 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
 
 
 @pytest.mark.parametrize("header", ["content-type", "x-riak-meta-by"])
-async def test_a_store_that_changes_a_header_of_a_value_is_convicted(trial, header):
+async def test_changed_value_header_is_detected(trial, header):
     trial.store.changed_headers = {header: "other/other"}
     once = WriteOnce(MODE, keys=2)
     await trial.run(once, steps=3)
@@ -175,7 +175,7 @@ async def test_each_key_is_written_once_and_then_read(trial):
     assert trial.broken(once) == set()
 
 
-async def test_lists_are_recorded_as_keys_come_and_go(trial):
+async def test_key_lists_are_recorded_as_keys_change(trial):
     lists = KeyLists(MODE, keys=2)
     await trial.run(lists, steps=40)
     assert {len(one.keys) for one in trial.history.lists} >= {1, 2}
@@ -183,7 +183,7 @@ async def test_lists_are_recorded_as_keys_come_and_go(trial):
     assert trial.broken(lists) == set()
 
 
-async def test_a_batch_is_one_request_of_each_kind_and_each_key_has_its_own_outcome(trial):
+async def test_batch_uses_bulk_requests_with_per_key_outcomes(trial):
     async def answer(request):
         count = len((await request.json())["keys"])
         done = {"status": 404 if request.path.endswith("/get") else 204}

@@ -1,4 +1,4 @@
-"""Workloads against a store that never errs, and against links that do."""
+"""Workloads against a correct store, with working and failing connections."""
 
 import asyncio
 import itertools
@@ -89,7 +89,7 @@ def values(store: LittleStore, workload: Workload, key: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", ALL)
-async def test_every_object_that_a_workload_touches_is_named_before(
+async def test_workload_declares_all_keys_in_advance(
     name: str, clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     workload = ALL[name]()
@@ -104,7 +104,7 @@ async def test_every_object_that_a_workload_touches_is_named_before(
 
 
 @pytest.mark.parametrize("name", ALL)
-async def test_a_step_ends_however_its_requests_end(
+async def test_step_completes_when_connections_abort(
     name: str, clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     async def hangs_up(request: web.Request) -> web.StreamResponse:
@@ -122,16 +122,14 @@ async def test_a_step_ends_however_its_requests_end(
     }
 
 
-async def test_two_modes_of_a_workload_never_meet() -> None:
+async def test_workload_keys_are_disjoint_across_modes_and_names() -> None:
     assert not set(SetAdd(MODE).object_keys()) & set(SetAdd(LWW).object_keys())
     assert not set(SetAdd(MODE).object_keys()) & set(
         SetAdd(MODE, name="set-add-locked").object_keys()
     )
 
 
-async def test_a_cluster_that_takes_no_preload_is_not_worked_on(
-    clients: dict[str, LabClient], store: LittleStore
-) -> None:
+async def test_failed_preload_raises(clients: dict[str, LabClient], store: LittleStore) -> None:
     async def unavailable(request: web.Request) -> web.StreamResponse:
         return web.Response(status=503, text="no\n")
 
@@ -143,7 +141,7 @@ async def test_a_cluster_that_takes_no_preload_is_not_worked_on(
 # -- registers -----------------------------------------------------------------------------------
 
 
-async def test_each_write_of_a_register_is_one_request_based_on_what_its_client_was_shown(
+async def test_register_write_uses_latest_context_of_client(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     registers = Registers(MODE, keys=3, read_fraction=0.4)
@@ -168,7 +166,7 @@ async def test_each_write_of_a_register_is_one_request_based_on_what_its_client_
     assert store.siblings <= 3, "as many as there are clients, and the preload"
 
 
-async def test_lanes_share_what_their_client_knows(
+async def test_lanes_share_client_context(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     registers = Registers(MODE, keys=1, read_fraction=0.0)
@@ -178,7 +176,7 @@ async def test_lanes_share_what_their_client_knows(
     assert [op.based_on for op in history.operations()] == [None, 0, 1]
 
 
-async def test_writes_of_which_nobody_knows_what_became_do_not_pile_up_as_siblings(
+async def test_unknown_writes_per_key_are_bounded(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     async def no_answer(request: web.Request) -> web.StreamResponse:
@@ -199,7 +197,7 @@ async def test_writes_of_which_nobody_knows_what_became_do_not_pile_up_as_siblin
 # -- sets and carts ------------------------------------------------------------------------------
 
 
-async def test_a_store_with_siblings_loses_no_element_however_clients_race(
+async def test_concurrent_set_adds_survive_with_siblings(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = SetAdd(MODE)
@@ -210,7 +208,7 @@ async def test_a_store_with_siblings_loses_no_element_however_clients_race(
     assert store.siblings == 2, "they did race"
 
 
-async def test_a_store_where_the_last_write_wins_loses_what_raced(
+async def test_concurrent_set_adds_are_lost_with_lww(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = SetAdd(LWW)
@@ -221,7 +219,7 @@ async def test_a_store_where_the_last_write_wins_loses_what_raced(
     assert any(loss.hidden_by is not None for loss in outcome.losses)
 
 
-async def test_with_a_lock_nothing_races_and_nothing_is_lost(
+async def test_locked_set_adds_survive_with_lww(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = SetAdd(LWW, lock=asyncio.Lock())
@@ -232,7 +230,7 @@ async def test_with_a_lock_nothing_races_and_nothing_is_lost(
     assert [op.action for op in operations] == [Action.GET, Action.PUT] * 100
 
 
-async def test_a_cart_loses_no_item_and_stays_small(
+async def test_cart_keeps_items_and_stays_bounded(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     work = ShoppingCarts(MODE, keys=1, remove_fraction=0.1)
@@ -247,7 +245,7 @@ async def test_a_cart_loses_no_item_and_stays_small(
 # -- deletes and blind writes --------------------------------------------------------------------
 
 
-async def test_keys_are_deleted_and_written_again_with_what_was_shown(
+async def test_deletes_and_rewrites_use_read_context(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     await walk(Deletes(MODE, keys=2), list(clients.values()), steps=60)
@@ -268,7 +266,7 @@ async def test_keys_are_deleted_and_written_again_with_what_was_shown(
     assert len(set(names)) == len(names)
 
 
-async def test_blind_writes_are_settled_before_they_pile_up(
+async def test_blind_write_siblings_are_bounded(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     await walk(BlindWrites(MODE, keys=1), list(clients.values()), steps=100)
@@ -278,7 +276,7 @@ async def test_blind_writes_are_settled_before_they_pile_up(
     assert UNSETTLED_MAX <= store.siblings < 30
 
 
-def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
+def test_many_keys_workload_exceeds_one_page_per_partition():
     [plan] = index.find_experiments("many-keys")[0].plan_trials(["drop"], 1)
     [flow] = [flow for flow in plan.load if isinstance(flow.make_workload(), LongKeyLists)]
     ring = Ring(PARTITIONS)

@@ -1,4 +1,4 @@
-"""What each rule finds in short histories, and which rules decide for which store."""
+"""History rules on short histories, and the rules that each consistency level uses."""
 
 import json
 
@@ -53,16 +53,14 @@ def shows(value: object, start: float = 5, **more: object) -> Line:
         (line("a", "write", 7, 8, value="x"), (1, 2)),
     ],
 )
-def test_a_value_that_cannot_have_been_there_is_found(
-    write: Line, evidence: tuple[int, ...]
-) -> None:
+def test_read_of_impossible_value_fails(write: Line, evidence: tuple[int, ...]) -> None:
     found = outcome(HistoryRule.WRITTEN, write, shows("x"))
     assert found.verdict is FAIL
     assert found.evidence == evidence
     assert "line 2 shows 'x'" in found.breaches[0].description
 
 
-def test_a_write_that_failed_may_have_been_made_again() -> None:
+def test_value_of_failed_write_passes_if_written_again() -> None:
     failed, again = OLD | {"result": "fail"}, NEW | {"value": "old"}
     assert outcome(HistoryRule.WRITTEN, failed, again, shows("old")).verdict is PASS
 
@@ -70,7 +68,7 @@ def test_a_write_that_failed_may_have_been_made_again() -> None:
 # No acknowledged write is lost
 
 
-def test_what_the_last_read_of_a_key_misses_is_lost() -> None:
+def test_write_missing_from_last_read_is_lost() -> None:
     found = outcome(HistoryRule.KEPT, OLD, NEW, shows("old"))
     assert found.verdict is FAIL
     assert found.evidence == (2, 3)
@@ -78,19 +76,19 @@ def test_what_the_last_read_of_a_key_misses_is_lost() -> None:
     assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
 
 
-def test_a_deletion_may_be_lost_as_well() -> None:
+def test_lost_delete_is_detected() -> None:
     gone = line("a", "delete", 2, 3)
     assert outcome(HistoryRule.KEPT, OLD, gone, shows("old")).verdict is FAIL
     assert outcome(HistoryRule.KEPT, OLD, gone, shows(None)).verdict is PASS
 
 
-def test_what_may_have_been_on_its_way_is_not_called_lost() -> None:
+def test_loss_is_inconclusive_while_writes_may_be_in_flight() -> None:
     assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old", 3.9)).verdict is OPEN
     goes_on = line("c", "write", 4, 4.5, value="newer")
     assert outcome(HistoryRule.KEPT, OLD, NEW, goes_on, shows("old", 5)).verdict is OPEN
 
 
-def test_a_write_at_the_same_time_may_have_won() -> None:
+def test_either_concurrent_write_may_win() -> None:
     other = line("c", "write", 2.5, 3.5, value="other")
     for value in ("new", "other"):
         assert outcome(HistoryRule.KEPT, OLD, NEW, other, shows(value)).verdict is PASS
@@ -106,13 +104,13 @@ def test_stale_reads_are_counted_and_measured() -> None:
     assert found.numbers == {"most_writes_missed": 1, "oldest_s": 2.0}
 
 
-def test_a_client_that_misses_its_own_write_is_found() -> None:
+def test_read_your_writes_violation_is_detected() -> None:
     own = shows("old") | {"client": "a"}
     assert outcome(HistoryRule.OWN, OLD, NEW, own).evidence == (2, 3)
     assert outcome(HistoryRule.OWN, OLD, NEW, shows("old")).verdict is OPEN
 
 
-def test_a_client_that_reads_backwards_is_found() -> None:
+def test_monotonic_reads_violation_is_detected() -> None:
     found = outcome(HistoryRule.ONWARD, OLD, NEW, shows("new"), shows("old", 7))
     assert found.verdict is FAIL
     assert found.evidence == (2, 4)
@@ -122,7 +120,7 @@ def test_a_client_that_reads_backwards_is_found() -> None:
 # Linearizable
 
 
-def test_the_proof_that_a_key_is_not_linearizable_names_its_lines() -> None:
+def test_linearizability_violation_reports_line_numbers() -> None:
     early = line("c", "read", 2.1, 2.4, value="new")
     found = outcome(HistoryRule.ORDERED, OLD, NEW, early, shows("old", 2.5), shows("new", 7))
     assert found.verdict is FAIL
@@ -130,7 +128,7 @@ def test_the_proof_that_a_key_is_not_linearizable_names_its_lines() -> None:
     assert "(line 1, line 2, line 3, line 4)" in found.breaches[0].description
 
 
-def test_a_search_that_is_given_up_decides_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abandoned_linearizability_search_is_inconclusive(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         history_check, "check_linearizable", lambda operations: history_check.SearchGivenUp(steps=1)
     )
@@ -139,7 +137,7 @@ def test_a_search_that_is_given_up_decides_nothing(monkeypatch: pytest.MonkeyPat
     assert verdict_for_level(found, "regular") is PASS
 
 
-def test_after_long_searches_only_known_suspects_are_looked_at(
+def test_only_suspect_keys_are_searched_after_give_up_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(orders, "GIVEN_UP_MAX", 0)
@@ -179,14 +177,14 @@ def test_after_long_searches_only_known_suspects_are_looked_at(
         ],
     ],
 )
-def test_violations_that_jepsen_found_are_found(lines: list[Line]) -> None:
+def test_known_jepsen_violations_are_detected(lines: list[Line]) -> None:
     assert verdict_for_level(judged(*lines), "linearizable") is FAIL
 
 
 # Values that were written several times
 
 
-def test_reads_of_values_that_were_written_again_prove_only_what_they_can() -> None:
+def test_duplicate_values_make_dependent_rules_inconclusive() -> None:
     again = line("c", "write", 3.1, 3.5, value="old")
     found = judged(OLD, NEW, again, shows("old"))
     assert {one.rule: one.verdict for one in found.rules} == {
@@ -208,14 +206,14 @@ def siblings(*values: str, start: float = 5) -> Line:
     return line("b", "read", start, start + 1, values=values)
 
 
-def test_siblings_stay_until_a_write_that_saw_them() -> None:
+def test_sibling_must_remain_until_causally_overwritten() -> None:
     one, other = OLD | {"saw": []}, NEW | {"saw": []}
     assert outcome(HistoryRule.KEPT, one, other, siblings("old", "new")).verdict is PASS
     assert outcome(HistoryRule.KEPT, one, other, siblings("new")).evidence == (1, 3)
     assert outcome(HistoryRule.KEPT, one, other | {"saw": ["old"]}, siblings("new")).verdict is PASS
 
 
-def test_without_what_writes_saw_nothing_is_said_of_siblings() -> None:
+def test_sibling_check_is_inconclusive_without_saw_field() -> None:
     found = judged(OLD, NEW, siblings("new"))
     assert verdict_for_level(found, "eventual") is OPEN
     assert found.rules[0].verdict is PASS
@@ -224,7 +222,7 @@ def test_without_what_writes_saw_nothing_is_said_of_siblings() -> None:
 # What decides
 
 
-def test_a_level_is_decided_by_its_own_rules() -> None:
+def test_verdict_depends_on_consistency_level() -> None:
     stale = judged(OLD, NEW, shows("old"), shows("new", 7), shows("new", 9))
     assert {level: verdict_for_level(stale, level) for level in LEVELS} == {
         "eventual": PASS,
@@ -235,5 +233,5 @@ def test_a_level_is_decided_by_its_own_rules() -> None:
 
 
 @pytest.mark.parametrize("lines", [[], [OLD, NEW], [OLD, shows(None, result="fail")]])
-def test_nothing_is_concluded_without_reads(lines: list[Line]) -> None:
+def test_history_without_reads_is_inconclusive(lines: list[Line]) -> None:
     assert {verdict_for_level(judged(*lines), level) for level in LEVELS} == {OPEN}

@@ -1,4 +1,4 @@
-"""Which files are a history, and what is said of those that are not."""
+"""Parsing of history files, and error messages for invalid ones."""
 
 import gzip
 import json
@@ -54,7 +54,9 @@ PLAIN = lines(WRITE, READ)
         (b"", ()),
     ],
 )
-def test_a_file_is_read_however_it_was_saved(content: bytes, positions: tuple[str, ...]) -> None:
+def test_read_history_accepts_supported_file_formats(
+    content: bytes, positions: tuple[str, ...]
+) -> None:
     history = read_history(content)
     assert history.positions == positions
     assert history.operations == read_history(PLAIN).operations[: len(positions)]
@@ -64,18 +66,18 @@ def test_unknown_fields_are_ignored() -> None:
     assert read(WRITE | {"node": "n1", "comment": [1, {}]}) == read(WRITE)
 
 
-def test_words_may_have_capitals_and_numbers_may_be_text() -> None:
+def test_read_history_accepts_uppercase_words_and_numeric_strings() -> None:
     shouted = {"op": "WRITE", "result": "OK", "start": "1", "end": "2.0"}
     assert read(WRITE | shouted) == read(WRITE)
 
 
-def test_a_number_and_its_text_are_the_same_value() -> None:
+def test_number_and_numeric_string_are_equal() -> None:
     write, shown = read(WRITE | {"value": 7, "key": 1}, READ | {"value": "7", "key": "1"})
     assert (write.written,) == shown.shown
     assert write.key == shown.key
 
 
-def test_what_is_unknown_needs_no_end() -> None:
+def test_unknown_result_does_not_require_end_time() -> None:
     write = {name: value for name, value in WRITE.items() if name != "end"}
     assert read(write | {"result": "unknown"})[0].outcome is Outcome.INFO
 
@@ -89,7 +91,7 @@ def test_what_is_unknown_needs_no_end() -> None:
         ("2024-02-28T23:59:59", "2024-03-01T00:00:00", 86401),
     ],
 )
-def test_times_from_long_ago_are_counted_from_the_first(
+def test_absolute_times_are_relative_to_first_operation(
     start: object, end: object, lasts_s: float
 ) -> None:
     (operation,) = read(WRITE | {"start": start, "end": end})
@@ -119,18 +121,18 @@ def test_times_from_long_ago_are_counted_from_the_first(
         ({"start": 1.5}, ["'a'", "one thing at a time", "line 1"]),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_its_line(
+def test_invalid_field_is_rejected_with_line_number(
     change: dict[str, object], words: list[str]
 ) -> None:
-    said = refusal(lines(WRITE | {"id": "7"}, WRITE | {"start": 2, "end": 3} | change))
-    assert said.startswith("line 2: needed ")
-    assert [word for word in words if word not in said] == []
+    message = refusal(lines(WRITE | {"id": "7"}, WRITE | {"start": 2, "end": 3} | change))
+    assert message.startswith("line 2: needed ")
+    assert [word for word in words if word not in message] == []
 
 
 @pytest.mark.parametrize("name", [*WRITE])
-def test_a_field_that_is_missing_is_named(name: str) -> None:
-    said = refusal(lines({key: value for key, value in WRITE.items() if key != name}))
-    assert said.startswith(f'line 1: needed "{name}"')
+def test_error_names_missing_field(name: str) -> None:
+    message = refusal(lines({key: value for key, value in WRITE.items() if key != name}))
+    assert message.startswith(f'line 1: needed "{name}"')
 
 
 @pytest.mark.parametrize(
@@ -146,15 +148,15 @@ def test_a_field_that_is_missing_is_named(name: str) -> None:
         b"PK\x03\x04",
     ],
 )
-def test_what_is_no_json_object_is_refused_with_its_line(content: bytes) -> None:
+def test_non_object_line_is_rejected_with_line_number(content: bytes) -> None:
     assert refusal(PLAIN + b"\n" + content).startswith("line 3: needed ")
 
 
-def test_a_torn_archive_is_refused() -> None:
+def test_truncated_gzip_is_rejected() -> None:
     assert "gzip" in refusal(gzip.compress(PLAIN)[:-9])
 
 
-def test_what_is_too_large_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_history_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reading, "OF_A_KEY_MAX", 1)
     assert refusal(PLAIN).startswith("line 2: needed at most 1 operations on a key")
     monkeypatch.setattr(reading, "OPERATIONS_MAX", 1)

@@ -1,4 +1,4 @@
-"""Spellings that JSON or ISO 8601 take for equal give the same verdict, and no others do."""
+"""Equivalent JSON and ISO 8601 spellings give the same verdict; other spellings do not."""
 
 import pytest
 
@@ -58,14 +58,14 @@ def verdict(*lines):
     [*((pair, Verdict.PASS) for pair in EQUAL), *((pair, Verdict.FAIL) for pair in DIFFERENT)],
     ids=lambda value: str(value)[:50],
 )
-def test_a_read_shows_a_write_only_if_both_mean_the_same(field, spellings, expected):
+def test_read_matches_write_only_for_equivalent_spellings(field, spellings, expected):
     for one, other in (spellings, spellings[::-1]):
         lines = line("write", 1, **{field: one}), line("read", 5, **{field: other})
         assert verdict(*lines) is expected
 
 
 @pytest.mark.parametrize(("one", "other"), EQUAL)
-def test_equal_spellings_name_one_client_and_one_id(one, other):
+def test_equivalent_spellings_identify_same_client_and_id(one, other):
     write, read = history(line("write", 1, client=one), line("read", 5, client=other)).operations
     assert write.client == read.client
     with pytest.raises(RecordingError, match='"id"'):
@@ -73,13 +73,13 @@ def test_equal_spellings_name_one_client_and_one_id(one, other):
 
 
 @pytest.mark.parametrize(("one", "other"), EQUAL)
-def test_equal_spellings_name_one_sibling(one, other):
+def test_equivalent_spellings_identify_same_sibling(one, other):
     first, second = line("write", 1, value=one, saw="[]"), line("write", 3, saw=f"[{other}]")
     assert verdict(first, line("read", 5, values=f"[{other}]")) is Verdict.PASS
     assert verdict(first, second, line("read", 9, values='["x"]')) is Verdict.PASS
 
 
-def test_a_number_among_the_values_joins_no_keys_that_are_texts():
+def test_numeric_value_does_not_merge_distinct_string_keys():
     lines = line("write", 1, key='"1.1"', value="1.1"), line("write", 3, key='"1.10"')
     assert len({one.key for one in history(*lines).operations}) == 2
 
@@ -98,10 +98,10 @@ def test_a_number_among_the_values_joins_no_keys_that_are_texts():
         (1500, "1.5e3"),
     ],
 )
-def test_equal_times_are_one_instant(one, other):
+def test_equivalent_timestamps_parse_to_same_instant(one, other):
     assert parse_instant(one) == parse_instant(other) is not None
 
 
 @pytest.mark.parametrize("text", ["2026-11-20T24:00:01Z", "2026-11-20T25:00:00Z"])
-def test_a_time_after_the_end_of_its_day_is_none(text):
+def test_parse_instant_rejects_time_past_end_of_day(text):
     assert parse_instant(text) is None

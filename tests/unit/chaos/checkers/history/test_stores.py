@@ -1,4 +1,4 @@
-"""Stores that keep their promises are never convicted, and a single wrong answer is found."""
+"""Correct stores always pass, and a single incorrect response is detected."""
 
 import json
 
@@ -25,57 +25,59 @@ def broken(lines: list[Line]) -> set[str]:
 
 
 @given(steps(values=3), st.sampled_from([0, 1, 3, 15]))
-def test_a_register_keeps_every_rule(plan: list[Step], digits: int) -> None:
+def test_register_passes_all_rules(plan: list[Step], digits: int) -> None:
     assert broken(log(plan, Register(), digits)) == set()
 
 
 @given(steps(values=3), st.sampled_from([0, 1, 3, 15]))
-def test_a_store_with_siblings_keeps_all_but_the_order(plan: list[Step], digits: int) -> None:
+def test_sibling_store_passes_all_rules_except_linearizability(
+    plan: list[Step], digits: int
+) -> None:
     assert broken(log(plan, Siblings(), digits)) <= {HistoryRule.ORDERED}
 
 
 @given(steps(values=3))
-def test_a_store_that_only_lags_behind_has_lost_nothing(plan: list[Step]) -> None:
+def test_lagging_store_passes_eventual_consistency(plan: list[Step]) -> None:
     store = Lagging()
     lines = log(plan, store)
     lines += [
-        said("z", "read", 1000 + 2 * n, key=key, value=store.held.get(key))
+        make_line("z", "read", 1000 + 2 * n, key=key, value=store.held.get(key))
         for n, key in enumerate("jk")
     ]
     assert broken(lines).isdisjoint(LEVELS["eventual"])
 
 
-def said(client: str, op: str, start: float, **more: object) -> Line:
+def make_line(client: str, op: str, start: float, **more: object) -> Line:
     """An answered line on the key `k`."""
     usual = {"key": "k", "result": "ok", "start": start, "end": start + 1}
     return {"client": client, "op": op, **usual, **more}
 
 
 @given(steps(), st.booleans())
-def test_one_stale_read_is_found_among_good_ones(plan: list[Step], is_last: bool) -> None:
+def test_single_stale_read_is_detected(plan: list[Step], is_last: bool) -> None:
     at_s = 1000 if is_last else -1000
     store = Register({} if is_last else {"k": "new"})
     lines = log(plan, store)
-    lines.append(said("a", "write", at_s, value="old"))
-    lines.append(said("a", "write", at_s + 2, value="new"))
-    lines.append(said("b", "read", at_s + 4, value="old"))
+    lines.append(make_line("a", "write", at_s, value="old"))
+    lines.append(make_line("a", "write", at_s + 2, value="new"))
+    lines.append(make_line("b", "read", at_s + 4, value="old"))
     if not is_last:
-        lines.append(said("b", "read", 1000, value=store.held["k"]))
+        lines.append(make_line("b", "read", 1000, value=store.held["k"]))
     assert broken(lines) == {HistoryRule.FRESH, HistoryRule.ORDERED} | (
         {HistoryRule.KEPT} if is_last else set()
     )
 
 
 @given(steps())
-def test_one_dropped_sibling_is_found(plan: list[Step]) -> None:
+def test_single_dropped_sibling_is_detected(plan: list[Step]) -> None:
     lines = log(plan, Siblings())
-    lines.append(said("a", "write", 1000, value="one", saw=[]))
-    lines.append(said("b", "write", 1000, value="other", saw=[]))
-    lines.append(said("c", "read", 1002, values=["other"]))
+    lines.append(make_line("a", "write", 1000, value="one", saw=[]))
+    lines.append(make_line("b", "write", 1000, value="other", saw=[]))
+    lines.append(make_line("c", "read", 1002, values=["other"]))
     assert broken(lines) >= {HistoryRule.KEPT, HistoryRule.FRESH}
 
 
 @given(steps())
-def test_a_value_from_nowhere_is_found(plan: list[Step]) -> None:
-    lines = [*log(plan, Register()), said("a", "read", 1000, value="ghost")]
+def test_read_of_unwritten_value_is_detected(plan: list[Step]) -> None:
+    lines = [*log(plan, Register()), make_line("a", "read", 1000, value="ghost")]
     assert broken(lines) == {HistoryRule.WRITTEN, HistoryRule.ORDERED}

@@ -1,4 +1,4 @@
-"""Histories of registers, with and without an order; the search is held against all orders."""
+"""The linearizability checker, on register histories and against a brute-force search."""
 
 import random
 from collections.abc import Sequence
@@ -37,11 +37,11 @@ def _order(story: ByHand, initial: str | None = None) -> tuple[int, ...]:
 # ---- histories that have an order
 
 
-def test_no_operations_have_an_order() -> None:
+def test_empty_history_is_linearizable() -> None:
     assert check_linearizable([]) == Linearizable(order=())
 
 
-def test_reads_under_way_with_a_write_may_or_may_not_show_it() -> None:
+def test_concurrent_read_may_return_old_or_new_value() -> None:
     story = ByHand()
     early = story.get(from_s=1, until_s=4, by="c2")
     late = story.get("x", from_s=1, until_s=4, by="c3")
@@ -49,14 +49,14 @@ def test_reads_under_way_with_a_write_may_or_may_not_show_it() -> None:
     assert _order(story) == (early, write, late)
 
 
-def test_a_read_may_end_in_the_instant_in_which_a_write_begins() -> None:
+def test_read_ending_as_write_begins_is_concurrent() -> None:
     story = ByHand()
     story.get("x", from_s=0, until_s=1)
     story.put("x", 1, 2)
     assert _order(story) == (1, 0)
 
 
-def test_a_write_of_unknown_outcome_may_take_effect_long_after() -> None:
+def test_unknown_write_may_take_effect_late() -> None:
     story = ByHand()
     story.put("x", 0, 1, outcome=INFO)
     story.put("y", 2, 3, by="c2")
@@ -65,14 +65,14 @@ def test_a_write_of_unknown_outcome_may_take_effect_long_after() -> None:
     assert _order(story) == (1, 2, 0, 3)
 
 
-def test_a_write_of_unknown_outcome_may_never_take_effect() -> None:
+def test_unknown_write_may_never_take_effect() -> None:
     story = ByHand()
     story.put("x", 0, 1, outcome=INFO)
     story.get(from_s=2, until_s=3)
     assert _order(story) == (1,)
 
 
-def test_a_deletion_writes_nothing() -> None:
+def test_read_after_delete_returns_no_value() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.delete(2, 3)
@@ -80,13 +80,13 @@ def test_a_deletion_writes_nothing() -> None:
     assert _order(story) == (0, 1, 2)
 
 
-def test_what_was_there_at_first_may_be_read() -> None:
+def test_initial_value_may_be_read() -> None:
     story = ByHand()
     story.get("x", from_s=0, until_s=1)
     assert _order(story, initial="x") == (0,)
 
 
-def test_failed_operations_do_not_count() -> None:
+def test_failed_operations_are_ignored() -> None:
     story = ByHand()
     story.put("x", 0, 1, outcome=FAIL)
     story.get("y", from_s=2, until_s=3, outcome=FAIL)
@@ -94,7 +94,7 @@ def test_failed_operations_do_not_count() -> None:
     assert _order(story) == (2,)
 
 
-def test_objects_are_checked_each_by_itself() -> None:
+def test_keys_are_checked_independently() -> None:
     story = ByHand()
     story.put("x", 0, 1, key="good")
     story.get("x", from_s=2, until_s=3, key="good")
@@ -108,7 +108,7 @@ def test_objects_are_checked_each_by_itself() -> None:
 # ---- histories that have none
 
 
-def test_a_read_that_shows_what_was_replaced_is_told_step_by_step() -> None:
+def test_stale_read_is_described_step_by_step() -> None:
     story = ByHand()
     old, new = (str(TaggedValue(key="k", client="c1", number=n)) for n in (1, 2))
     story.put(old, 0, 0.1)
@@ -124,7 +124,7 @@ def test_a_read_that_shows_what_was_replaced_is_told_step_by_step() -> None:
     )
 
 
-def test_two_reads_in_the_wrong_order_betray_a_write_of_unknown_outcome() -> None:
+def test_read_inversion_with_unknown_write_is_not_linearizable() -> None:
     story = ByHand()
     story.put("v6", 0, 1)
     story.put("v7", 2, 9, outcome=INFO)
@@ -136,7 +136,7 @@ def test_two_reads_in_the_wrong_order_betray_a_write_of_unknown_outcome() -> Non
     assert "c5 asked at 5.000 s and was shown v6, which v7 had replaced." in result.description
 
 
-def test_nothing_is_not_there_again_after_something() -> None:
+def test_empty_read_after_write_is_not_linearizable() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.get(from_s=2, until_s=3)
@@ -145,7 +145,7 @@ def test_nothing_is_not_there_again_after_something() -> None:
     assert result.description.startswith("At first there was nothing.")
 
 
-def test_two_values_cannot_be_there_at_once() -> None:
+def test_alternating_reads_of_two_values_are_not_linearizable() -> None:
     story = ByHand()
     story.put("x", 0, 9, by="c1")
     story.put("y", 0, 9, by="c2")
@@ -158,7 +158,7 @@ def test_two_values_cannot_be_there_at_once() -> None:
     assert "had replaced" in result.description or "one value at a time" in result.description
 
 
-def test_overlapping_stays_of_two_values_are_told_as_such() -> None:
+def test_description_reports_overlapping_value_lifetimes() -> None:
     story = ByHand()
     story.put("x", 0, 1, by="c1")
     story.put("y", 0, 2, by="c2")
@@ -170,14 +170,14 @@ def test_overlapping_stays_of_two_values_are_told_as_such() -> None:
 
 
 @pytest.mark.parametrize(
-    ("shown", "said"),
+    ("shown", "expected"),
     [
         (("x", "y"), "was shown x and y at 3.000 s: 2 values at once"),
         (("z",), "which nobody wrote"),
         (("late",), "was shown late at 3.000 s, before c1 began to write it at 8.000 s."),
     ],
 )
-def test_a_read_that_no_order_can_explain_is_named(shown: tuple[str, ...], said: str) -> None:
+def test_counterexample_includes_impossible_read(shown: tuple[str, ...], expected: str) -> None:
     story = ByHand()
     story.put("x", 0, 1, outcome=INFO)
     story.put("y", 0, 1, outcome=INFO)
@@ -185,10 +185,10 @@ def test_a_read_that_no_order_can_explain_is_named(shown: tuple[str, ...], said:
     story.put("late", 8, 9)
     result = _refuted(story)
     assert read in result.operations
-    assert said in result.description
+    assert expected in result.description
 
 
-def test_a_deleted_value_that_comes_back_has_no_order() -> None:
+def test_resurrected_value_is_not_linearizable() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.delete(2, 3)
@@ -199,7 +199,7 @@ def test_a_deleted_value_that_comes_back_has_no_order() -> None:
     assert "nothing" in result.description
 
 
-def test_the_proof_is_small_however_long_the_history() -> None:
+def test_counterexample_is_small_for_long_history() -> None:
     story = ByHand()
     _honest(story, 1000, random.Random(1))
     story.put("old", 2000, 2001)
@@ -210,7 +210,7 @@ def test_the_proof_is_small_however_long_the_history() -> None:
     assert _refuted(story).operations == (stale - 2, stale - 1, stale)
 
 
-def test_a_search_without_steps_left_says_that_it_does_not_know() -> None:
+def test_search_gives_up_at_step_limit() -> None:
     story = ByHand()
     _honest(story, 100, random.Random(1))
     assert check_linearizable(story.operations, steps_max=50) == SearchGivenUp(steps=50)
@@ -241,7 +241,7 @@ def _honest(story: ByHand, count: int, rng: random.Random, clients: int = 8) -> 
             story.get(*held, from_s=from_s, until_s=until_s, by=f"c{client}", outcome=outcome)
 
 
-def test_ten_thousand_operations_of_an_honest_register_have_an_order() -> None:
+def test_long_register_history_is_linearizable_in_linear_steps() -> None:
     story = ByHand()
     _honest(story, 10_000, random.Random(7))
     result = check_linearizable(story.operations, steps_max=4 * len(story.operations))
@@ -295,7 +295,7 @@ def _explains(order: Sequence[Operation]) -> bool:
 
 
 @given(_histories())
-def test_the_search_agrees_with_trying_all_orders(operations: list[Operation]) -> None:
+def test_search_matches_brute_force(operations: list[Operation]) -> None:
     result = check_linearizable(operations)
     has_an_order = _has_an_order(operations) or all(o.outcome is not Outcome.OK for o in operations)
     assert isinstance(result, Linearizable) == has_an_order
@@ -304,7 +304,7 @@ def test_the_search_agrees_with_trying_all_orders(operations: list[Operation]) -
 
 
 @given(_histories())
-def test_a_proof_proves_by_itself_and_nothing_in_it_can_be_spared(
+def test_counterexample_is_self_contained_and_minimal(
     operations: list[Operation],
 ) -> None:
     result = check_linearizable(operations)

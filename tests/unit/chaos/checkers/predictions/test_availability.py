@@ -1,4 +1,4 @@
-"""Availability as it must be on an even ring, and the rules of who asks whom."""
+"""Predicted availability on an even ring, and reachability between nodes."""
 
 import pytest
 
@@ -18,7 +18,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.faults.links import CutKind, Direction, one_way
 from tests.unit.chaos.checkers.by_hand import ByHand
-from tests.unit.chaos.checkers.histories import NODES, Told, fault
+from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault
 from tests.unit.chaos.directions import replies_only, requests_only
 
 
@@ -75,7 +75,7 @@ def _percents(nodes: int, n: int, first: int, mode: ConsistencyMode, action: str
         (7, 3, 3, ([71, 86], [43, 57], [14, 29]), [100, 100]),
     ],
 )
-def test_an_even_ring_in_two_halves_answers_what_it_must(
+def test_predicted_availability_of_split_even_ring(
     nodes: int, n: int, first: int, strict: list[list[int]], sloppy_two: list[int], action: str
 ) -> None:
     for needed, expected in enumerate(strict, start=1):
@@ -97,14 +97,14 @@ def _answers(mode: ConsistencyMode, action: str, reaches: Reaches) -> str:
     return " ".join(node for node in nodes if can_be_answered(PRIMARY, mode, action, node, reaches))
 
 
-def test_a_quorum_of_three_needs_three_nodes_however_sloppy() -> None:
+def test_sloppy_quorum_of_three_needs_three_nodes() -> None:
     mode = ConsistencyMode(r=3, w=3, sloppy=True)
     reaches = within(("n1", "n2"), ("n3", "n4", "n5"))
     assert _answers(mode, WRITE, reaches) == "n3 n4 n5"
     assert _answers(mode, READ, reaches) == "n3 n4 n5"
 
 
-def test_stand_ins_alone_meet_a_sloppy_quorum_and_no_strict_one() -> None:
+def test_stand_ins_satisfy_sloppy_quorum_but_not_strict() -> None:
     reaches = within(("n1", "n2", "n3"), ("n4", "n5"))
     assert _answers(SLOPPY, WRITE, reaches) == "n1 n2 n3 n4 n5"
     assert _answers(SLOPPY, READ, reaches) == "n1 n2 n3 n4 n5"
@@ -112,14 +112,14 @@ def test_stand_ins_alone_meet_a_sloppy_quorum_and_no_strict_one() -> None:
     assert _answers(ConsistencyMode(r=1, w=1, sloppy=False), READ, reaches) == "n1 n2 n3"
 
 
-def test_no_more_nodes_are_asked_than_there_are_replicas() -> None:
+def test_quorum_larger_than_n_is_unavailable() -> None:
     mode = ConsistencyMode(r=3, w=3, sloppy=True, n=2)
     primary = Placement(bucket="b", key="k", primaries=("n1", "n2"), stand_ins=("n3", "n4"))
     assert not can_be_answered(primary, mode, WRITE, "n1", reachability_without_nodes(()))
     assert not can_be_answered(primary, mode, READ, "n1", reachability_without_nodes(()))
 
 
-def test_a_write_is_handed_on_until_a_primary_reaches_enough() -> None:
+def test_write_is_forwarded_to_primary_that_reaches_quorum() -> None:
     alone = reachability_with_cuts({("n1", node) for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, alone) == "n2 n3 n4 n5"
     assert _answers(STRICT, READ, alone) == "n2 n3 n4 n5"
@@ -127,20 +127,20 @@ def test_a_write_is_handed_on_until_a_primary_reaches_enough() -> None:
     assert _answers(STRICT, WRITE, deaf) == "n1 n2 n3 n4 n5"
 
 
-def test_a_partial_cut_takes_from_each_coordinator_what_it_does_not_reach() -> None:
+def test_partial_cut_limits_each_coordinator_separately() -> None:
     reaches = reachability_with_cuts({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
     assert _answers(STRICT, READ, reaches) == "n2 n3 n4 n5"
     assert _answers(STRICT, WRITE, reaches) == "n2 n3 n4 n5"
     assert _answers(SLOPPY, WRITE, reaches) == "n1 n2 n3 n4 n5"
 
 
-def test_dead_nodes_answer_nothing_and_are_not_asked() -> None:
+def test_dead_nodes_cannot_coordinate_or_count_toward_quorum() -> None:
     assert _answers(STRICT, WRITE, reachability_without_nodes({"n1"})) == "n2 n3 n4 n5"
     assert _answers(STRICT, READ, reachability_without_nodes({"n1", "n2"})) == ""
     assert _answers(SLOPPY, READ, reachability_without_nodes({"n1", "n2"})) == "n3 n4 n5"
 
 
-def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
+def test_prediction_weights_keys_by_request_count() -> None:
     away = Placement(bucket="b", key="away", primaries=("n3", "n4", "n5"), stand_ins=("n1", "n2"))
     story = ByHand()
     for number in range(3):
@@ -166,11 +166,13 @@ def apart(kind: CutKind, ways: frozenset[Direction], **down: str) -> set[tuple[s
     """Who does not reach whom, of all nodes."""
     faults = [fault("cut", 10.0, 20.0, *map(str, ways))]
     faults += [fault(what, 10.0, 20.0, node) for what, node in down.items()]
-    reaches = reachability_in_trial(Told(head={"cut": kind.value, "faults": tuple(faults)}).trial())
+    reaches = reachability_in_trial(
+        HistoryBuilder(head={"cut": kind.value, "faults": tuple(faults)}).trial()
+    )
     return {(a, b) for a in NODES for b in NODES if not reaches(a, b)}
 
 
-def test_a_lost_reply_is_as_bad_as_a_lost_request_to_who_waits_for_it() -> None:
+def test_dropped_replies_make_peer_unreachable() -> None:
     ways = one_way(["n1"], NODES)
     mute = {("n1", other) for other in NODES[1:]}
     unheard = {(other, "n1") for other in NODES[1:]}
@@ -179,12 +181,12 @@ def test_a_lost_reply_is_as_bad_as_a_lost_request_to_who_waits_for_it() -> None:
     assert apart(CutKind.DROP, ways) == mute | unheard
 
 
-def test_who_is_not_refused_gets_its_replies() -> None:
+def test_one_way_refuse_does_not_block_replies() -> None:
     ways = one_way(["n1"], NODES)
     assert apart(CutKind.REFUSE, ways) == {("n1", other) for other in NODES[1:]}
 
 
 @pytest.mark.parametrize("what", ["kill", "pause"])
-def test_a_node_that_is_down_reaches_nobody_itself_included(what: str) -> None:
+def test_down_node_is_unreachable_in_all_directions(what: str) -> None:
     found = apart(CutKind.DROP, frozenset(), **{what: "n2"})
     assert found == {("n2", node) for node in NODES} | {(node, "n2") for node in NODES}

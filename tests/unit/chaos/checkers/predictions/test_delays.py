@@ -1,4 +1,4 @@
-"""How late bytes come that are delayed one by one, in order: the formula against the process."""
+"""The formula for in-order delivery with jitter, compared with a simulated stream."""
 
 from random import Random
 
@@ -18,22 +18,22 @@ def lateness_ms(rate_hz: float, chunks: int = 20_000) -> list[float]:
 
 
 @pytest.mark.parametrize("rate_hz", [1, 10, 50, 200])
-def test_the_median_is_that_of_a_stream_which_is_delayed_chunk_by_chunk(rate_hz: float) -> None:
+def test_median_delay_matches_simulated_stream(rate_hz: float) -> None:
     seen = lateness_ms(rate_hz)
     assert median_delay_ms(200, 100, rate_hz) == pytest.approx(seen[len(seen) // 2], abs=5)
 
 
 @pytest.mark.parametrize("late_ms", [120, 180, 240, 290])
-def test_so_is_every_other_share(late_ms: float) -> None:
+def test_percent_within_delay_matches_simulated_stream(late_ms: float) -> None:
     seen = lateness_ms(50)
     share = 100 * sum(each <= late_ms for each in seen) / len(seen)
     assert percent_within_delay(late_ms, 200, 100, 50) == pytest.approx(share, abs=1.5)
 
 
-def test_where_hardly_anything_is_sent_the_median_is_the_delay() -> None:
+def test_median_delay_equals_latency_at_low_rate() -> None:
     assert median_delay_ms(200, 100, 0.001) == pytest.approx(200, abs=0.5)
 
 
-def test_nothing_comes_before_the_least_delay_and_all_by_the_greatest() -> None:
+def test_delay_is_bounded_by_jitter_range() -> None:
     assert percent_within_delay(99, 200, 100, 10) == 0
     assert percent_within_delay(300, 200, 100, 10) == 100

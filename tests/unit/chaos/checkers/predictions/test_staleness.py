@@ -1,4 +1,4 @@
-"""Probabilistically bounded staleness, held against closed forms and known tables."""
+"""Probabilistically bounded staleness, compared with closed forms and reference tables."""
 
 from collections.abc import Sequence
 from math import exp, sqrt
@@ -50,13 +50,13 @@ def _wars(r: int, w: int) -> VisibilityCurve:
         (2, 2, (1.0, 1.0, 1.0, 1.0)),
     ],
 )
-def test_the_model_agrees_with_the_known_table(r: int, w: int, chances: tuple[float, ...]) -> None:
+def test_model_matches_reference_table(r: int, w: int, chances: tuple[float, ...]) -> None:
     curve = _wars(r, w)
     for after_ms, chance in zip((0, 5, 10, 50), chances, strict=True):
         assert curve.consistent_read_chance(after_ms * MS) == pytest.approx(chance, abs=0.01)
 
 
-def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
+def test_single_replica_consistency_matches_closed_form() -> None:
     slow = _exponential(10 * MS, 3)
     writing = WriteDelays(outward_s=(NO_TIME, slow), return_s=(NO_TIME, slow), w=1)
     reading = ReadDelays(outward_s=(slow, NO_TIME), return_s=(slow, NO_TIME), r=1)
@@ -67,14 +67,14 @@ def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
         assert curve.consistent_read_chance(after_ms * MS) == pytest.approx(expected, abs=error)
 
 
-def test_the_same_node_writes_and_reads_without_delay() -> None:
+def test_local_read_after_local_write_is_always_consistent() -> None:
     slow = _exponential(10 * MS, 3)
     writing = WriteDelays(outward_s=(NO_TIME, slow, slow), return_s=(NO_TIME, slow, slow), w=1)
     reading = ReadDelays(outward_s=(NO_TIME, slow, slow), return_s=(NO_TIME, slow, slow), r=1)
     assert simulate_visibility(writing, reading, _rng()).consistent_read_chance(0) == 1
 
 
-def test_the_way_of_answer_and_question_is_time_gained() -> None:
+def test_client_latency_shortens_staleness_window() -> None:
     slow = np.full(1, 10 * MS)
     writing = WriteDelays(
         outward_s=(NO_TIME, slow), return_s=(NO_TIME, slow), w=1, to_client_s=np.full(1, MS)
@@ -87,7 +87,7 @@ def test_the_way_of_answer_and_question_is_time_gained() -> None:
     assert curve.consistent_read_chance(7.1 * MS) == 1
 
 
-def test_the_same_seed_gives_the_same_curve() -> None:
+def test_simulation_is_deterministic_for_seed() -> None:
     one, other = _wars(1, 1), _wars(1, 1)
     assert all(
         one.consistent_read_chance(ms * MS) == other.consistent_read_chance(ms * MS)

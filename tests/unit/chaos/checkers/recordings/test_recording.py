@@ -103,13 +103,13 @@ def saved(directory: Path) -> Path:
     return directory
 
 
-def test_what_was_recorded_is_read_back(tmp_path: Path) -> None:
+def test_recording_round_trip(tmp_path: Path) -> None:
     recording = load_recording(saved(tmp_path / "run"))
     assert recording.run == read_run(tmp_path / "run") == RUN
     assert recording.trials == (TRIAL,)
 
 
-def test_a_history_file_is_in_the_order_of_returns_and_read_in_that_of_indexes(
+def test_history_is_saved_by_return_time_and_loaded_by_index(
     tmp_path: Path,
 ) -> None:
     saved(tmp_path)
@@ -119,28 +119,28 @@ def test_a_history_file_is_in_the_order_of_returns_and_read_in_that_of_indexes(
     assert [op.index for op in load_recording(tmp_path).trials[0].operations] == [0, 1]
 
 
-def test_nothing_shown_and_shown_nothing_stay_apart(tmp_path: Path) -> None:
+def test_empty_and_absent_shown_values_stay_distinct(tmp_path: Path) -> None:
     first, second = load_recording(saved(tmp_path)).trials[0].operations
     assert first.shown == ()
     assert second.shown is None
 
 
-def test_a_moment_that_came_twice_is_the_last() -> None:
+def test_event_time_uses_last_occurrence() -> None:
     assert TRIAL.head.event_time_s("broken") == 3.0
     assert TRIAL.head.event_time_s("healed") is None
 
 
-def test_latency_counts_from_when_a_request_was_due() -> None:
+def test_latency_is_measured_from_intended_start() -> None:
     assert operation(0, returned_s=3.0).latency_s == 2.0
 
 
-def test_a_missing_run_is_one_sentence(tmp_path: Path) -> None:
+def test_missing_run_file_raises_recording_error(tmp_path: Path) -> None:
     with pytest.raises(RecordingError, match=r"cannot read .*run\.json: No such file"):
         load_recording(tmp_path)
 
 
 @pytest.mark.parametrize("written", range(4))
-def test_a_trial_that_was_not_written_to_its_end_is_refused(
+def test_partially_written_trial_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, written: int
 ) -> None:
     """The disk is full, and of the next file a part is there, whole lines as it happens."""
@@ -160,14 +160,14 @@ def test_a_trial_that_was_not_written_to_its_end_is_refused(
         load_recording(tmp_path)
 
 
-def test_a_broken_line_is_named(tmp_path: Path) -> None:
+def test_corrupt_history_error_names_line(tmp_path: Path) -> None:
     history = saved(tmp_path) / "refuse" / "history.jsonl"
     history.write_text(history.read_text() + "{broken\n")
     with pytest.raises(RecordingError, match=r"line 3 of .*history\.jsonl is broken"):
         load_recording(tmp_path)
 
 
-def test_a_run_of_another_format_is_refused(tmp_path: Path) -> None:
+def test_unknown_format_version_is_rejected(tmp_path: Path) -> None:
     path = saved(tmp_path) / "run.json"
     path.write_text(path.read_text().replace('"format": 1', '"format": 2'))
     with pytest.raises(RecordingError, match="is no recording of this lab"):

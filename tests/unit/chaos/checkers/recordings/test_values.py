@@ -17,7 +17,7 @@ texts = st.text(st.characters(exclude_characters=SEPARATOR, exclude_categories=[
 
 
 @given(texts, texts, st.integers(0, 10**9), texts, st.integers(0, 3_000_000))
-def test_a_value_says_where_it_belongs_and_who_wrote_it(
+def test_tagged_value_round_trip(
     key: str, client: str, number: int, payload: str, filler_bytes: int
 ) -> None:
     value = TaggedValue(
@@ -28,14 +28,14 @@ def test_a_value_says_where_it_belongs_and_who_wrote_it(
     assert len(value.body) >= filler_bytes
 
 
-def test_values_of_older_recordings_are_understood() -> None:
+def test_legacy_value_format_is_parsed() -> None:
     old = "k1|a1|7|3,4|eb21054e"
     assert parse_value_name(old) == TaggedValue(key="k1", client="a1", number=7, payload="3,4")
     assert verified_value_name(old.encode()) == old
 
 
 @given(st.data())
-def test_a_value_that_is_not_whole_is_none(data: st.DataObject) -> None:
+def test_parse_returns_none_for_corrupt_or_truncated_value(data: st.DataObject) -> None:
     text = str(TaggedValue(key="k1", client="a1", number=7, payload="3,4"))
     at = data.draw(st.integers(0, len(text) - 1))
     other = data.draw(st.characters(codec="ascii").filter(lambda letter: letter != text[at]))
@@ -43,7 +43,7 @@ def test_a_value_that_is_not_whole_is_none(data: st.DataObject) -> None:
     assert parse_value_name(text[:at]) is None
 
 
-def test_texts_that_nobody_here_wrote_are_none() -> None:
+def test_parse_returns_none_for_foreign_text() -> None:
     for text in ("", "hello", "a|b|c|d|e", "k|c|1||zzzzzzzz", "||||"):
         assert parse_value_name(text) is None
 
@@ -70,14 +70,14 @@ DAMAGED = {
 
 
 @pytest.mark.parametrize("damage", DAMAGED)
-def test_a_long_value_that_is_not_as_it_was_written_is_no_value(damage: str) -> None:
+def test_damaged_long_value_fails_verification(damage: str) -> None:
     assert DAMAGED[damage] != LONG.body
     text = verified_value_name(DAMAGED[damage])
     assert parse_value_name(text) is None
     assert len(text) < 1000
 
 
-def test_what_is_missing_of_a_long_value_is_told_first() -> None:
+def test_truncated_value_name_starts_with_sizes() -> None:
     begins = verified_value_name(LONG.body[:16_384])[:60]
     assert "40000" in begins
     assert str(16_384 - len(str(LONG)) - 1) in begins

@@ -17,7 +17,7 @@ from chaos.checkers.recordings.values import TaggedValue
 from chaos.checkers.rules import lost_writes, resurrection, sibling_sets
 from chaos.checkers.rules.standard import check_standard_rules
 from tests.search import sized
-from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, How, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder, How
 
 Writes = frozenset[int]
 
@@ -76,7 +76,7 @@ class Store:
         gone: what was below anything that was shown.
     """
 
-    told: Told = field(default_factory=Told)
+    history: HistoryBuilder = field(default_factory=HistoryBuilder)
     live: Writes = frozenset()
     past: dict[int, Writes] = field(default_factory=dict)
     known: dict[int, Writes] = field(default_factory=dict)
@@ -95,14 +95,14 @@ class Store:
         if steps and steps[-1].planted is Planted.REVIVES:
             replaced = sorted(self.past.keys() - self.live - self._deletes)
             self.live |= set(replaced[: steps[-1].late])
-        self.told.ends(*self._values(), tombstones=len(self.live & self._deletes))
-        return self.told.trial()
+        self.history.ends(*self._values(), tombstones=len(self.live & self._deletes))
+        return self.history.trial()
 
     def _ask(self, now: int, step: Step) -> None:
         basis = self._basis(now, step)
         if step.action is Action.DELETE and basis is None:
             return
-        index = len(self.told.operations)
+        index = len(self.history.operations)
         outcome = {Fate.ANSWERED: OK, Fate.REFUSED: FAIL}.get(step.fate, INFO)
         how: How = {"outcome": outcome, "at": (float(now), now + 0.5 + step.lasts)}
         is_deleted = False
@@ -117,7 +117,7 @@ class Store:
             how["shows"] = self._values()
             is_deleted = bool(self.live & self._deletes)
             self._show(index)
-        self.told.add(step.action, written=self._texts.get(index), deleted=is_deleted, **how)
+        self.history.add(step.action, written=self._texts.get(index), deleted=is_deleted, **how)
 
     def _begin(self, index: int, step: Step, context: Writes) -> None:
         self.past[index] = context
@@ -128,7 +128,7 @@ class Store:
     def _basis(self, now: int, step: Step) -> Operation | None:
         answers = [
             operation
-            for operation in self.told.operations
+            for operation in self.history.operations
             if self.known.get(operation.index) and operation.returned_s < now
         ]
         return answers[-1 - step.basis] if step.basis < len(answers) else None
@@ -181,7 +181,7 @@ _FAULTY = _steps(
 
 @settings(max_examples=sized(100, thorough=1500))
 @given(st.lists(_PERFECT, max_size=25))
-def test_a_perfect_store_passes_every_rule(steps: list[Step]) -> None:
+def test_correct_store_passes_all_rules(steps: list[Step]) -> None:
     trial = Store().run(steps)
     outcomes = check_standard_rules(trial) if trial.operations else ()
     assert [outcome for outcome in outcomes if outcome.verdict is not Verdict.PASS] == []
@@ -189,7 +189,7 @@ def test_a_perfect_store_passes_every_rule(steps: list[Step]) -> None:
 
 @settings(max_examples=sized(100, thorough=1500))
 @given(st.lists(_FAULTY, max_size=25))
-def test_a_faulty_store_is_caught_by_exactly_the_rules_that_it_broke(steps: list[Step]) -> None:
+def test_faulty_store_fails_exactly_the_violated_rules(steps: list[Step]) -> None:
     store = Store()
     trial = store.run(steps)
     acked, info = _written(trial, OK), _written(trial, INFO)

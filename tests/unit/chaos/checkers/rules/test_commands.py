@@ -1,4 +1,4 @@
-"""The search for an order of Redis commands, against one that tries every order."""
+"""The search for a valid order of Redis commands, compared with brute force."""
 
 from collections import Counter
 from random import Random
@@ -11,7 +11,7 @@ from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.rules import commands
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.workloads.redis_clients import LINEARIZABLE
-from tests.unit.chaos.checkers.histories import Told
+from tests.unit.chaos.checkers.histories import HistoryBuilder
 
 
 def applied(one, held):
@@ -40,22 +40,22 @@ def has_order(left, held=0):
 
 def drawn(rng, length, *, forgets=0.0, verbs=tuple(RedisCommand), unknown=0.35, slow_s=2):
     """The history of a server that forgets this share of the acknowledged commands."""
-    told, held = Told(mode=LINEARIZABLE, head={"modes": (LINEARIZABLE,)}), 0
+    history, held = HistoryBuilder(mode=LINEARIZABLE, head={"modes": (LINEARIZABLE,)}), 0
     for now_s in range(1, length + 1):
         verb = rng.choice(verbs)
         action = Action.GET if verb is RedisCommand.GET else Action.PUT
-        one = told.add(action, at=(now_s - slow_s * rng.random(), now_s + slow_s * rng.random()))
+        one = history.add(action, at=(now_s - slow_s * rng.random(), now_s + slow_s * rng.random()))
         one = replace(one, note=verb.value, written=str(now_s * STRIDE))
         shown, after = applied(one, held)
         is_unknown = rng.random() < unknown
         held = held if rng.random() < (0.3 if is_unknown else forgets) else after
-        told.operations[-1] = replace(
+        history.operations[-1] = replace(
             one, **{"outcome": Outcome.INFO} if is_unknown else {"shown": shown}
         )
-    return told
+    return history
 
 
-def test_it_agrees_with_trying_every_order():
+def test_search_matches_brute_force():
     verdicts = Counter()
     for seed in range(2000):
         history = drawn(Random(seed), 8, forgets=0.4).operations
@@ -64,11 +64,11 @@ def test_it_agrees_with_trying_every_order():
     assert min(verdicts[True], verdicts[False]) > 400
 
 
-def test_hundreds_of_unknown_outcomes_do_not_exhaust_it():
+def test_search_handles_many_unknown_outcomes():
     assert commands.find_unexplained_reply(drawn(Random(1), 600).operations) is None
 
 
-def test_commands_that_pile_up_do_not_exhaust_it():
+def test_search_handles_many_concurrent_commands():
     assert (
         commands.find_unexplained_reply(
             drawn(Random(1), 600, verbs=[RedisCommand.TAKE], slow_s=60).operations
@@ -78,7 +78,7 @@ def test_commands_that_pile_up_do_not_exhaust_it():
     assert commands.find_unexplained_reply(drawn(Random(1), 300, slow_s=10).operations) is None
 
 
-def test_an_increment_that_is_missing_in_the_end_breaks_the_rule():
+def test_increment_missing_from_last_read_fails():
     trial = drawn(Random(1), 5, verbs=[RedisCommand.INCR], unknown=0).trial()
     read = replace(trial.operations[0], action=Action.GET, note="", invoked_s=9, returned_s=10)
     for last, verdict in ("5", Verdict.PASS), ("4", Verdict.FAIL), ("x", Verdict.FAIL):

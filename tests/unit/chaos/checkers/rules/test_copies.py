@@ -1,4 +1,4 @@
-"""How many nodes have a key: after its write, and during a move."""
+"""The number of copies of a key after a write and during a rebalance."""
 
 import pytest
 from msgspec.structs import replace
@@ -7,7 +7,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import KeyHolders
 from chaos.checkers.rules.copies import KEPT_IN_MOVE, ON_W_NODES
 from chaos.checkers.rules.standard import check_standard_rules
-from tests.unit.chaos.checkers.histories import Told, fault, marks
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
 
 
 def count(at_s, *holders, **others):
@@ -16,11 +16,11 @@ def count(at_s, *holders, **others):
 
 def judged(rule, *counts, faults=()):
     """A write with W=2 at 1 s, and a move from 5 s on."""
-    told = Told(head={"faults": faults, "marks": marks(ordered=5.0)})
-    told.ends(told.write("x"))
+    history = HistoryBuilder(head={"faults": faults, "marks": marks(ordered=5.0)})
+    history.ends(history.write("x"))
     return next(
         one
-        for one in check_standard_rules(replace(told.trial(), copies=counts))
+        for one in check_standard_rules(replace(history.trial(), copies=counts))
         if one.rule == rule.name
     )
 
@@ -33,23 +33,23 @@ def test_copies_hints_and_silent_nodes_count_towards_w(enough):
 
 
 @pytest.mark.parametrize("few", [count(2), count(2, "n1"), count(2, "n1", hinted=("n1",))])
-def test_a_write_on_too_few_nodes_fails_even_if_it_is_repaired_later(few):
+def test_under_replicated_write_fails_despite_later_repair(few):
     outcome = judged(ON_W_NODES, few, count(3, "n1", "n2", "n3"))
     assert (outcome.verdict, outcome.is_safety, outcome.evidence) == (Verdict.FAIL, True, (0,))
 
 
 @pytest.mark.parametrize(("wiped_s", "verdict"), [(1.5, Verdict.PASS), (2.5, Verdict.FAIL)])
-def test_only_a_disk_that_was_lost_before_the_count_excuses_a_copy(wiped_s, verdict):
+def test_missing_copy_is_allowed_only_after_earlier_wipe(wiped_s, verdict):
     wipe = fault("wipe", wiped_s, wiped_s, "n2")
     assert judged(ON_W_NODES, count(2, "n1"), faults=(wipe,)).verdict is verdict
 
 
-def test_a_key_may_change_its_nodes_in_a_move():
+def test_key_may_change_nodes_during_rebalance():
     counts = count(4, "n1", "n2"), count(6, "n1", "n2", "n4"), count(7, "n2", "n4")
     assert judged(KEPT_IN_MOVE, *counts).verdict is Verdict.PASS
 
 
-def test_a_key_that_has_fewer_copies_for_a_moment_is_named_once():
+def test_temporary_copy_loss_is_reported_once():
     before = count(2, "n1", "n2"), count(4, "n1", "n2", "n3")
     outcome = judged(KEPT_IN_MOVE, *before, count(6, "n1", "n2"), count(7, "n1"), count(8, *"abc"))
     assert outcome.verdict is Verdict.FAIL

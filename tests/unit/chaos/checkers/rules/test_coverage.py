@@ -1,38 +1,38 @@
-"""What was never tried is not proved."""
+"""A run is invalid unless some trial exercised each required situation."""
 
 import msgspec
 import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET, check
-from tests.unit.chaos.checkers.histories import INFO, Told
+from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder
 from tests.unit.chaos.experiments.findings import looked
 
 
 def quiet(**head):
-    return Told(head={"hints": {"stored": 0}, **head})
+    return HistoryBuilder(head={"hints": {"stored": 0}, **head})
 
 
 def with_siblings():
-    told = quiet()
-    told.read(told.write("x"), told.write("y", by="c2"))
-    return told.trial()
+    history = quiet()
+    history.read(history.write("x"), history.write("y", by="c2"))
+    return history.trial()
 
 
 def with_repair():
-    told = quiet()
-    told.samples = [
+    history = quiet()
+    history.samples = [
         looked(1.0, n1={"read_repairs_total": 0}),
         looked(2.0, n1={"read_repairs_total": 1}),
     ]
-    return told.trial()
+    return history.trial()
 
 
 def with_unmet_quorum():
-    told = quiet()
-    told.write("x", outcome=INFO)
-    told.operations[-1] = msgspec.structs.replace(told.operations[-1], status=503)
-    return told.trial()
+    history = quiet()
+    history.write("x", outcome=INFO)
+    history.operations[-1] = msgspec.structs.replace(history.operations[-1], status=503)
+    return history.trial()
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def with_unmet_quorum():
         (UNMET, with_unmet_quorum()),
     ],
 )
-def test_one_trial_that_met_it_is_enough(what, trial):
+def test_coverage_needs_one_matching_trial(what, trial):
     assert check([quiet().trial(), trial], [what]).verdict is Verdict.PASS
     missed = check([quiet().trial()], [what])
     assert missed.verdict is Verdict.INVALID

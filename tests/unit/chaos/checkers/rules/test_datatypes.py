@@ -1,4 +1,4 @@
-"""The rule for counters and sets, on recordings that are made up."""
+"""The rule for counters and sets, on synthetic recordings."""
 
 import pytest
 from msgspec.structs import replace
@@ -27,7 +27,7 @@ OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outco
         (Conflicts.SET, None, Verdict.INVALID),
     ],
 )
-def test_the_end_has_what_was_acknowledged_and_nothing_that_failed(datatype, shown, verdict):
+def test_final_value_includes_acked_and_excludes_failed_updates(datatype, shown, verdict):
     cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=True, conflicts=datatype))
     cut.asks("A", Action.PUT, [1.0, 2.0, 3.0])
     cut.operations = [

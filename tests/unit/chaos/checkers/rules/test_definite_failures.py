@@ -1,62 +1,62 @@
-"""What failed for certain is never seen again, by anybody, anywhere."""
+"""A write that definitely failed must never be read or stored."""
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import definite_failures
-from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder
 
 
-def _check(told: Told) -> RuleOutcome:
-    return definite_failures.check(told.trial())
+def _check(history: HistoryBuilder) -> RuleOutcome:
+    return definite_failures.check(history.trial())
 
 
 def test_unknown_outcomes_may_surface_or_not() -> None:
-    told = Told()
-    told.write("failed", outcome=FAIL)
-    told.write("never", outcome=INFO)
-    late = told.write("late", outcome=INFO, acks=1)
-    told.read(late)
-    told.ends(late)
-    outcome = _check(told)
+    history = HistoryBuilder()
+    history.write("failed", outcome=FAIL)
+    history.write("never", outcome=INFO)
+    late = history.write("late", outcome=INFO, acks=1)
+    history.read(late)
+    history.ends(late)
+    outcome = _check(history)
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 1
 
 
-def test_a_failed_write_that_is_read_is_found() -> None:
-    told = Told()
-    write = told.write("x", outcome=FAIL)
-    read = told.read(write)
-    outcome = _check(told)
+def test_failed_write_returned_by_read_is_detected() -> None:
+    history = HistoryBuilder()
+    write = history.write("x", outcome=FAIL)
+    read = history.read(write)
+    outcome = _check(history)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (write.index, read.index))
 
 
-def test_a_failed_write_on_any_disk_is_found() -> None:
-    told = Told()
-    write = told.write("x", outcome=FAIL)
-    told.ends(write, on=["n4"])
-    outcome = _check(told)
+def test_failed_write_on_any_replica_is_detected() -> None:
+    history = HistoryBuilder()
+    write = history.write("x", outcome=FAIL)
+    history.ends(write, on=["n4"])
+    outcome = _check(history)
     assert outcome.evidence == (write.index,)
     assert [one.node for one in outcome.breaches] == ["n4"]
 
 
-def test_a_failure_with_replicas_that_hold_it_is_none() -> None:
-    told = Told()
-    write = told.write("x", outcome=FAIL, acks=1)
-    assert _check(told).evidence == (write.index,)
+def test_definite_failure_with_acks_is_violation() -> None:
+    history = HistoryBuilder()
+    write = history.write("x", outcome=FAIL, acks=1)
+    assert _check(history).evidence == (write.index,)
 
 
-def test_a_text_that_was_stored_at_the_second_try_is_no_failed_one() -> None:
-    told = Told()
-    told.write("x", outcome=FAIL)
-    told.ends(told.write("x", node="n2"))
-    assert _check(told).verdict is Verdict.PASS
+def test_value_stored_by_retry_passes() -> None:
+    history = HistoryBuilder()
+    history.write("x", outcome=FAIL)
+    history.ends(history.write("x", node="n2"))
+    assert _check(history).verdict is Verdict.PASS
 
 
-def test_a_failed_delete_is_found_where_no_other_can_have_been_it() -> None:
-    told = Told()
-    x = told.write("x")
-    delete = told.delete("d1", after=told.read(x), outcome=FAIL)
-    read = told.read(deleted=True)
-    told.ends(tombstones=1)
-    assert _check(told).evidence == (delete.index, read.index)
-    told.delete("d2", after=read, outcome=INFO, at=(1.0, 1.1))
-    assert _check(told).verdict is Verdict.PASS
+def test_failed_delete_is_detected_unless_another_explains_tombstone() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    delete = history.delete("d1", after=history.read(x), outcome=FAIL)
+    read = history.read(deleted=True)
+    history.ends(tombstones=1)
+    assert _check(history).evidence == (delete.index, read.index)
+    history.delete("d2", after=read, outcome=INFO, at=(1.0, 1.1))
+    assert _check(history).verdict is Verdict.PASS

@@ -1,4 +1,4 @@
-"""The rules for TTLs, touches and leases, on recordings that are made up."""
+"""The rules for TTLs, touches and leases, on synthetic recordings."""
 
 import pytest
 from msgspec.structs import replace
@@ -9,23 +9,23 @@ from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules.expiry import ON_TIME, ONE_HOLDER, check_longest_ttl_wins
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.workloads.redis_clients import REDIS
-from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told, fault
+from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder, fault
 
 
-def holds(told, rule):
-    return {one.rule: one.verdict for one in check_standard_rules(told.trial())}[
+def holds(history, rule):
+    return {one.rule: one.verdict for one in check_standard_rules(history.trial())}[
         rule.name
     ] is Verdict.PASS
 
 
 def leases(*spans, outcome=OK, head=None):
     """Claims of one key, each from and until so many leases after the start."""
-    told = Told(mode=REDIS, head=head or {})
+    history = HistoryBuilder(mode=REDIS, head=head or {})
     for number, (begin, end) in enumerate(spans):
         at = (1 + begin * LEASE_S, 1 + end * LEASE_S)
-        told.write("x", by=f"c{number}", at=at, outcome=outcome if number else OK)
-    told.operations = [replace(one, workload="leases") for one in told.operations]
-    return told
+        history.write("x", by=f"c{number}", at=at, outcome=outcome if number else OK)
+    history.operations = [replace(one, workload="leases") for one in history.operations]
+    return history
 
 
 @pytest.mark.parametrize(
@@ -39,16 +39,16 @@ def leases(*spans, outcome=OK, head=None):
         ([(0, 9), (3, 3.1), (3.2, 3.3)], False),
     ],
 )
-def test_the_winners_of_a_lease_must_fit_one_after_the_other(spans, is_right):
+def test_lease_holders_must_not_overlap(spans, is_right):
     assert holds(leases(*spans), ONE_HOLDER) is is_right
 
 
 @pytest.mark.parametrize("outcome", [FAIL, INFO])
-def test_a_claim_that_is_not_acknowledged_holds_nothing(outcome):
+def test_unacknowledged_claim_does_not_hold_lease(outcome):
     assert holds(leases((0, 0.1), (0.5, 0.6), outcome=outcome), ONE_HOLDER)
 
 
-def test_leases_after_a_lost_disk_are_not_judged():
+def test_leases_are_not_checked_after_disk_loss():
     head = {"faults": (fault("wipe", 0.5, 0.5, "n1"),)}
     assert holds(leases((0, 0.1), (0.5, 0.6), head=head), ONE_HOLDER)
 
@@ -67,16 +67,16 @@ def test_leases_after_a_lost_disk_are_not_judged():
         ((FAIL, 503), LATE, 3.6, False, True),
     ],
 )
-def test_a_value_lives_as_its_write_or_its_touch_says(touch, note, at_s, is_shown, is_right):
-    told = Told()
-    value = told.write("x", at=(1.0, 1.1))
-    told.operations[-1] = replace(value, note=WRITTEN)
+def test_value_expires_according_to_write_or_touch(touch, note, at_s, is_shown, is_right):
+    history = HistoryBuilder()
+    value = history.write("x", at=(1.0, 1.1))
+    history.operations[-1] = replace(value, note=WRITTEN)
     if touch:
-        asked = told.add(Action.GET, at=(1.2, 1.3), outcome=touch[0])
-        told.operations[-1] = replace(asked, note=TOUCH, status=touch[1])
-    read = told.read(*[value] * is_shown, at=(at_s, at_s + 0.01))
-    told.operations[-1] = replace(read, note=note, status=200 if is_shown else 404)
-    assert holds(told, ON_TIME) is is_right
+        asked = history.add(Action.GET, at=(1.2, 1.3), outcome=touch[0])
+        history.operations[-1] = replace(asked, note=TOUCH, status=touch[1])
+    read = history.read(*[value] * is_shown, at=(at_s, at_s + 0.01))
+    history.operations[-1] = replace(read, note=note, status=200 if is_shown else 404)
+    assert holds(history, ON_TIME) is is_right
 
 
 @pytest.mark.parametrize(
@@ -89,10 +89,10 @@ def test_a_value_lives_as_its_write_or_its_touch_says(touch, note, at_s, is_show
         ("12", "0", True),
     ],
 )
-def test_a_short_ttl_ends_a_counter_only_if_it_has_seen_the_long_one(short, last, is_right):
-    told = Told()
+def test_short_ttl_expires_counter_only_after_seeing_long_ttl(short, last, is_right):
+    history = HistoryBuilder()
     for note, shown in (LONG, "11"), (SHORT, short):
-        told.operations[-1] = replace(told.add(Action.PUT), note=note, shown=(shown,))
-    read = replace(told.operations[0], action=Action.GET, note="", shown=(last,))
-    verdict = check_longest_ttl_wins(replace(told.trial(), last_reads=(read,))).verdict
+        history.operations[-1] = replace(history.add(Action.PUT), note=note, shown=(shown,))
+    read = replace(history.operations[0], action=Action.GET, note="", shown=(last,))
+    verdict = check_longest_ttl_wins(replace(history.trial(), last_reads=(read,))).verdict
     assert (verdict is Verdict.PASS) is is_right

@@ -1,17 +1,17 @@
-"""Hints add up: nothing vanishes, nothing comes of nothing, nothing is left."""
+"""Hint counters must balance, and no hints may remain at the end."""
 
 import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.rules import hints
-from tests.unit.chaos.checkers.histories import HINTS, Told
+from tests.unit.chaos.checkers.histories import HINTS, HistoryBuilder
 
 
-def _trial(**changes: int) -> Told:
-    return Told(head={"hints": {**HINTS, **changes}})
+def _trial(**changes: int) -> HistoryBuilder:
+    return HistoryBuilder(head={"hints": {**HINTS, **changes}})
 
 
-def test_sums_that_agree_pass_with_their_numbers() -> None:
+def test_balanced_hint_counters_pass() -> None:
     outcome = hints.check(_trial().trial())
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 7
@@ -33,19 +33,19 @@ def test_sums_that_agree_pass_with_their_numbers() -> None:
         ({"stored": 8, "expired": 1}, {"unaccounted": 0, "expired": 1}),
     ],
 )
-def test_sums_that_do_not_agree_fail(changes: dict[str, int], numbers) -> None:
+def test_unbalanced_hint_counters_fail(changes: dict[str, int], numbers) -> None:
     outcome = hints.check(_trial(**changes).trial())
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 1
     assert numbers.items() <= outcome.numbers.items()
 
 
-def test_hints_may_expire_where_that_is_what_the_experiment_is_about() -> None:
+def test_expired_hints_pass_with_may_expire() -> None:
     trial = _trial(stored=8, expired=1).trial()
     assert hints.check(trial, may_expire=True).verdict is Verdict.PASS
 
 
-def test_with_a_lost_count_some_may_vanish_but_none_come_of_nothing() -> None:
+def test_inexact_check_allows_missing_but_not_extra_hints() -> None:
     vanished = hints.check(_trial(stored=9).trial(), exact=False)
     assert vanished.verdict is Verdict.PASS
     assert vanished.numbers["unaccounted"] == 2
@@ -53,6 +53,6 @@ def test_with_a_lost_count_some_may_vanish_but_none_come_of_nothing() -> None:
     assert hints.check(_trial(stored=1).trial(), exact=False).verdict is Verdict.FAIL
 
 
-def test_hints_that_nobody_counted_prove_nothing() -> None:
-    outcome = hints.check(Told(head={"hints": {"stored": 0}}).trial())
+def test_missing_hint_counters_are_invalid() -> None:
+    outcome = hints.check(HistoryBuilder(head={"hints": {"stored": 0}}).trial())
     assert outcome.verdict is Verdict.INVALID

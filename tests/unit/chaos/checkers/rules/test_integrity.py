@@ -2,96 +2,96 @@
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import integrity
-from tests.unit.chaos.checkers.histories import FAIL, INFO, Told, kinds
+from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder, kinds
 
 
-def _check(told: Told) -> RuleOutcome:
-    return integrity.check(told.trial())
+def _check(history: HistoryBuilder) -> RuleOutcome:
+    return integrity.check(history.trial())
 
 
-def test_acknowledged_and_unknown_values_may_be_shown_even_before_their_writers_answer() -> None:
-    told = Told()
-    x = told.write("x")
-    late = told.write("late", outcome=INFO, at=(2.0, 9.0))
-    told.read(x, late, at=(1.9, 2.1))
-    told.ends(x, late)
-    outcome = _check(told)
+def test_values_of_acked_and_in_flight_writes_pass() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    late = history.write("late", outcome=INFO, at=(2.0, 9.0))
+    history.read(x, late, at=(1.9, 2.1))
+    history.ends(x, late)
+    outcome = _check(history)
     assert outcome.verdict is Verdict.PASS
     assert outcome.numbers == {"in_answers": 2, "held_in_the_end": 6}
 
 
-def test_a_torn_value_is_found() -> None:
-    told = Told()
-    x = told.write("x")
-    read = told.read((x.written or "")[:-1])
-    outcome = _check(told)
+def test_truncated_value_is_detected() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    read = history.read((x.written or "")[:-1])
+    outcome = _check(history)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (read.index,))
     assert kinds(outcome) == ["damaged"]
 
 
-def test_a_mixture_of_two_siblings_is_found() -> None:
-    told = Told()
-    x, y = told.write("xxxx"), told.write("yyyy", by="c2")
+def test_spliced_siblings_are_detected() -> None:
+    history = HistoryBuilder()
+    x, y = history.write("xxxx"), history.write("yyyy", by="c2")
     half = (x.written or "")[:8] + (y.written or "")[8:]
-    read = told.read(half)
-    assert _check(told).evidence == (read.index,)
+    read = history.read(half)
+    assert _check(history).evidence == (read.index,)
 
 
-def test_a_value_of_another_key_is_found() -> None:
-    told = Told()
-    other = told.write("x", key="other")
-    read = told.read(other)
-    outcome = _check(told)
+def test_value_of_other_key_is_detected() -> None:
+    history = HistoryBuilder()
+    other = history.write("x", key="other")
+    read = history.read(other)
+    outcome = _check(history)
     assert outcome.evidence == (read.index,)
     assert kinds(outcome) == ["misplaced"]
 
 
-def test_a_value_that_nobody_wrote_there_is_found() -> None:
-    told = Told()
-    x = told.write("x")
-    told.operations.clear()
-    read = told.read(x)
-    assert _check(told).evidence == (read.index,)
+def test_unwritten_value_is_detected() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.operations.clear()
+    read = history.read(x)
+    assert _check(history).evidence == (read.index,)
 
 
-def test_a_value_whose_write_failed_for_certain_was_not_really_written() -> None:
-    told = Told()
-    read = told.read(write := told.write("x", outcome=FAIL))
-    assert _check(told).evidence == (write.index, read.index)
+def test_value_of_failed_write_is_detected() -> None:
+    history = HistoryBuilder()
+    read = history.read(write := history.write("x", outcome=FAIL))
+    assert _check(history).evidence == (write.index, read.index)
 
 
-def test_a_value_shown_before_it_was_sent_is_found() -> None:
-    told = Told()
-    x = told.write("x", at=(5.0, 5.1))
-    read = told.read(x, at=(4.0, 4.9))
-    outcome = _check(told)
+def test_value_read_before_write_is_detected() -> None:
+    history = HistoryBuilder()
+    x = history.write("x", at=(5.0, 5.1))
+    read = history.read(x, at=(4.0, 4.9))
+    outcome = _check(history)
     assert outcome.evidence == (x.index, read.index)
     assert kinds(outcome) == ["early"]
 
 
-def test_deleted_is_shown_only_where_somebody_had_begun_to_delete() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x), outcome=INFO, at=(3.0, 9.0))
-    told.read(deleted=True, at=(3.5, 3.6))
-    assert _check(told).verdict is Verdict.PASS
-    early = told.read(deleted=True, at=(2.0, 2.1))
-    assert _check(told).evidence == (early.index,)
+def test_tombstone_read_before_delete_is_detected() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x), outcome=INFO, at=(3.0, 9.0))
+    history.read(deleted=True, at=(3.5, 3.6))
+    assert _check(history).verdict is Verdict.PASS
+    early = history.read(deleted=True, at=(2.0, 2.1))
+    assert _check(history).evidence == (early.index,)
 
 
-def test_a_put_that_shows_what_is_there_is_looked_at_too() -> None:
-    told = Told()
-    put = told.write("x", shows=["rubbish"])
-    assert _check(told).evidence == (put.index,)
+def test_values_returned_by_put_are_checked() -> None:
+    history = HistoryBuilder()
+    put = history.write("x", shows=["rubbish"])
+    assert _check(history).evidence == (put.index,)
 
 
-def test_rubbish_on_a_disk_is_found_on_any_node() -> None:
-    told = Told()
-    told.ends(told.write("x"))
-    told.ends("rubbish", on=["n2", "n5"])
-    [breach] = _check(told).breaches
+def test_corrupt_value_on_any_node_is_detected() -> None:
+    history = HistoryBuilder()
+    history.ends(history.write("x"))
+    history.ends("rubbish", on=["n2", "n5"])
+    [breach] = _check(history).breaches
     assert (breach.kind, breach.place, breach.node) == ("damaged", ("b", "k"), "n2")
 
 
-def test_a_trial_in_which_nobody_asked_proves_nothing() -> None:
-    assert _check(Told()).verdict is Verdict.INVALID
+def test_trial_without_operations_is_invalid() -> None:
+    assert _check(HistoryBuilder()).verdict is Verdict.INVALID

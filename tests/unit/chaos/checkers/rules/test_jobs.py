@@ -1,4 +1,4 @@
-"""What counts as a lost job, and which losses the rule for queues allows."""
+"""Counting of lost jobs, and the losses that the queue rule allows."""
 
 import pytest
 from msgspec.structs import replace
@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import jobs
-from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder
 
 
 @pytest.mark.parametrize(
@@ -21,16 +21,16 @@ from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told
         (["a"], 1, 0, Verdict.INVALID),
     ],
 )
-def test_each_pop_without_an_answer_excuses_one_lost_job(pops, lost, run_twice, verdict):
-    told = Told()
+def test_each_unknown_pop_allows_one_lost_job(pops, lost, run_twice, verdict):
+    history = HistoryBuilder()
     sent = [
-        replace(told.add(Action.PUT, outcome=outcome), written=job)
+        replace(history.add(Action.PUT, outcome=outcome), written=job)
         for job, outcome in (("a", OK), ("b", OK), ("c", INFO))
     ]
     for pop in pops:
         ended = {"outcome": pop} if pop in (INFO, FAIL) else {"shown": tuple(pop)}
-        sent.append(replace(told.add(Action.DELETE), **ended))
-    told.operations = [replace(one, workload=jobs.QUEUE) for one in sent]
-    counts = jobs.count_jobs(told.trial())
+        sent.append(replace(history.add(Action.DELETE), **ended))
+    history.operations = [replace(one, workload=jobs.QUEUE) for one in sent]
+    counts = jobs.count_jobs(history.trial())
     assert (counts.pushed, counts.lost, counts.run_twice) == (2, lost, run_twice)
-    assert jobs.check(told.trial(), counts, is_promised=True).verdict is verdict
+    assert jobs.check(history.trial(), counts, is_promised=True).verdict is verdict

@@ -1,160 +1,168 @@
-"""Acknowledged writes are there or were replaced knowingly; everything else is lost."""
+"""An acknowledged write is lost unless it survives or was causally overwritten."""
 
 import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.rules import lost_writes
 from chaos.errors import RecordingError
-from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, OK, PRIMARIES, Told, is_unknown_for
+from tests.unit.chaos.checkers.histories import (
+    FAIL,
+    INFO,
+    LWW,
+    OK,
+    PRIMARIES,
+    HistoryBuilder,
+    is_unknown_for,
+)
 
 
-def _verdict(told: Told) -> Verdict:
-    return lost_writes.check(told.trial()).verdict
+def _verdict(history: HistoryBuilder) -> Verdict:
+    return lost_writes.check(history.trial()).verdict
 
 
-def test_blind_writes_at_the_same_time_must_all_be_there() -> None:
-    told = Told()
-    x, y = told.write("x", by="c1"), told.write("y", by="c2")
-    told.ends(y, x)
-    assert _verdict(told) is Verdict.PASS
-    told.ends(y)
-    outcome = lost_writes.check(told.trial())
+def test_concurrent_blind_writes_must_all_survive() -> None:
+    history = HistoryBuilder()
+    x, y = history.write("x", by="c1"), history.write("y", by="c2")
+    history.ends(y, x)
+    assert _verdict(history) is Verdict.PASS
+    history.ends(y)
+    outcome = lost_writes.check(history.trial())
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (x.index,)
     assert (len(outcome.breaches), outcome.checked) == (1, 2)
 
 
-def test_a_write_may_be_replaced_by_one_that_knew_it_even_at_second_hand() -> None:
-    told = Told()
-    x = told.write("x")
-    y = told.write("y", after=told.read(x), outcome=INFO)
-    z = told.write("z", by="c2", after=told.read(y, by="c2"))
-    told.ends(z)
-    assert _verdict(told) is Verdict.PASS
+def test_transitively_superseded_write_is_not_lost() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    y = history.write("y", after=history.read(x), outcome=INFO)
+    z = history.write("z", by="c2", after=history.read(y, by="c2"))
+    history.ends(z)
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_a_later_write_that_did_not_know_it_replaces_nothing() -> None:
-    told = Told()
-    x = told.write("x")
-    told.ends(told.write("y", after=told.read()))
-    assert lost_writes.check(told.trial()).evidence == (x.index,)
+def test_write_overwritten_without_context_is_lost() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.ends(history.write("y", after=history.read()))
+    assert lost_writes.check(history.trial()).evidence == (x.index,)
 
 
-def test_a_context_given_out_before_a_write_does_not_cover_it() -> None:
-    told = Told()
-    old = told.write("old")
-    stale = told.read(old, by="c2")
-    x = told.write("x", after=told.read(old))
-    told.ends(told.write("y", by="c2", after=stale))
-    assert lost_writes.check(told.trial()).evidence == (x.index,)
+def test_stale_context_does_not_cover_later_write() -> None:
+    history = HistoryBuilder()
+    old = history.write("old")
+    stale = history.read(old, by="c2")
+    x = history.write("x", after=history.read(old))
+    history.ends(history.write("y", by="c2", after=stale))
+    assert lost_writes.check(history.trial()).evidence == (x.index,)
 
 
-def test_what_is_unknown_or_failed_need_not_be_there_and_may_be() -> None:
-    told = Told()
-    told.write("failed", outcome=FAIL)
-    surfaced = told.write("late", outcome=INFO)
-    told.write("never", outcome=INFO)
-    told.ends(surfaced)
-    assert _verdict(told) is Verdict.PASS
+def test_unknown_and_failed_writes_need_not_survive() -> None:
+    history = HistoryBuilder()
+    history.write("failed", outcome=FAIL)
+    surfaced = history.write("late", outcome=INFO)
+    history.write("never", outcome=INFO)
+    history.ends(surfaced)
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_a_deleted_write_is_not_lost_though_the_tombstone_is_forgotten() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x))
-    told.ends()
-    assert _verdict(told) is Verdict.PASS
+def test_deleted_write_is_not_lost_after_tombstone_is_reaped() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x))
+    history.ends()
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_a_delete_of_which_nothing_is_known_may_have_taken_what_it_was_shown() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x), outcome=INFO)
-    assert _verdict(told) is Verdict.PASS
-    told.ends(x)
-    assert _verdict(told) is Verdict.PASS
+def test_unknown_delete_may_or_may_not_remove_value() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x), outcome=INFO)
+    assert _verdict(history) is Verdict.PASS
+    history.ends(x)
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_a_write_at_the_same_time_as_a_delete_outlives_it() -> None:
-    told = Told()
-    x = told.write("x")
-    seen = told.read(x)
-    y = told.write("y", by="c2")
-    told.delete(after=seen)
-    told.ends(y, tombstones=1)
-    assert _verdict(told) is Verdict.PASS
-    told.ends(tombstones=1)
-    assert lost_writes.check(told.trial()).evidence == (y.index,)
+def test_write_concurrent_with_delete_must_survive() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    seen = history.read(x)
+    y = history.write("y", by="c2")
+    history.delete(after=seen)
+    history.ends(y, tombstones=1)
+    assert _verdict(history) is Verdict.PASS
+    history.ends(tombstones=1)
+    assert lost_writes.check(history.trial()).evidence == (y.index,)
 
 
-def test_a_write_after_deleted_was_shown_replaces_all_that_was_deleted() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x))
-    told.ends(told.write("y", after=told.read(deleted=True)))
-    assert _verdict(told) is Verdict.PASS
+def test_write_after_tombstone_read_supersedes_deleted_values() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x))
+    history.ends(history.write("y", after=history.read(deleted=True)))
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_a_delete_is_lost_if_what_it_deleted_is_there_and_nothing_speaks_of_it() -> None:
-    told = Told()
-    x = told.write("x")
-    delete = told.delete(after=told.read(x))
-    told.ends(x)
-    assert lost_writes.check(told.trial()).evidence == (delete.index,)
+def test_delete_is_lost_if_value_remains_without_tombstone() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    delete = history.delete(after=history.read(x))
+    history.ends(x)
+    assert lost_writes.check(history.trial()).evidence == (delete.index,)
 
 
-def test_a_delete_whose_tombstone_is_there_is_not_lost_whatever_else_is_there() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x))
-    told.ends(x, tombstones=1)
-    assert _verdict(told) is Verdict.PASS
+def test_delete_is_not_lost_if_tombstone_remains() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x))
+    history.ends(x, tombstones=1)
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_it_is_enough_that_one_home_has_it_as_long_as_they_differ() -> None:
-    told = Told()
-    x, y = told.write("x"), told.write("y", by="c2")
-    told.ends(x, on=["n1"])
-    told.ends(y, on=["n2", "n3"])
-    assert _verdict(told) is Verdict.PASS
+def test_write_on_one_divergent_primary_is_not_lost() -> None:
+    history = HistoryBuilder()
+    x, y = history.write("x"), history.write("y", by="c2")
+    history.ends(x, on=["n1"])
+    history.ends(y, on=["n2", "n3"])
+    assert _verdict(history) is Verdict.PASS
 
 
-def test_what_only_a_stranger_holds_is_lost() -> None:
-    told = Told()
-    x = told.write("x")
-    told.ends(x, on=["n5"])
-    assert lost_writes.check(told.trial()).evidence == (x.index,)
+def test_write_only_on_non_primary_is_lost() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.ends(x, on=["n5"])
+    assert lost_writes.check(history.trial()).evidence == (x.index,)
 
 
-def test_what_may_still_be_in_a_hint_is_not_called_lost() -> None:
-    told = Told()
-    told.write("x")
-    told.ends(on=["n5"], hinted_for=("n1",))
-    outcome = lost_writes.check(told.trial())
+def test_key_with_pending_hint_is_skipped() -> None:
+    history = HistoryBuilder()
+    history.write("x")
+    history.ends(on=["n5"], hinted_for=("n1",))
+    outcome = lost_writes.check(history.trial())
     assert outcome.verdict is Verdict.PASS
     assert outcome.numbers["keys_left_out"] == 1
 
 
 @pytest.mark.parametrize("primary", PRIMARIES)
-def test_an_object_that_a_home_did_not_dump_makes_it_invalid(primary: str) -> None:
-    told = Told()
-    x, y = told.write("x"), told.write("y", key="l")
-    told.ends(x)
-    told.ends(y, key="l")
-    trial = told.trial()
-    told.states.pop(("k", primary))
-    final = tuple(told.states.values())
+def test_missing_primary_dump_is_invalid(primary: str) -> None:
+    history = HistoryBuilder()
+    x, y = history.write("x"), history.write("y", key="l")
+    history.ends(x)
+    history.ends(y, key="l")
+    trial = history.trial()
+    history.states.pop(("k", primary))
+    final = tuple(history.states.values())
     broken = type(trial)(head=trial.head, operations=trial.operations, final=final)
     outcome = lost_writes.check(broken)
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "b/k", primary)
 
 
-def test_a_loss_beside_a_missing_dump_is_a_loss() -> None:
-    told = Told()
-    told.write("x")
-    told.write("y", key="l")
-    trial = told.trial()
+def test_lost_write_fails_despite_missing_dump_of_other_key() -> None:
+    history = HistoryBuilder()
+    history.write("x")
+    history.write("y", key="l")
+    trial = history.trial()
     final = tuple(state for state in trial.final if state.key == "k")
     outcome = lost_writes.check(
         type(trial)(head=trial.head, operations=trial.operations, final=final)
@@ -164,12 +172,12 @@ def test_a_loss_beside_a_missing_dump_is_a_loss() -> None:
     assert is_unknown_for(outcome, "b/l", "n1", "n2", "n3")
 
 
-def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -> None:
-    told = Told()
-    told.ends(told.write("x"))
-    told.head["placements"] = ()
-    assert _verdict(told) is Verdict.PASS
-    trial = told.trial()
+def test_dump_needs_n_primaries_without_placements() -> None:
+    history = HistoryBuilder()
+    history.ends(history.write("x"))
+    history.head["placements"] = ()
+    assert _verdict(history) is Verdict.PASS
+    trial = history.trial()
     final = tuple(state for state in trial.final if state.node != "n2")
     outcome = lost_writes.check(
         type(trial)(head=trial.head, operations=trial.operations, final=final)
@@ -178,16 +186,16 @@ def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -
     assert is_unknown_for(outcome, "b/k")
 
 
-def test_buckets_where_the_last_write_wins_are_not_its_business() -> None:
-    told = Told(mode=LWW)
-    told.write("x")
-    outcome = lost_writes.check(told.trial())
+def test_lww_buckets_are_skipped() -> None:
+    history = HistoryBuilder(mode=LWW)
+    history.write("x")
+    outcome = lost_writes.check(history.trial())
     assert (outcome.checked, outcome.numbers["keys"]) == (0, 0)
 
 
-def test_an_unknown_mode_is_an_error_of_the_lab() -> None:
-    told = Told()
-    told.write("x", outcome=OK)
-    told.head["modes"] = ()
+def test_unknown_mode_raises_recording_error() -> None:
+    history = HistoryBuilder()
+    history.write("x", outcome=OK)
+    history.head["modes"] = ()
     with pytest.raises(RecordingError, match="operation 0 was asked in a mode"):
-        lost_writes.check(told.trial())
+        lost_writes.check(history.trial())

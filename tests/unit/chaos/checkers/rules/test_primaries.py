@@ -23,9 +23,7 @@ MODE = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
         ("B", 19.995, True, Verdict.PASS),
     ],
 )
-def test_only_the_side_with_two_primaries_may_answer_in_a_split(
-    action, side, at_s, answered, verdict
-):
+def test_only_side_with_primary_quorum_may_succeed(action, side, at_s, answered, verdict):
     made = Cut(mode=MODE)
     made.asks(side, action, [at_s], answered=answered)
     outcome = primaries.check(made.trial())
@@ -35,7 +33,7 @@ def test_only_the_side_with_two_primaries_may_answer_in_a_split(
 @pytest.mark.parametrize(
     ("mode", "applies"), [(MODE, True), (ConsistencyMode(r=2, w=2, sloppy=True), False)]
 )
-def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
+def test_rule_applies_only_to_modes_with_pr_or_pw(mode, applies):
     made = Cut(mode=mode)
     made.asks("A", Action.GET, [15.0])
     assert (
@@ -44,5 +42,5 @@ def test_the_rule_is_checked_where_a_mode_asks_for_primaries(mode, applies):
 
 
 @pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])
-def test_sloppy_quorums_overlap_by_their_primaries(pr, pw, overlaps):
+def test_sloppy_quorums_overlap_through_pr_and_pw(pr, pw, overlaps):
     assert ConsistencyMode(r=2, w=3, sloppy=True, pr=pr, pw=pw).has_overlapping_quorums is overlaps

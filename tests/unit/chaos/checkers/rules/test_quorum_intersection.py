@@ -1,4 +1,4 @@
-"""Where quorums of readers and writers have a node in common, nothing acknowledged is missed."""
+"""With overlapping read and write quorums, reads must not miss acknowledged writes."""
 
 import pytest
 from msgspec.structs import replace
@@ -8,20 +8,20 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import ClusterSample
 from chaos.checkers.rules import quorum_intersection
 from chaos.checkers.rules.standard import check_standard_rules
-from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault
+from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, HistoryBuilder, fault
 
 
 def stale(mode=SIBLINGS, **head):
     """A write of something that replaces another, and a read that shows the other."""
-    told = Told(mode=mode, head={"modes": (mode,), **head})
-    old = told.write("old", by="w", at=(0.1, 0.2))
-    told.write("new", by="w", at=(2.0, 2.1), after=old)
-    told.read(old, by="r", at=(2.2, 2.3))
-    return told.trial()
+    history = HistoryBuilder(mode=mode, head={"modes": (mode,), **head})
+    old = history.write("old", by="w", at=(0.1, 0.2))
+    history.write("new", by="w", at=(2.0, 2.1), after=old)
+    history.read(old, by="r", at=(2.2, 2.3))
+    return history.trial()
 
 
 @pytest.mark.parametrize("mode", [SIBLINGS, LWW])
-def test_a_stale_read_breaks_safety_in_every_run(mode):
+def test_stale_read_is_safety_violation(mode):
     [outcome] = [
         one
         for one in check_standard_rules(stale(mode))
@@ -40,21 +40,21 @@ def test_a_stale_read_breaks_safety_in_every_run(mode):
         ConsistencyMode(r=1, w=1, sloppy=False, conflicts=Conflicts.LWW),
     ],
 )
-def test_quorums_that_need_not_overlap_promise_nothing(mode):
+def test_rule_is_skipped_for_non_overlapping_quorums(mode):
     assert quorum_intersection.RULE.name not in {
         one.rule for one in check_standard_rules(stale(mode))
     }
 
 
-def test_who_read_before_the_write_was_acknowledged_missed_nothing():
-    told = Told(head={"modes": (SIBLINGS,)})
-    old = told.write("old", at=(0.1, 0.2))
-    told.write("new", at=(2.0, 2.1), after=old)
-    told.read(old, by="r", at=(2.05, 2.3))
-    assert quorum_intersection.check(told.trial()).verdict is Verdict.PASS
+def test_read_concurrent_with_write_is_not_stale():
+    history = HistoryBuilder(head={"modes": (SIBLINGS,)})
+    old = history.write("old", at=(0.1, 0.2))
+    history.write("new", at=(2.0, 2.1), after=old)
+    history.read(old, by="r", at=(2.05, 2.3))
+    assert quorum_intersection.check(history.trial()).verdict is Verdict.PASS
 
 
-def test_a_disk_that_is_lost_takes_copies_with_it():
+def test_stale_read_is_allowed_only_after_disk_loss():
     assert (
         quorum_intersection.check(stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))).verdict
         is Verdict.PASS
@@ -63,13 +63,13 @@ def test_a_disk_that_is_lost_takes_copies_with_it():
     assert quorum_intersection.check(later).verdict is Verdict.FAIL
 
 
-def test_a_machine_that_never_returns_excuses_nothing():
+def test_stale_read_fails_if_wiped_node_never_returns():
     trial = stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))
     last = ClusterSample(at_s=9.0, nodes={}, states={"n1": "stopped"})
     assert quorum_intersection.check(replace(trial, samples=(last,))).verdict is Verdict.FAIL
 
 
-def test_where_clocks_decide_a_wrong_one_may_decide_wrongly():
+def test_clock_skew_allows_stale_reads_only_for_lww():
     wrong = (fault("clock", 0.0, 9.0, "n1"),)
     assert quorum_intersection.check(stale(LWW, faults=wrong)).verdict is Verdict.PASS
     assert quorum_intersection.check(stale(SIBLINGS, faults=wrong)).verdict is Verdict.FAIL

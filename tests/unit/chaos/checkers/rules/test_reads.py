@@ -1,42 +1,42 @@
-"""What is said of reads: how stale, and whose sessions they broke."""
+"""The table of stale reads and session guarantee violations."""
 
 import pytest
 
 from chaos.checkers.rules.reads import tabulate_stale_reads
-from tests.unit.chaos.checkers.histories import Told
+from tests.unit.chaos.checkers.histories import HistoryBuilder
 
 
-def test_a_read_that_misses_two_writes_of_its_own_client_is_told_with_its_depth() -> None:
-    told = Told()
-    old = told.write("old", by="c1", at=(0.1, 0.2))
-    mid = told.write("mid", by="c1", at=(1.0, 1.1), after=old)
-    told.write("new", by="c1", at=(2.0, 2.1), after=mid)
-    told.read(old, by="c1", at=(3.1, 3.2))
-    told.read(old, by="c2", at=(3.3, 3.4))
-    found = tabulate_stale_reads([told.trial()])
+def test_stale_read_table_reports_depth_and_session_violations() -> None:
+    history = HistoryBuilder()
+    old = history.write("old", by="c1", at=(0.1, 0.2))
+    mid = history.write("mid", by="c1", at=(1.0, 1.1), after=old)
+    history.write("new", by="c1", at=(2.0, 2.1), after=mid)
+    history.read(old, by="c1", at=(3.1, 3.2))
+    history.read(old, by="c2", at=(3.3, 3.4))
+    found = tabulate_stale_reads([history.trial()])
     assert found is not None
     [row] = found.records
     assert [*row.values()][2:] == pytest.approx([2, 100, 2, 2, 2.0, 2.2, 50, 0])
 
 
-def test_a_read_that_lacks_an_acknowledged_sibling_is_stale_here_as_in_the_rules():
-    told = Told()
-    told.write("one", by="c1", at=(0.1, 0.2))
-    told.read(told.write("other", by="c2", at=(1.0, 1.1)), by="c3", at=(2.0, 2.1))
-    [row] = tabulate_stale_reads([told.trial()]).records
+def test_read_missing_acked_sibling_is_stale():
+    history = HistoryBuilder()
+    history.write("one", by="c1", at=(0.1, 0.2))
+    history.read(history.write("other", by="c2", at=(1.0, 1.1)), by="c3", at=(2.0, 2.1))
+    [row] = tabulate_stale_reads([history.trial()]).records
     assert (row["reads"], row["stale_percent"]) == (1, 100)
 
 
 def test_fresh_reads_have_no_depth() -> None:
-    told = Told()
-    only = told.write("only", by="c1", at=(0.1, 0.2))
-    told.read(only, by="c1", at=(1.0, 1.1))
-    found = tabulate_stale_reads([told.trial()])
+    history = HistoryBuilder()
+    only = history.write("only", by="c1", at=(0.1, 0.2))
+    history.read(only, by="c1", at=(1.0, 1.1))
+    found = tabulate_stale_reads([history.trial()])
     assert found is not None
     assert [*found.records[0].values()][3:] == [0, None, None, None, None, 0, 0]
 
 
-def test_without_reads_there_is_nothing_to_tell() -> None:
-    told = Told()
-    told.write("only", by="c1", at=(0.1, 0.2))
-    assert tabulate_stale_reads([told.trial()]) is None
+def test_table_is_none_without_reads() -> None:
+    history = HistoryBuilder()
+    history.write("only", by="c1", at=(0.1, 0.2))
+    assert tabulate_stale_reads([history.trial()]) is None

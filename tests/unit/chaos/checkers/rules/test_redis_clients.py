@@ -1,4 +1,4 @@
-"""The rule for Redis clients, on recordings that are made up."""
+"""The rule for Redis clients, on synthetic recordings."""
 
 import pytest
 from msgspec.structs import replace
@@ -29,7 +29,7 @@ OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
         ("locks", (OK, OK), ("second",), False),
     ],
 )
-def test_a_read_after_two_writes(workload, outcomes, shown, holds):
+def test_rule_checks_read_after_two_writes(workload, outcomes, shown, holds):
     cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
     cut.asks("A", Action.PUT, [1.0, 2.0])
     cut.operations = [
@@ -45,7 +45,7 @@ def test_a_read_after_two_writes(workload, outcomes, shown, holds):
 
 
 @pytest.mark.parametrize(("reply", "holds"), [("1", False), ("2", True), ("3", False)])
-def test_the_reply_to_an_increment_counts_those_before_it(reply, holds):
+def test_increment_reply_includes_earlier_increments(reply, holds):
     cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
     cut.asks("A", Action.PUT, [1.0, 2.0])
     cut.operations = [

@@ -1,110 +1,110 @@
-"""What was replaced or deleted, as anybody knows, does not come back."""
+"""Overwritten and deleted values must not reappear."""
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import resurrection
-from tests.unit.chaos.checkers.histories import INFO, Told, fault
+from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder, fault
 
 
-def _check(told: Told) -> RuleOutcome:
-    return resurrection.check(told.trial())
+def _check(history: HistoryBuilder) -> RuleOutcome:
+    return resurrection.check(history.trial())
 
 
-def test_what_an_acknowledged_write_replaced_is_gone() -> None:
-    told = Told()
-    x = told.write("x")
-    y = told.write("y", after=told.read(x))
-    told.ends(y)
-    assert _check(told).verdict is Verdict.PASS
-    told.ends(x)
-    outcome = _check(told)
+def test_overwritten_value_must_not_reappear() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    y = history.write("y", after=history.read(x))
+    history.ends(y)
+    assert _check(history).verdict is Verdict.PASS
+    history.ends(x)
+    outcome = _check(history)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index, y.index))
     assert outcome.breaches[0].operations == (0, 2)
 
 
-def test_what_an_acknowledged_delete_removed_is_gone() -> None:
-    told = Told()
-    x = told.write("x")
-    delete = told.delete(after=told.read(x))
-    told.ends(x)
-    assert _check(told).evidence == (x.index, delete.index)
+def test_deleted_value_must_not_reappear() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    delete = history.delete(after=history.read(x))
+    history.ends(x)
+    assert _check(history).evidence == (x.index, delete.index)
 
 
-def test_who_was_shown_a_later_value_has_seen_the_earlier_gone() -> None:
-    told = Told()
-    x = told.write("x")
-    y = told.write("y", after=told.read(x), outcome=INFO)
-    told.ends(x)
-    assert _check(told).verdict is Verdict.PASS
-    seen = told.read(y, by="c2")
-    assert _check(told).evidence == (x.index, seen.index)
+def test_value_must_not_reappear_after_successor_was_read() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    y = history.write("y", after=history.read(x), outcome=INFO)
+    history.ends(x)
+    assert _check(history).verdict is Verdict.PASS
+    seen = history.read(y, by="c2")
+    assert _check(history).evidence == (x.index, seen.index)
 
 
-def test_who_was_shown_deleted_has_seen_it_gone_though_the_delete_never_returned() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x), outcome=INFO)
-    told.ends(x)
-    assert _check(told).verdict is Verdict.PASS
-    seen = told.read(deleted=True, by="c2")
-    assert _check(told).evidence == (x.index, seen.index)
+def test_value_must_not_reappear_after_tombstone_was_read() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x), outcome=INFO)
+    history.ends(x)
+    assert _check(history).verdict is Verdict.PASS
+    seen = history.read(deleted=True, by="c2")
+    assert _check(history).evidence == (x.index, seen.index)
 
 
-def test_deleted_may_have_been_another_delete() -> None:
-    told = Told()
-    x, y = told.write("x"), told.write("y", by="c2")
-    told.delete("d1", after=told.read(x), outcome=INFO)
-    told.delete("d2", after=told.read(y), outcome=INFO)
-    told.read(deleted=True)
-    told.ends(x)
-    assert _check(told).verdict is Verdict.PASS
+def test_ambiguous_tombstone_read_is_not_violation() -> None:
+    history = HistoryBuilder()
+    x, y = history.write("x"), history.write("y", by="c2")
+    history.delete("d1", after=history.read(x), outcome=INFO)
+    history.delete("d2", after=history.read(y), outcome=INFO)
+    history.read(deleted=True)
+    history.ends(x)
+    assert _check(history).verdict is Verdict.PASS
 
 
-def test_a_read_that_missed_a_value_has_not_seen_it_gone() -> None:
-    told = Told()
-    x = told.write("x")
-    told.read(by="c2")
-    told.ends(x)
-    assert _check(told).verdict is Verdict.PASS
+def test_stale_empty_read_is_not_violation() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.read(by="c2")
+    history.ends(x)
+    assert _check(history).verdict is Verdict.PASS
 
 
-def test_a_text_that_was_stored_again_has_not_come_back() -> None:
-    told = Told()
-    x = told.write("x", outcome=INFO)
-    told.write("y", after=told.read(x))
-    told.ends(told.write("x", node="n2"))
-    assert _check(told).verdict is Verdict.PASS
+def test_rewritten_value_is_not_resurrection() -> None:
+    history = HistoryBuilder()
+    x = history.write("x", outcome=INFO)
+    history.write("y", after=history.read(x))
+    history.ends(history.write("x", node="n2"))
+    assert _check(history).verdict is Verdict.PASS
 
 
-def test_a_new_value_after_a_delete_is_no_return() -> None:
-    told = Told()
-    x = told.write("x")
-    told.delete(after=told.read(x))
-    told.ends(told.write("y", after=told.read(deleted=True)))
-    assert _check(told).verdict is Verdict.PASS
+def test_new_value_after_delete_is_not_resurrection() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.delete(after=history.read(x))
+    history.ends(history.write("y", after=history.read(deleted=True)))
+    assert _check(history).verdict is Verdict.PASS
 
 
-def test_a_replica_that_is_behind_brings_nothing_back() -> None:
-    told = Told()
-    x = told.write("x")
-    told.ends(told.write("y", after=told.read(x)))
-    told.ends(x, on=["n2"])
-    assert _check(told).verdict is Verdict.PASS
+def test_lagging_replica_is_not_resurrection() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    history.ends(history.write("y", after=history.read(x)))
+    history.ends(x, on=["n2"])
+    assert _check(history).verdict is Verdict.PASS
 
 
-def test_without_a_dump_nothing_is_said() -> None:
-    told = Told()
-    told.write("x")
-    trial = told.trial()
+def test_missing_dump_is_invalid() -> None:
+    history = HistoryBuilder()
+    history.write("x")
+    trial = history.trial()
     outcome = resurrection.check(type(trial)(head=trial.head, operations=trial.operations))
     assert outcome.verdict is Verdict.INVALID
 
 
-def test_what_only_a_lost_disk_had_may_be_gone_with_what_it_replaced():
-    told = Told(head={"faults": (fault("wipe", 1.0, 1.0, "n1"),)})
-    old = told.write("old")
-    new = told.write("new", after=told.read(old), outcome=INFO)
-    told.read(new, by="c2", node="n1")
-    told.ends(old)
-    assert resurrection.check(told.trial()).verdict is Verdict.PASS
-    told.head = {}
-    assert resurrection.check(told.trial()).verdict is Verdict.FAIL
+def test_disk_loss_may_undo_unacknowledged_overwrite():
+    history = HistoryBuilder(head={"faults": (fault("wipe", 1.0, 1.0, "n1"),)})
+    old = history.write("old")
+    new = history.write("new", after=history.read(old), outcome=INFO)
+    history.read(new, by="c2", node="n1")
+    history.ends(old)
+    assert resurrection.check(history.trial()).verdict is Verdict.PASS
+    history.head = {}
+    assert resurrection.check(history.trial()).verdict is Verdict.FAIL

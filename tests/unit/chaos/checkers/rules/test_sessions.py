@@ -1,4 +1,4 @@
-"""Clients that read behind their own past, and clients that only seem to."""
+"""Session guarantees: read-your-writes and monotonic reads."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def _found(story: ByHand) -> list[tuple[Guarantee, int, tuple[int, ...]]]:
 
 
 @both_kinds
-def test_a_client_that_does_not_read_its_own_write_is_listed(mode: ConsistencyMode) -> None:
+def test_read_your_writes_violation_is_detected(mode: ConsistencyMode) -> None:
     story = ByHand(mode)
     write = story.put("x", 0, 1, by="c1")
     read = story.get(from_s=2, until_s=3, by="c1")
@@ -28,7 +28,7 @@ def test_a_client_that_does_not_read_its_own_write_is_listed(mode: ConsistencyMo
 
 
 @both_kinds
-def test_a_client_that_does_not_see_again_what_it_saw_is_listed(mode: ConsistencyMode) -> None:
+def test_monotonic_reads_violation_is_detected(mode: ConsistencyMode) -> None:
     story = ByHand(mode)
     write = story.put("x", 0, 1, by="c1")
     story.get("x", from_s=0, until_s=1, by="c2")
@@ -38,7 +38,7 @@ def test_a_client_that_does_not_see_again_what_it_saw_is_listed(mode: Consistenc
 
 
 @both_kinds
-def test_what_replaced_a_write_will_do(mode: ConsistencyMode) -> None:
+def test_superseding_value_satisfies_read_your_writes(mode: ConsistencyMode) -> None:
     story = ByHand(mode)
     story.put("x", 0, 1, by="c1")
     seen = story.get("x", from_s=2, until_s=3, by="c1")
@@ -55,7 +55,7 @@ def test_unacknowledged_and_later_writes_are_not_expected() -> None:
     assert _found(story) == []
 
 
-def test_a_value_of_unknown_outcome_must_be_seen_again_once_it_was_seen() -> None:
+def test_monotonic_reads_apply_to_unknown_write_once_read() -> None:
     story = ByHand()
     write = story.put("x", 0, 1, by="c1", outcome=Outcome.INFO)
     story.get("x", from_s=2, until_s=3, by="c2")
@@ -63,7 +63,7 @@ def test_a_value_of_unknown_outcome_must_be_seen_again_once_it_was_seen() -> Non
     assert _found(story) == [(SEEN, read, (write,))]
 
 
-def test_what_a_write_showed_was_seen() -> None:
+def test_monotonic_reads_apply_to_values_returned_by_put() -> None:
     story = ByHand()
     story.put("x", 0, 1, by="c1")
     story.put("y", 2, 3, by="c2", shown=("x", "y"))
@@ -71,7 +71,7 @@ def test_what_a_write_showed_was_seen() -> None:
     assert _found(story) == [(SEEN, read, (0,))]
 
 
-def test_with_last_write_wins_a_value_does_not_come_back_after_another() -> None:
+def test_lww_return_to_earlier_value_is_violation() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 9, by="c1")
     story.put("y", 0, 9, by="c2")
@@ -81,7 +81,7 @@ def test_with_last_write_wins_a_value_does_not_come_back_after_another() -> None
     assert _found(story) == [(SEEN, read, (1,))]
 
 
-def test_with_last_write_wins_a_value_may_be_seen_again_after_a_read_that_went_back() -> None:
+def test_lww_recovery_after_stale_read_is_not_second_violation() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1, by="c1")
     story.put("y", 2, 3, by="c1")
@@ -91,7 +91,7 @@ def test_with_last_write_wins_a_value_may_be_seen_again_after_a_read_that_went_b
     assert _found(story) == [(SEEN, stale, (1,))]
 
 
-def test_siblings_may_come_and_go_as_contexts_say() -> None:
+def test_resolving_siblings_is_not_violation() -> None:
     story = ByHand()
     story.put("x", 0, 1, by="c1")
     story.put("y", 0, 1, by="c2")

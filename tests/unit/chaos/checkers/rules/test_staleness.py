@@ -1,4 +1,4 @@
-"""What a read missed, in buckets that keep siblings and in those that keep the last write."""
+"""Stale read detection in sibling and last-write-wins buckets."""
 
 import pytest
 from hypothesis import given
@@ -34,7 +34,7 @@ def _missed(story: ByHand, read: int) -> tuple[int, ...]:
 # ---- siblings
 
 
-def test_a_read_that_misses_acknowledged_writes_is_stale_by_their_number_and_age() -> None:
+def test_stale_read_reports_missed_writes_and_age() -> None:
     story = ByHand()
     first = story.put("x", 0, 1)
     story.put("y", 2, 3)
@@ -48,7 +48,7 @@ def test_a_read_that_misses_acknowledged_writes_is_stale_by_their_number_and_age
     assert first not in read_check.missed
 
 
-def test_what_is_replaced_by_something_shown_is_not_missed() -> None:
+def test_write_superseded_by_returned_value_is_not_missed() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -57,7 +57,7 @@ def test_what_is_replaced_by_something_shown_is_not_missed() -> None:
     assert _missed(story, read) == ()
 
 
-def test_a_blind_write_replaces_nothing() -> None:
+def test_blind_write_does_not_supersede_earlier_write() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.put("y", 2, 3)
@@ -65,7 +65,7 @@ def test_a_blind_write_replaces_nothing() -> None:
     assert _missed(story, story.get("x", "y", from_s=4, until_s=5)) == ()
 
 
-def test_writes_that_were_not_acknowledged_before_are_not_missed() -> None:
+def test_unacknowledged_writes_are_not_missed() -> None:
     story = ByHand()
     story.put("late", 0, 5)
     story.put("unknown", 0, 1, outcome=INFO)
@@ -73,7 +73,7 @@ def test_writes_that_were_not_acknowledged_before_are_not_missed() -> None:
     assert _missed(story, story.get(from_s=4, until_s=6)) == ()
 
 
-def test_what_may_have_been_deleted_is_not_missed() -> None:
+def test_possibly_deleted_write_is_not_missed() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -85,7 +85,7 @@ def test_what_may_have_been_deleted_is_not_missed() -> None:
     assert _missed(story, story.get(from_s=10, until_s=11)) == (beside,)
 
 
-def test_a_deletion_excuses_only_what_it_may_cover() -> None:
+def test_write_concurrent_with_delete_is_missed() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -94,7 +94,7 @@ def test_a_deletion_excuses_only_what_it_may_cover() -> None:
     assert _missed(story, story.get(from_s=6, until_s=7, deleted=True)) == (beside,)
 
 
-def test_a_deletion_is_missed_where_what_it_deleted_is_shown() -> None:
+def test_read_of_deleted_value_misses_delete() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -102,7 +102,7 @@ def test_a_deletion_is_missed_where_what_it_deleted_is_shown() -> None:
     assert _missed(story, story.get("x", from_s=6, until_s=7)) == (deletion,)
 
 
-def test_a_deleted_write_is_missed_where_what_it_replaced_is_shown() -> None:
+def test_read_of_superseded_value_misses_write_and_delete() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.put("y", 2, 3, after=story.get("x", from_s=1.5, until_s=1.6))
@@ -114,14 +114,14 @@ def test_a_deleted_write_is_missed_where_what_it_replaced_is_shown() -> None:
 # ---- last write wins
 
 
-def test_with_last_write_wins_a_later_write_is_missed_where_an_earlier_is_shown() -> None:
+def test_lww_read_of_older_value_misses_newer_write() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1)
     story.put("y", 2, 3)
     assert _missed(story, story.get("x", from_s=4, until_s=5)) == (1,)
 
 
-def test_with_last_write_wins_a_concurrent_write_may_have_won() -> None:
+def test_lww_either_concurrent_write_may_win() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 3)
     story.put("y", 2, 4)
@@ -129,7 +129,7 @@ def test_with_last_write_wins_a_concurrent_write_may_have_won() -> None:
     assert _missed(story, story.get("y", from_s=5, until_s=6)) == ()
 
 
-def test_with_last_write_wins_a_write_of_unknown_outcome_may_win_until_it_was_seen() -> None:
+def test_lww_unknown_write_may_win_until_first_read() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1, outcome=INFO)
     story.put("y", 2, 3)
@@ -141,7 +141,7 @@ def test_with_last_write_wins_a_write_of_unknown_outcome_may_win_until_it_was_se
     assert _missed(story, story.get("x", from_s=4, until_s=5)) == (later,)
 
 
-def test_with_last_write_wins_nothing_is_shown_for_a_deletion_that_may_have_won() -> None:
+def test_lww_empty_read_is_fresh_only_if_delete_may_have_won() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1)
     story.delete(2, 3)
@@ -151,7 +151,7 @@ def test_with_last_write_wins_nothing_is_shown_for_a_deletion_that_may_have_won(
     assert _missed(story, story.get("x", from_s=8, until_s=9)) == (1, later)
 
 
-def test_with_last_write_wins_a_read_that_shows_nothing_missed_every_write() -> None:
+def test_lww_empty_read_misses_acknowledged_write() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1)
     assert _missed(story, story.get(from_s=2, until_s=3)) == (0,)
@@ -167,7 +167,7 @@ def test_only_successful_reads_are_counted() -> None:
     assert check_reads_for_staleness(story.operations, MODES) == ()
 
 
-def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
+def test_staleness_is_summarized_by_mode_side_and_window() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.get("x", from_s=2, until_s=3, side="A")
@@ -191,7 +191,7 @@ def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
         (range(1, 101), MedianAndMax(50, 100)),
     ],
 )
-def test_quantiles_are_numbers_that_were_measured(
+def test_median_and_max_return_observed_values(
     numbers: tuple[float, ...], expected: MedianAndMax
 ) -> None:
     assert median_and_max(numbers) == expected

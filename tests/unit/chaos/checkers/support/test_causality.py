@@ -1,134 +1,136 @@
-"""The order of writes, from contexts alone: what is certain in it and what is only possible."""
+"""The certain and possible causal order of writes, derived from their contexts."""
 
 from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.causality import Causality
-from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
+from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder
 
 
-def _order(told: Told) -> Causality:
-    return Causality(told.operations)
+def _order(history: HistoryBuilder) -> Causality:
+    return Causality(history.operations)
 
 
 def _are(*writes: Operation) -> frozenset[int]:
     return frozenset(write.index for write in writes)
 
 
-def test_a_blind_write_is_above_nothing() -> None:
-    told = Told()
-    told.write("x")
-    y = told.write("y")
-    assert _order(told).possible_ancestors(y.index) == _are()
+def test_blind_write_has_no_ancestors() -> None:
+    history = HistoryBuilder()
+    history.write("x")
+    y = history.write("y")
+    assert _order(history).possible_ancestors(y.index) == _are()
 
 
-def test_a_write_is_above_what_its_context_showed_and_above_what_that_replaced() -> None:
-    told = Told()
-    x = told.write("x")
-    y = told.write("y", after=told.read(x))
-    unseen = told.write("u", by="c2")
-    z = told.write("z", after=told.read(y))
-    order = _order(told)
+def test_ancestors_are_transitive_through_contexts() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    y = history.write("y", after=history.read(x))
+    unseen = history.write("u", by="c2")
+    z = history.write("z", after=history.read(y))
+    order = _order(history)
     assert order.certain_ancestors(z.index) == order.possible_ancestors(z.index) == _are(x, y)
     assert order.certainly_before(_are(x, y, z, unseen)) == _are(x, y)
     assert order.writes_seen_replaced() == _are(x)
 
 
-def test_a_context_covers_no_more_than_was_shown() -> None:
-    told = Told()
-    x, unseen = told.write("x"), told.write("u", by="c2")
-    y = told.write("y", after=told.read(x))
-    assert unseen.index not in _order(told).possible_ancestors(y.index)
+def test_context_covers_only_returned_values() -> None:
+    history = HistoryBuilder()
+    x, unseen = history.write("x"), history.write("u", by="c2")
+    y = history.write("y", after=history.read(x))
+    assert unseen.index not in _order(history).possible_ancestors(y.index)
 
 
-def test_a_put_that_shows_what_is_there_gives_a_context_that_covers_itself() -> None:
-    told = Told()
-    x = told.write("x")
-    y = told.write("y", by="c2", shows=[x, "b"])
-    z = told.write("z", by="c2", after=y)
-    assert _order(told).certain_ancestors(z.index) == _are(x, y)
+def test_put_context_covers_own_write_and_returned_siblings() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    y = history.write("y", by="c2", shows=[x, "b"])
+    z = history.write("z", by="c2", after=y)
+    assert _order(history).certain_ancestors(z.index) == _are(x, y)
 
 
-def test_the_context_of_a_read_that_failed_covers_nothing() -> None:
-    told = Told()
-    x = told.write("x")
-    read = told.read(x, outcome=INFO)
-    y = told.write("y", after=read)
-    assert _order(told).possible_ancestors(y.index) == _are()
+def test_failed_read_context_is_empty() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    read = history.read(x, outcome=INFO)
+    y = history.write("y", after=read)
+    assert _order(history).possible_ancestors(y.index) == _are()
 
 
-def test_deleted_stands_for_the_only_delete_there_was() -> None:
-    told = Told()
-    x = told.write("x")
-    delete = told.delete(after=told.read(x), outcome=INFO)
-    read = told.read(deleted=True)
-    y = told.write("y", after=read)
-    order = _order(told)
+def test_tombstone_read_covers_single_delete() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    delete = history.delete(after=history.read(x), outcome=INFO)
+    read = history.read(deleted=True)
+    y = history.write("y", after=read)
+    order = _order(history)
     assert order.certain_ancestors(y.index) == _are(x, delete)
     assert order.writes_seen_replaced() == _are(x)
 
 
-def test_deleted_may_stand_for_any_delete_and_certainly_for_what_all_of_them_replaced() -> None:
-    told = Told()
-    x = told.write("x")
-    first = told.delete("d1", after=told.read(x))
-    y = told.write("y", by="c2")
-    second = told.delete("d2", by="c2", after=told.read(x, y))
-    read = told.read(deleted=True)
-    later = told.delete("d3", after=told.read(y))
-    failed = told.delete("d4", after=told.read(y), outcome=FAIL, at=(1.0, 1.01))
-    order = _order(told)
+def test_ambiguous_tombstone_certainly_covers_only_common_ancestors() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    first = history.delete("d1", after=history.read(x))
+    y = history.write("y", by="c2")
+    second = history.delete("d2", by="c2", after=history.read(x, y))
+    read = history.read(deleted=True)
+    later = history.delete("d3", after=history.read(y))
+    failed = history.delete("d4", after=history.read(y), outcome=FAIL, at=(1.0, 1.01))
+    order = _order(history)
     assert order.writes_certainly_in_context(read.index) == _are(x)
     assert order.writes_possibly_in_context(read.index) == _are(x, y, first, second)
     assert not order.writes_possibly_in_context(read.index) & _are(later, failed)
 
 
-def test_a_delete_without_a_context_may_be_above_anything_that_began_before_it_returned() -> None:
-    told = Told()
-    x = told.write("x")
-    delete = told.delete()
-    y = told.write("y")
-    unknown = told.delete(outcome=INFO)
-    z = told.write("z")
-    order = _order(told)
+def test_blind_delete_may_cover_writes_started_before_it_returned() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    delete = history.delete()
+    y = history.write("y")
+    unknown = history.delete(outcome=INFO)
+    z = history.write("z")
+    order = _order(history)
     assert order.certain_ancestors(delete.index) == _are()
     assert order.possible_ancestors(delete.index) == _are(x)
     assert order.possible_ancestors(unknown.index) == _are(x, delete, y, z)
 
 
-def test_a_text_that_two_requests_stored_may_be_either_ones() -> None:
-    told = Told()
-    x, y = told.write("x"), told.write("y", by="c2")
-    first = told.write("again", after=told.read(x))
-    second = told.write("again", after=told.read(x, y))
-    z = told.write("z", after=told.read(first))
-    order = _order(told)
+def test_duplicate_value_may_come_from_either_write() -> None:
+    history = HistoryBuilder()
+    x, y = history.write("x"), history.write("y", by="c2")
+    first = history.write("again", after=history.read(x))
+    second = history.write("again", after=history.read(x, y))
+    z = history.write("z", after=history.read(first))
+    order = _order(history)
     assert order.certain_ancestors(z.index) == _are(x)
     assert order.possible_ancestors(z.index) == _are(x, y, first, second)
 
 
-def test_a_value_may_be_shown_before_its_writer_has_an_answer() -> None:
-    told = Told()
-    x = told.write("x")
-    seen = told.read(x)
-    y = told.write("y", after=seen, at=(2.0, 9.0), outcome=INFO)
-    read = told.read(y, by="c2", at=(1.9, 3.0))
-    z = told.write("z", by="c2", after=read, at=(3.0, 3.1))
-    assert _order(told).certain_ancestors(z.index) == _are(x, y)
+def test_value_may_be_read_before_write_returns() -> None:
+    history = HistoryBuilder()
+    x = history.write("x")
+    seen = history.read(x)
+    y = history.write("y", after=seen, at=(2.0, 9.0), outcome=INFO)
+    read = history.read(y, by="c2", at=(1.9, 3.0))
+    z = history.write("z", by="c2", after=read, at=(3.0, 3.1))
+    assert _order(history).certain_ancestors(z.index) == _are(x, y)
 
 
-def test_histories_that_cannot_be_are_put_in_some_order() -> None:
-    told = Told()
-    x = told.write("x", at=(5.0, 6.0))
-    early = told.read(x, at=(1.0, 1.1))
-    told.operations[0] = told.write("x", after=early, at=(5.0, 6.0))  # based on its own effect
-    del told.operations[-1]
-    unheard = told.read("never written")
-    y = told.write("y", after=unheard)
-    assert _order(told).certain_ancestors(y.index) == _are()
+def test_impossible_history_still_gets_an_order() -> None:
+    history = HistoryBuilder()
+    x = history.write("x", at=(5.0, 6.0))
+    early = history.read(x, at=(1.0, 1.1))
+    history.operations[0] = history.write(
+        "x", after=early, at=(5.0, 6.0)
+    )  # based on its own effect
+    del history.operations[-1]
+    unheard = history.read("never written")
+    y = history.write("y", after=unheard)
+    assert _order(history).certain_ancestors(y.index) == _are()
 
 
-def test_a_thousand_writes_each_after_the_one_before() -> None:
-    told = Told()
-    write = told.write("0")
+def test_ancestors_of_long_write_chain() -> None:
+    history = HistoryBuilder()
+    write = history.write("0")
     for number in range(1, 1000):
-        write = told.write(str(number), after=told.read(write))
-    assert len(_order(told).certain_ancestors(write.index)) == 999
+        write = history.write(str(number), after=history.read(write))
+    assert len(_order(history).certain_ancestors(write.index)) == 999

@@ -1,4 +1,4 @@
-"""The interval of a share holds the truth as often as it says, also if a key decides all."""
+"""Confidence intervals of proportions, including outcomes that are correlated by key."""
 
 from random import Random
 
@@ -13,7 +13,7 @@ ROUNDS = 300
 @pytest.mark.parametrize(
     "chances", [[0.4], [0.4, 0.6], [0, 1], [0] * 9 + [0.4], [0] + [1] * 9], ids=str
 )
-def test_the_truth_is_inside_19_times_of_20(chances, keys):
+def test_interval_has_95_percent_coverage(chances, keys):
     rng, inside = Random(1), 0
     for _ in range(ROUNDS):
         drawn = rng.choices(chances, k=keys)
@@ -23,7 +23,7 @@ def test_the_truth_is_inside_19_times_of_20(chances, keys):
     assert inside / ROUNDS >= 0.94
 
 
-def test_more_requests_for_the_same_keys_do_not_narrow_what_the_keys_decide():
+def test_repeated_requests_for_same_keys_do_not_narrow_interval():
     few, many = ([(key, key < 5) for key in range(10)] * times for times in (1, 100))
     assert estimate_proportion(many).interval == pytest.approx(estimate_proportion(few).interval)
 
@@ -33,11 +33,11 @@ def test_one_failure_does_not_lower_the_upper_bound():
     assert estimate_proportion(one).interval[1] >= estimate_proportion(none).interval[1]
 
 
-def test_more_keys_narrow_it():
+def test_more_keys_narrow_interval():
     low, high = estimate_proportion((key, key % 2 == 0) for key in range(1000)).interval
     assert 46 < low < 50 < high < 54
 
 
 @pytest.mark.parametrize("outcomes", [[], [("k", False)] * 100])
-def test_one_key_tells_nothing_of_the_others(outcomes):
+def test_single_key_gives_full_interval(outcomes):
     assert estimate_proportion(outcomes) == (0, (0, 100))

@@ -1,4 +1,4 @@
-"""The baseline's conclusion: all is answered, and the mesh stands beside the straight way."""
+"""The baseline experiment: availability, and latency with and without proxies."""
 
 import msgspec
 import pytest
@@ -8,24 +8,24 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording, Trial
 from chaos.experiments.catalogue.baseline import DIRECT, MESH, Baseline
 from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
-from tests.unit.chaos.checkers.histories import Told, probe
+from tests.unit.chaos.checkers.histories import HistoryBuilder, probe
 from tests.unit.chaos.experiments.findings import observed, rows
 from tests.unit.chaos.experiments.recordings import recording
 
 
 def trial(name: str, took_ms: float, *, unanswered: int = 0) -> Trial:
     """A hundred reads and as many writes; reads take half as long."""
-    told = Told(head={"name": name, "probes": (probe("leak test"),)})
+    history = HistoryBuilder(head={"name": name, "probes": (probe("leak test"),)})
     for number in range(100):
         at_s = 1 + number / 10
-        told.write(f"v{number}", key=f"k{number}", at=(at_s, at_s + took_ms / 1000))
-        told.read(
-            told.operations[-1], key=f"k{number}", at=(at_s + 0.05, at_s + 0.05 + took_ms / 2000)
+        history.write(f"v{number}", key=f"k{number}", at=(at_s, at_s + took_ms / 1000))
+        history.read(
+            history.operations[-1], key=f"k{number}", at=(at_s + 0.05, at_s + 0.05 + took_ms / 2000)
         )
-        told.ends(told.operations[-2], key=f"k{number}")
+        history.ends(history.operations[-2], key=f"k{number}")
     for number in range(unanswered):
-        told.read(key=f"k{number}", outcome=Outcome.INFO)
-    return told.trial()
+        history.read(key=f"k{number}", outcome=Outcome.INFO)
+    return history.trial()
 
 
 def both(*, unanswered: int = 0) -> Recording:
@@ -36,14 +36,14 @@ def concluded(run: Recording) -> Findings:
     return Baseline().conclude(run)
 
 
-def test_a_healthy_cluster_answers_all() -> None:
+def test_healthy_cluster_passes() -> None:
     judgement = judge_run(Baseline(), both())
     assert judgement.verdict is Verdict.PASS
     names = "answered_percent", "with_proxies_ms", "without_ms"
     assert observed(judgement.findings, *names) == [pytest.approx((100, 4, 2))]
 
 
-def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
+def test_availability_below_threshold_fails() -> None:
     judgement = judge_run(Baseline(), both(unanswered=2))
     assert judgement.verdict is Verdict.FAIL
     outcomes = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
@@ -53,20 +53,20 @@ def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
     }
 
 
-def test_each_trial_has_a_figure_of_its_own() -> None:
+def test_each_trial_has_separate_measurement() -> None:
     figures = concluded(both(unanswered=1)).measurements
     assert [figure.trial for figure in figures] == [MESH, DIRECT]
     assert [figure.is_as_predicted for figure in figures] == [True, True]
 
 
-def test_the_table_sets_both_ways_side_by_side() -> None:
+def test_table_compares_proxied_and_direct_latency() -> None:
     [table] = concluded(both()).tables
     assert [row[0] for row in rows(table)] == ["read, p50", "read, p99", "write, p50", "write, p99"]
     assert [row["with_proxies_ms"] for row in table.records] == pytest.approx([2, 2, 4, 4])
     assert [row["without_ms"] for row in table.records] == pytest.approx([1, 1, 2, 2])
 
 
-def test_what_was_put_in_place_before_is_not_timed() -> None:
+def test_preload_is_excluded_from_latency() -> None:
     slow = trial(MESH, 4.0)
     preloads = [
         msgspec.structs.replace(op, returned_s=op.returned_s + 9, note="preload")

@@ -1,4 +1,4 @@
-"""E8's conclusion: what is put in stays, what is taken out may return, but not from nowhere."""
+"""The cart experiment (E8): added items stay; only concurrent writes restore removed ones."""
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
@@ -12,7 +12,7 @@ from tests.unit.chaos.experiments.sets import Kept, Sets
 CART = Kept(SLOPPY, "sloppy")
 
 
-def told() -> Sets:
+def make_sets() -> Sets:
     return Sets(modes=(SLOPPY, STRICT, LAST))
 
 
@@ -27,7 +27,7 @@ def found(sets: Sets, *returned: str) -> list[ReturnedItem]:
 
 def taken_out_on_one_side() -> Sets:
     """Item 1 is taken out on side A, while side B adds item 3 to the cart that has it."""
-    sets = told()
+    sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
     one = sets.adds(CART, "c1", 11, "2", first)
     other = sets.adds(CART, "c4", 12, "1 2 3", first)
@@ -35,7 +35,7 @@ def taken_out_on_one_side() -> Sets:
     return sets
 
 
-def test_an_item_returns_from_the_cart_of_who_had_not_seen_it_go() -> None:
+def test_item_restored_by_concurrent_write_passes() -> None:
     findings = concluded(taken_out_on_one_side())
     assert rule(findings, KEPT).verdict is Verdict.PASS
     assert rule(findings, EXPLAINED).verdict is Verdict.PASS
@@ -46,7 +46,7 @@ def test_an_item_returns_from_the_cart_of_who_had_not_seen_it_go() -> None:
     assert observed(findings, "added", "lost", "removed", "back")[0] == (4, 0, 1, 1)
 
 
-def test_what_brought_it_back_is_named() -> None:
+def test_returned_item_names_concurrent_write() -> None:
     sets = taken_out_on_one_side()
     [one] = found(sets, "1")
     assert (one.removal.client, one.concurrent_write and one.concurrent_write.client) == (
@@ -56,14 +56,14 @@ def test_what_brought_it_back_is_named() -> None:
     assert one.merging_read is sets.operations[-2]
 
 
-def test_the_return_is_drawn() -> None:
+def test_returned_item_has_request_diagram() -> None:
     [lanes] = concluded(taken_out_on_one_side()).lanes
     assert lanes.title == "How item 1 came back into cart k"
     assert set(lanes.highlight) < set(lanes.operations)
 
 
-def test_an_item_that_returns_from_nowhere_is_the_stores_fault() -> None:
-    sets = told()
+def test_item_returning_without_concurrent_write_fails() -> None:
+    sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
     sets.adds(CART, "c1", 11, "2", first)
     sets.ends(CART, first)
@@ -73,8 +73,8 @@ def test_an_item_that_returns_from_nowhere_is_the_stores_fault() -> None:
     assert outcome.evidence == (3,)
 
 
-def test_of_several_who_kept_it_the_one_whose_cart_was_joined_is_named() -> None:
-    sets = told()
+def test_returned_item_is_attributed_to_merged_write() -> None:
+    sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1")
     sets.adds(CART, "c3", 10.5, "1 7", first)
     one = sets.adds(CART, "c1", 11, "", first)
@@ -84,8 +84,8 @@ def test_of_several_who_kept_it_the_one_whose_cart_was_joined_is_named() -> None
     assert back.concurrent_write is other
 
 
-def test_who_certainly_failed_kept_nothing() -> None:
-    sets = told()
+def test_failed_write_does_not_explain_returned_item() -> None:
+    sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
     seen = sets.read(CART, "c4", 11, first)
     sets.adds(CART, "c1", 12, "2", first)
@@ -94,8 +94,8 @@ def test_who_certainly_failed_kept_nothing() -> None:
     assert one.concurrent_write is None
 
 
-def test_an_item_that_is_gone_though_nobody_took_it_out_is_lost() -> None:
-    sets = told()
+def test_item_missing_without_removal_fails() -> None:
+    sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1")
     one = sets.adds(CART, "c1", 11, "1 2", first)
     sets.adds(CART, "c4", 11, "1 3", first)
@@ -105,7 +105,7 @@ def test_an_item_that_is_gone_though_nobody_took_it_out_is_lost() -> None:
     assert [one.place for one in outcome.breaches] == [("sloppy", "k")]
 
 
-def test_what_the_last_write_loses_is_counted_and_no_failure() -> None:
+def test_lww_losses_are_counted_but_pass() -> None:
     cart, sets = Kept(LAST, "last"), taken_out_on_one_side()
     first = sets.adds(cart, "c1", 1, "1")
     sets.adds(cart, "c1", 11, "1 2", first)
@@ -115,7 +115,7 @@ def test_what_the_last_write_loses_is_counted_and_no_failure() -> None:
     assert observed(findings, "lost", "added")[1] == (1, 3)
 
 
-def test_carts_that_nobody_used_prove_nothing() -> None:
-    findings = concluded(told())
+def test_unused_carts_are_invalid() -> None:
+    findings = concluded(make_sets())
     assert rule(findings, KEPT).verdict is Verdict.INVALID
     assert rule(findings, EXPLAINED).verdict is Verdict.INVALID

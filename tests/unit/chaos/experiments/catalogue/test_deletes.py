@@ -1,4 +1,4 @@
-"""What is concluded of deletions: nothing is shown again, tombstones wait, and go in the end."""
+"""The deletes experiment: values stay deleted, and tombstones are reaped only when safe."""
 
 import msgspec
 import pytest
@@ -17,7 +17,7 @@ from chaos.experiments.measurements.tombstones import (
     WAITS,
 )
 from chaos.workloads.scripted_deletes import FINAL_READ
-from tests.unit.chaos.checkers.histories import Told, fault, marks
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -26,34 +26,34 @@ class Story:
     """A key is written and deleted while a primary is dead; the tombstone is forgotten at 30 s."""
 
     def __init__(self, mode: ConsistencyMode = STRICT) -> None:
-        self.told = Told(mode=mode)
-        self.value = self.told.write("doomed", at=(1.0, 1.1))
-        self.told.read(self.value, at=(3.0, 3.1), by="c2")
-        self.told.delete(after=self.told.operations[-1], at=(3.2, 3.3), by="c2")
+        self.history = HistoryBuilder(mode=mode)
+        self.value = self.history.write("doomed", at=(1.0, 1.1))
+        self.history.read(self.value, at=(3.0, 3.1), by="c2")
+        self.history.delete(after=self.history.operations[-1], at=(3.2, 3.3), by="c2")
         self.figures = {BURIED: 1.0, MISSING: 0.0}
         self.marks = marks(warm=0.5, healed=10.0, forgotten=30.0, quiet=32.0)
 
     def read(self, *values: Operation, at: tuple[float, float], note: str = "") -> Operation:
-        read = self.told.read(*values, at=at, by="c3")
+        read = self.history.read(*values, at=at, by="c3")
         if note:
-            self.told.operations[-1] = read = _noted(read, note)
+            self.history.operations[-1] = read = _noted(read, note)
         return read
 
     def concluded(self) -> Findings:
-        self.told.head = {
+        self.history.head = {
             "modes": (STRICT, SLOPPY, ONE),
             "faults": (fault("kill", 2.0, 5.0, "n1"),),
             "marks": self.marks,
             "figures": self.figures,
         }
-        return Deletes().conclude(recording(self.told.trial()))
+        return Deletes().conclude(recording(self.history.trial()))
 
 
 def _noted(operation: Operation, note: str) -> Operation:
     return msgspec.structs.replace(operation, note=note)
 
 
-def test_what_stays_away_passes_all_rules() -> None:
+def test_permanent_delete_passes_all_rules() -> None:
     story = Story()
     story.read(at=(4.0, 4.1))
     story.read(at=(31.0, 31.1), note=FINAL_READ)
@@ -62,7 +62,7 @@ def test_what_stays_away_passes_all_rules() -> None:
 
 
 @pytest.mark.parametrize("at", [(4.0, 4.1), (31.0, 31.1)])
-def test_a_strict_quorum_that_shows_what_was_deleted_is_found_out(at: tuple[float, float]) -> None:
+def test_strict_read_of_deleted_value_fails(at: tuple[float, float]) -> None:
     story = Story()
     back = story.read(story.value, at=at)
     outcome = rule(story.concluded(), NEVER_SHOWN)
@@ -70,14 +70,14 @@ def test_a_strict_quorum_that_shows_what_was_deleted_is_found_out(at: tuple[floa
     assert outcome.evidence == (2, back.index)
 
 
-def test_a_read_that_began_before_the_deletion_ended_may_show_it() -> None:
+def test_read_concurrent_with_delete_may_return_value() -> None:
     story = Story()
     story.read(story.value, at=(3.25, 3.4))
     story.read(at=(4.0, 4.1))
     assert rule(story.concluded(), NEVER_SHOWN).verdict is Verdict.PASS
 
 
-def test_a_sloppy_quorum_may_show_what_was_deleted_until_it_is_forgotten() -> None:
+def test_sloppy_read_may_return_deleted_value_until_reaped() -> None:
     story = Story(SLOPPY)
     story.read(story.value, at=(4.0, 4.1))
     assert rule(story.concluded(), NEVER_SHOWN).verdict is Verdict.PASS
@@ -85,31 +85,31 @@ def test_a_sloppy_quorum_may_show_what_was_deleted_until_it_is_forgotten() -> No
     assert rule(story.concluded(), NEVER_SHOWN).verdict is Verdict.FAIL
 
 
-def test_a_value_that_the_deletion_did_not_know_may_be_shown() -> None:
+def test_value_concurrent_with_delete_may_be_read() -> None:
     story = Story()
-    beside = story.told.write("beside", at=(3.1, 3.15), by="c4")
-    story.told.ends(beside)
+    beside = story.history.write("beside", at=(3.1, 3.15), by="c4")
+    story.history.ends(beside)
     story.read(beside, at=(31.0, 31.1), note=FINAL_READ)
     findings = story.concluded()
     assert rule(findings, NEVER_SHOWN).verdict is Verdict.PASS
     assert rule(findings, SHOWN).verdict is Verdict.PASS
 
 
-def test_a_node_that_shows_less_than_the_homes_hold_is_found_out() -> None:
+def test_final_read_missing_stored_value_fails() -> None:
     story = Story()
-    anew = story.told.write("anew", at=(31.0, 31.1))
-    story.told.ends(anew)
+    anew = story.history.write("anew", at=(31.0, 31.1))
+    story.history.ends(anew)
     look = story.read(at=(31.5, 31.6), note=FINAL_READ)
     outcome = rule(story.concluded(), SHOWN)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (look.index,)
 
 
-def test_deletions_that_nobody_reads_prove_nothing() -> None:
+def test_deletes_without_reads_are_invalid() -> None:
     assert rule(Story().concluded(), NEVER_SHOWN).verdict is Verdict.INVALID
 
 
-def test_a_tombstone_that_goes_while_a_home_is_away_is_found_out() -> None:
+def test_tombstone_reaped_while_primary_is_down_fails() -> None:
     story = Story()
     story.figures = {BURIED: 0.0, MISSING: 1.0}
     assert rule(story.concluded(), WAITS).verdict is Verdict.FAIL
@@ -117,22 +117,22 @@ def test_a_tombstone_that_goes_while_a_home_is_away_is_found_out() -> None:
     assert rule(story.concluded(), WAITS).verdict is Verdict.INVALID
 
 
-def test_tombstones_that_are_never_forgotten_are_found_out() -> None:
+def test_tombstones_never_reaped_fail() -> None:
     story = Story()
     story.marks = marks(warm=0.5, healed=10.0, quiet=32.0)
     assert rule(story.concluded(), FORGETS).verdict is Verdict.FAIL
 
 
-def test_a_tombstone_that_is_left_on_a_node_is_found_out() -> None:
+def test_leftover_tombstone_on_one_node_fails() -> None:
     story = Story()
-    story.told.ends(tombstones=1, on=["n2"])
+    story.history.ends(tombstones=1, on=["n2"])
     outcome = rule(story.concluded(), FORGETS)
     assert outcome.verdict is Verdict.FAIL
     assert [(one.node, one.place) for one in outcome.breaches] == [("n2", ("b", "k"))]
 
 
-def test_a_tombstone_beside_a_value_is_none_to_forget() -> None:
+def test_tombstone_with_live_sibling_need_not_be_reaped() -> None:
     story = Story()
-    beside = story.told.write("beside", at=(3.1, 3.15), by="c4")
-    story.told.ends(beside, tombstones=1)
+    beside = story.history.write("beside", at=(3.1, 3.15), by="c4")
+    story.history.ends(beside, tombstones=1)
     assert rule(story.concluded(), FORGETS).verdict is Verdict.PASS

@@ -1,4 +1,4 @@
-"""The half split's conclusion: what each side should have had answered, and had."""
+"""The half split experiment: predicted and measured availability on each side."""
 
 import pytest
 
@@ -34,26 +34,26 @@ def verdict_on_predictions(made: Cut) -> tuple[Verdict, int, list[tuple]]:
 
 
 @pytest.mark.parametrize(("mode", "b_percent"), [(STRICT, 0), (SLOPPY, 100)])
-def test_what_the_ring_foretells_passes(mode: ConsistencyMode, b_percent: int) -> None:
+def test_availability_matching_prediction_passes(mode: ConsistencyMode, b_percent: int) -> None:
     verdict, compared, missed = verdict_on_predictions(
         cut(mode, a_percent=100, b_percent=b_percent)
     )
     assert (verdict, compared, missed) == (Verdict.PASS, 2, [])
 
 
-def test_a_strict_quorum_that_is_answered_where_it_cannot_be_fails() -> None:
+def test_strict_quorum_success_on_minority_side_fails() -> None:
     verdict, compared, missed = verdict_on_predictions(cut(STRICT, a_percent=100, b_percent=100))
     assert verdict is Verdict.FAIL
     assert (compared, missed) == (2, [("B", 100, 0)])
 
 
-def test_a_sloppy_quorum_that_is_not_answered_fails() -> None:
+def test_sloppy_quorum_below_full_availability_fails() -> None:
     verdict, compared, missed = verdict_on_predictions(cut(SLOPPY, a_percent=100, b_percent=90))
     assert verdict is Verdict.FAIL
     assert (compared, missed) == (2, [("B", 90, 100)])
 
 
-def test_every_way_to_cut_is_a_trial() -> None:
+def test_one_trial_per_cut_kind() -> None:
     trials = HALF_SPLIT.plan_trials(("refuse", "stall"), 1)
     assert (
         [trial.name for trial in trials] == [trial.cut for trial in trials] == ["refuse", "stall"]

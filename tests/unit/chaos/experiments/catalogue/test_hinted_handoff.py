@@ -1,4 +1,4 @@
-"""What is concluded of hints: that they survived, went out, and did it alone."""
+"""The hinted handoff experiment: hints survive and are delivered without anti-entropy."""
 
 from chaos.checkers.findings import Findings, Measurement
 from chaos.checkers.outcomes import Verdict
@@ -10,7 +10,7 @@ from chaos.experiments.catalogue.hinted_handoff import (
     SURVIVE,
     HintedHandoff,
 )
-from tests.unit.chaos.checkers.histories import HINTS, PRIMARIES, Told, fault, marks
+from tests.unit.chaos.checkers.histories import HINTS, PRIMARIES, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -21,11 +21,11 @@ def concluded(
     *, delivered: float = 2.0, left: float | None = 0.0, mended: float = 0.0, kept: float = 2.0
 ) -> Findings:
     """Two keys are written while n1 is dead; n4 keeps a hint of each, dies, and delivers some."""
-    told = Told(mode=SLOPPY)
+    history = HistoryBuilder(mode=SLOPPY)
     for key in ("k1", "k2"):
-        told.write("before", key=key, at=(1.0, 1.1))
-        told.ends(told.write("after", key=key, at=(5.0, 5.1)), key=key)
-    told.head = {
+        history.write("before", key=key, at=(1.0, 1.1))
+        history.ends(history.write("after", key=key, at=(5.0, 5.1)), key=key)
+    history.head = {
         "modes": (SLOPPY,),
         "faults": (
             fault("pause", 1.5, 2.1, PRIMARY),
@@ -38,7 +38,7 @@ def concluded(
     }
     nothing = {"hints_held": 0.0, "hints_delivered_total": 0.0}
     others = dict.fromkeys(("n1", "n2", "n3", "n5"), nothing)
-    told.samples = [
+    history.samples = [
         looked(1.0, **others, n4=nothing),
         looked(9.9, **others, n4={"hints_held": kept, "hints_delivered_total": 0.0}),
         looked(
@@ -51,44 +51,44 @@ def concluded(
             },
         ),
     ]
-    return HintedHandoff().conclude(recording(told.trial()))
+    return HintedHandoff().conclude(recording(history.trial()))
 
 
 def held(findings: Findings) -> Measurement:
     return next(figure for figure in findings.measurements if figure.predicted is not None)
 
 
-def test_a_hint_is_expected_for_each_key_of_the_dead_home_written_meanwhile() -> None:
+def test_predicts_one_hint_per_key_written_during_outage() -> None:
     findings = concluded()
     assert (held(findings).measured, held(findings).predicted) == (2.0, 2)
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
 
 
-def test_fewer_hints_than_keys_are_not_as_predicted() -> None:
+def test_fewer_hints_than_keys_violate_prediction() -> None:
     assert not held(concluded(kept=-1.0)).is_as_predicted
 
 
-def test_hints_that_died_with_their_holder_are_found_out() -> None:
+def test_hints_lost_in_holder_crash_fail() -> None:
     outcome = rule(concluded(delivered=1.0), SURVIVE)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"delivered": 1})
 
 
-def test_a_holder_without_hints_proves_nothing() -> None:
+def test_holder_without_hints_is_invalid() -> None:
     assert rule(concluded(kept=0.0, delivered=0.0), SURVIVE).verdict is Verdict.INVALID
 
 
-def test_hints_that_wait_for_another_dead_node_are_found_out() -> None:
+def test_hints_blocked_by_other_dead_node_fail() -> None:
     outcome = rule(concluded(left=3.0), AT_ONCE)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers == {"undelivered": 3}
 
 
-def test_hints_that_nobody_counted_prove_nothing() -> None:
+def test_missing_hint_count_is_invalid() -> None:
     assert rule(concluded(left=None), AT_ONCE).verdict is Verdict.INVALID
 
 
-def test_help_by_anti_entropy_makes_it_worthless() -> None:
+def test_repair_by_anti_entropy_is_invalid() -> None:
     outcome = rule(concluded(mended=1.0), ALONE)
     assert outcome.verdict is Verdict.INVALID
     assert outcome.numbers["by_anti_entropy"] == 1

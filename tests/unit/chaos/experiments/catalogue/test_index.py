@@ -1,4 +1,4 @@
-"""All experiments: each can be named, says what it is, and asks for nothing that there is not."""
+"""Every experiment in the catalogue has a valid name, description and plan."""
 
 import re
 from collections.abc import Iterator
@@ -27,45 +27,45 @@ def plans(experiment: Experiment) -> Iterator[TrialPlan]:
         yield from together
 
 
-def test_no_two_have_a_name_or_a_number_in_common() -> None:
+def test_names_and_ids_are_unique() -> None:
     called = [word for one in EXPERIMENTS for word in (one.name, one.id.lower())] + [*SETS]
     assert sorted(called) == sorted(set(called))
 
 
-def test_they_stand_in_the_order_of_their_numbers() -> None:
+def test_experiments_are_sorted_by_number() -> None:
     numbers = [int(one.id[1:]) for one in EXPERIMENTS if re.fullmatch(r"E\d+", one.id)]
     assert numbers == sorted(numbers)
 
 
 @each
-def test_takes_that_are_to_be_calm_are_takes(experiment: Experiment) -> None:
+def test_calm_trials_name_planned_trials(experiment: Experiment) -> None:
     assert experiment.calm_trials <= {plan.name for plan in plans(experiment)}
 
 
 @each
-def test_a_name_can_be_typed(experiment: Experiment) -> None:
+def test_name_and_id_format(experiment: Experiment) -> None:
     assert re.fullmatch(r"[a-z]+(-[a-z]+)*", experiment.name)
     assert re.fullmatch(r"[A-Z]\d*", experiment.id)
 
 
 @each
-def test_it_says_what_it_is_in_whole_sentences(experiment: Experiment) -> None:
+def test_descriptions_are_complete_sentences(experiment: Experiment) -> None:
     for word in ("hypothesis", "faults", "must_hold", "predicted"):
-        said = getattr(experiment, word)
-        assert re.fullmatch(r"(n\d|[A-Z0-9/]).*[.]", said), f"{word}: {said!r}"
-        assert "  " not in said, f"{word}: {said!r}"
+        text = getattr(experiment, word)
+        assert re.fullmatch(r"(n\d|[A-Z0-9/]).*[.]", text), f"{word}: {text!r}"
+        assert "  " not in text, f"{word}: {text!r}"
     assert experiment.title
     assert not experiment.title.endswith(".")
 
 
 @each
-def test_it_is_found_by_name_and_number(experiment: Experiment) -> None:
+def test_find_experiment_by_name_or_id(experiment: Experiment) -> None:
     for name in (experiment.name, experiment.id, experiment.id.lower()):
         assert list(find_experiments(name)) == [experiment]
 
 
 @each
-def test_its_trials_have_directories_of_their_own(experiment: Experiment) -> None:
+def test_trial_names_are_unique_directory_names(experiment: Experiment) -> None:
     for together in trials(experiment):
         names = [plan.name for plan in together]
         assert names
@@ -76,7 +76,7 @@ def test_its_trials_have_directories_of_their_own(experiment: Experiment) -> Non
 
 
 @each
-def test_its_clients_have_names_and_ask_nodes_that_there_are(experiment: Experiment) -> None:
+def test_clients_have_valid_names_nodes_and_sides(experiment: Experiment) -> None:
     for plan in plans(experiment):
         clients = [client.name for client in plan.clients]
         assert clients
@@ -89,7 +89,7 @@ def test_its_clients_have_names_and_ask_nodes_that_there_are(experiment: Experim
 
 
 @each
-def test_its_sides_are_made_of_nodes_that_there_are(experiment: Experiment) -> None:
+def test_sides_are_disjoint_sets_of_planned_nodes(experiment: Experiment) -> None:
     for plan in plans(experiment):
         standing = [node for nodes in plan.sides.values() for node in nodes]
         assert len(standing) == len(set(standing))
@@ -98,7 +98,7 @@ def test_its_sides_are_made_of_nodes_that_there_are(experiment: Experiment) -> N
 
 
 @each
-def test_its_modes_are_told_apart_by_name(experiment: Experiment) -> None:
+def test_mode_names_are_unique(experiment: Experiment) -> None:
     for plan in plans(experiment):
         names = [mode.name for mode in plan.modes]
         assert names
@@ -106,7 +106,7 @@ def test_its_modes_are_told_apart_by_name(experiment: Experiment) -> None:
 
 
 @each
-def test_how_long_it_takes_is_known(experiment: Experiment) -> None:
+def test_plans_have_positive_durations_and_valid_cut(experiment: Experiment) -> None:
     for plan in plans(experiment):
         assert plan.expected_s > 0
         assert plan.convergence_s_max > 0
@@ -114,20 +114,20 @@ def test_how_long_it_takes_is_known(experiment: Experiment) -> None:
 
 
 @each
-def test_the_same_seed_plans_the_same_takes(experiment: Experiment) -> None:
+def test_plans_are_deterministic_for_seed(experiment: Experiment) -> None:
     assert experiment.plan_trials(ALL_CUTS, 5) == experiment.plan_trials(ALL_CUTS, 5)
 
 
 @pytest.mark.parametrize("name", ["", "E", "E00", "half split", "quick-set", "refuse"])
-def test_what_is_not_there_is_refused_with_what_is(name: str) -> None:
+def test_unknown_experiment_error_lists_choices(name: str) -> None:
     with pytest.raises(SettingError) as refusal:
         find_experiments(name)
-    said = str(refusal.value)
-    assert said.startswith(f"there is no experiment {name!r}; there are: quick ")
-    assert all(one.name in said.split() for one in EXPERIMENTS)
+    text = str(refusal.value)
+    assert text.startswith(f"there is no experiment {name!r}; there are: quick ")
+    assert all(one.name in text.split() for one in EXPERIMENTS)
 
 
 @pytest.mark.parametrize("name", SETS)
-def test_a_set_is_made_of_experiments_that_there_are(name: str) -> None:
+def test_sets_reference_existing_experiments(name: str) -> None:
     assert [one.id for one in find_experiments(name)] == list(SETS[name].ids)
     assert set(SETS[name].cuts) <= set(ALL_CUTS)

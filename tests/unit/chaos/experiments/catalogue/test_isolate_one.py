@@ -1,4 +1,4 @@
-"""What is concluded where one node is alone: what it can answer, and that the others go on."""
+"""The isolated node experiment: availability of that node and of the majority."""
 
 from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import Rule, Verdict
@@ -28,19 +28,19 @@ def outcome(judgement: RunJudgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
     return found.verdict, [(row.side, row.measured, row.predicted) for row in missed]
 
 
-def test_who_is_alone_has_no_quorum_and_the_others_have_theirs() -> None:
+def test_only_isolated_node_loses_quorum() -> None:
     judgement = judged()
     assert outcome(judgement, AS_PREDICTED)[0] is Verdict.PASS
     assert outcome(judgement, quorum_intersection.RULE)[0] is Verdict.PASS
 
 
-def test_a_quorum_of_one_that_is_called_two_fails() -> None:
+def test_quorum_success_on_isolated_node_fails() -> None:
     verdict, missed = outcome(judged(alone=True), AS_PREDICTED)
     assert verdict is Verdict.FAIL
     assert missed == [("alone", 100, 0)]
 
 
-def test_a_majority_that_suffers_with_who_is_alone_fails() -> None:
+def test_unavailable_majority_fails() -> None:
     verdict, missed = outcome(judged(others=False), AS_PREDICTED)
     assert verdict is Verdict.FAIL
     assert missed == [("others", 0, 100)]

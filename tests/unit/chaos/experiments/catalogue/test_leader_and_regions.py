@@ -1,4 +1,4 @@
-"""What the comparison with Redis and the experiment on regions conclude from a recording."""
+"""Findings of the Redis comparison and of the regions experiment."""
 
 import pytest
 from click.testing import CliRunner
@@ -77,7 +77,7 @@ def split_brain(name, **head):
     )
 
 
-def test_each_cost_is_counted_from_what_clients_were_told():
+def test_fault_cost_is_measured_from_client_history():
     cost = measure_fault_cost(split_brain("cut-redis"))
     assert (cost.lost, cost.writes, cost.stale, cost.reads) == (1, 2, 1, 2)
     assert (cost.locks_shared, cost.locks) == (1, 1)
@@ -87,7 +87,7 @@ def test_each_cost_is_counted_from_what_clients_were_told():
     assert draw_costs([cost]).data.rows[0][2:] == shown
 
 
-def test_the_timeline_marks_the_stale_reads_and_lost_writes_of_redis_clients():
+def test_anomalies_include_redis_stale_reads_and_lost_writes():
     noted = find_anomalies(recording(split_brain("cut-redis")))["cut-redis"]
     assert (noted.stale, noted.lost) == ({6}, {2})
 
@@ -104,12 +104,12 @@ def test_an_unconfirmed_write_is_stale_only_if_it_was_seen_before_the_newer_one(
     ("name", "store", "verdict"),
     [("cut-redis", StoreKind.REDIS, Verdict.PASS), ("cut-loose", StoreKind.CLUSTER, Verdict.FAIL)],
 )
-def test_redis_is_measured_and_this_store_is_judged(name, store, verdict):
+def test_anomalies_fail_dynamo_but_not_redis(name, store, verdict):
     assert LeaderComparison().rules(split_brain(name, store=store))[-1].verdict is verdict
 
 
 @pytest.mark.parametrize("lacking", ["logins", "sessions", "locks"])
-def test_a_store_that_refuses_a_workload_has_kept_no_promise(lacking):
+def test_fully_rejected_workload_is_invalid(lacking):
     done = [asked(SET, "a", 1), asked(GET, "k", 2, of="sessions"), asked(SET, "l", 2, of="locks")]
     assert (
         LeaderComparison().rules(trial("cut-strict", *done, there="a"))[-1].verdict is Verdict.PASS
@@ -121,11 +121,11 @@ def test_a_store_that_refuses_a_workload_has_kept_no_promise(lacking):
     )
 
 
-def test_a_trial_that_ended_before_its_first_request_is_invalid():
+def test_trial_without_requests_is_invalid():
     assert LeaderComparison().rules(trial("cut-strict"))[-1].verdict is Verdict.INVALID
 
 
-def test_without_a_server_the_comparison_says_how_to_get_one(monkeypatch, tmp_path):
+def test_missing_redis_server_error_suggests_install(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     result = CliRunner().invoke(main, ["run", "leader", "--out", str(tmp_path / "runs")])
     assert result.exit_code == 2
@@ -142,7 +142,7 @@ def test_without_a_server_the_comparison_says_how_to_get_one(monkeypatch, tmp_pa
         ("a", "", Verdict.INVALID),
     ],
 )
-def test_a_session_stays_until_its_logout_and_no_longer(there, gone, verdict):
+def test_session_must_exist_exactly_until_logout(there, gone, verdict):
     done = asked(SET, "a", 1), asked(SET, "b", 2), asked(DEL, "b", 3)
     assert web_sessions.check(trial("cut", *done, there=there, gone=gone)).verdict is verdict
 
@@ -150,7 +150,7 @@ def test_a_session_stays_until_its_logout_and_no_longer(there, gone, verdict):
 @pytest.mark.parametrize(
     ("logout", "verdict"), [(Outcome.FAIL, Verdict.FAIL), (Outcome.INFO, Verdict.PASS)]
 )
-def test_a_logout_without_effect_excuses_no_lost_session(logout, verdict):
+def test_failed_logout_does_not_explain_lost_session(logout, verdict):
     done = asked(SET, "a", 1), asked(DEL, "a", 2, outcome=logout)
     assert web_sessions.check(trial("cut", *done, gone="a")).verdict is verdict
 
@@ -166,7 +166,7 @@ def test_a_logout_without_effect_excuses_no_lost_session(logout, verdict):
         ("", 2.1, Verdict.INVALID),
     ],
 )
-def test_a_lost_region_takes_only_its_own_writes_within_its_lag(gone, lag_s, verdict):
+def test_lost_region_may_lose_only_own_writes_within_lag(gone, lag_s, verdict):
     done = [
         asked(SET, *one, side=side)
         for *one, side in [("a", 4, "eu"), ("b", 2, "us"), ("c", 4, "us")]

@@ -1,4 +1,4 @@
-"""What is concluded of anti-entropy: what moved, what was sent, and against what."""
+"""The lost disk experiment: keys and bytes that anti-entropy transfers."""
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
@@ -10,7 +10,7 @@ from chaos.experiments.catalogue.lost_disk import (
     VALUE_BYTES,
     LostDisk,
 )
-from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks
+from tests.unit.chaos.checkers.histories import PRIMARIES, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -31,16 +31,16 @@ def concluded(
 
     Every node sends 100 bytes a second when there is nothing to mend.
     """
-    told = Told(mode=STRICT)
+    history = HistoryBuilder(mode=STRICT)
     for number in range(KEYS):
         key = f"k{number}"
-        told.ends(told.write("before", key=key, at=(1.0, 1.1)), key=key)
+        history.ends(history.write("before", key=key, at=(1.0, 1.1)), key=key)
     if not equal:
-        told.ends(key="k0", on=[NODE])
+        history.ends(key="k0", on=[NODE])
     for number in range(missed):
-        told.write("after", key=f"k{number}", at=(4.2, 4.3))
+        history.write("after", key=f"k{number}", at=(4.2, 4.3))
     kill = fault("kill", 4.0, 5.0, NODE)
-    told.head = {
+    history.head = {
         "modes": (STRICT,),
         "faults": (kill, fault("wipe", 4.1, 4.1, NODE)) if wiped else (kill,),
         "marks": marks(warm=2.0, healed=5.0, quiet=5.0, converged=8.0),
@@ -58,13 +58,13 @@ def concluded(
         "hints_delivered_total": delivered,
     }
     end["n2"]["peer_bytes_out_total"] += sent_bytes
-    told.samples = [looked(at_s, **idle(at_s)) for at_s in (2.0, 3.0, 4.0, 5.0)]
-    told.samples[-1] = looked(5.0, **{n: f for n, f in idle(5.0).items() if n != NODE})
-    told.samples.append(looked(8.0, **end))
-    return LostDisk().conclude(recording(told.trial()))
+    history.samples = [looked(at_s, **idle(at_s)) for at_s in (2.0, 3.0, 4.0, 5.0)]
+    history.samples[-1] = looked(5.0, **{n: f for n, f in idle(5.0).items() if n != NODE})
+    history.samples.append(looked(8.0, **end))
+    return LostDisk().conclude(recording(history.trial()))
 
 
-def test_a_wiped_disk_differs_in_all_that_it_held() -> None:
+def test_wiped_disk_needs_all_keys_copied() -> None:
     findings = concluded()
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
     moved, sent, _ = findings.measurements
@@ -72,37 +72,37 @@ def test_a_wiped_disk_differs_in_all_that_it_held() -> None:
     assert sent.measured == 10.0
 
 
-def test_a_node_that_was_away_differs_in_what_was_written_meanwhile() -> None:
+def test_returning_node_needs_only_missed_keys_copied() -> None:
     findings = concluded(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
     assert rule(findings, PROPORTIONAL).verdict is Verdict.PASS
     assert (rule(findings, PROPORTIONAL).checked, measured(findings)["keys_copied"]) == (2, 2)
 
 
-def test_moving_everything_for_few_differences_is_found_out() -> None:
+def test_copying_too_many_keys_fails() -> None:
     outcome = rule(concluded(wiped=False, pulled=10.0, missed=2), PROPORTIONAL)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"copies": 10})
 
 
-def test_sending_everything_for_few_differences_is_found_out() -> None:
+def test_sending_too_many_bytes_fails() -> None:
     findings = concluded(wiped=False, pulled=1.0, sent_bytes=10.0 * VALUE_BYTES, missed=1)
     assert rule(findings, PROPORTIONAL).verdict is Verdict.PASS
     assert rule(findings, LITTLE).verdict is Verdict.FAIL
 
 
-def test_what_differs_in_nothing_proves_nothing() -> None:
+def test_trial_without_divergence_is_invalid() -> None:
     assert rule(concluded(wiped=False, missed=0), PROPORTIONAL).verdict is Verdict.INVALID
 
 
-def test_keys_that_came_another_way_prove_nothing() -> None:
+def test_keys_repaired_by_other_means_are_invalid() -> None:
     outcome = rule(concluded(pulled=3.0), PROPORTIONAL)
     assert outcome.verdict is Verdict.INVALID
     assert (outcome.checked, outcome.numbers) == (10, {"copies": 3})
 
 
-def test_that_nothing_moves_is_for_the_rule_of_convergence_to_say() -> None:
+def test_missing_repair_is_left_to_convergence_rule() -> None:
     assert rule(concluded(pulled=0.0, equal=False), PROPORTIONAL).verdict is Verdict.PASS
 
 
-def test_help_by_hints_makes_it_worthless() -> None:
+def test_repair_by_hints_is_invalid() -> None:
     assert rule(concluded(delivered=3.0), ALONE).verdict is Verdict.INVALID

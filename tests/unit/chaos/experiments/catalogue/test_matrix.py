@@ -1,4 +1,4 @@
-"""What the matrix counts: requests unanswered, stale reads, lost additions; and what may not be."""
+"""The matrix experiment: failed requests, stale reads and lost additions per mode."""
 
 import msgspec
 import pytest
@@ -18,7 +18,7 @@ from chaos.experiments.catalogue.matrix import (
     measure_cap_map_points,
 )
 from chaos.report.sentences import describe_findings
-from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
+from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 SLOPPY = ConsistencyMode(r=1, w=1, sloppy=True)
@@ -30,20 +30,20 @@ def element(number: int, *elements: str) -> str:
 
 def sets(*left: str, mode: ConsistencyMode = SIBLINGS) -> Trial:
     """Two additions to a set that did not know of each other; what is left in the end."""
-    told = Told(mode=mode)
+    history = HistoryBuilder(mode=mode)
     for number, name in ((1, "x"), (2, "y")):
-        seen = told.read(by=f"c{number}", at=(1.0, 1.1))
-        told.add(
+        seen = history.read(by=f"c{number}", at=(1.0, 1.1))
+        history.add(
             Action.PUT,
             written=element(number, name),
             by=f"c{number}",
             after=seen,
             at=(2.0 + number / 10, 2.05 + number / 10),
         )
-    told.ends(
+    history.ends(
         *(StoredSibling(text=text, modified_at_ms=number) for number, text in enumerate(left))
     )
-    made = told.trial()
+    made = history.trial()
     return of_workload(made, SETS)
 
 
@@ -52,21 +52,23 @@ def of_workload(trial: Trial, workload: str) -> Trial:
     return msgspec.structs.replace(trial, operations=own)
 
 
-def test_additions_that_are_all_there_are_no_loss() -> None:
+def test_set_with_all_additions_passes() -> None:
     trial = sets(element(1, "x"), element(2, "y"))
     outcome = check_set_additions(trial)
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 2
 
 
-def test_a_set_with_siblings_that_lost_an_addition_fails() -> None:
+def test_sibling_set_with_lost_addition_fails() -> None:
     outcome = check_set_additions(sets(element(2, "y")))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (1,)
 
 
-def test_where_nothing_was_added_nothing_is_proved() -> None:
-    assert check_set_additions(of_workload(Told().trial(), SETS)).verdict is Verdict.INVALID
+def test_trial_without_additions_is_invalid() -> None:
+    assert (
+        check_set_additions(of_workload(HistoryBuilder().trial(), SETS)).verdict is Verdict.INVALID
+    )
 
 
 @pytest.mark.parametrize(
@@ -93,7 +95,7 @@ def renumbered(operation: Operation, index: int) -> Operation:
 
 def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
     """Reads and writes while a cut is known, half of them unanswered."""
-    told = Told(
+    history = HistoryBuilder(
         mode=mode,
         head={
             "modes": (SIBLINGS, LWW, SLOPPY),
@@ -101,22 +103,22 @@ def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
             "marks": marks(broken=10.0, settled=12.0, healed=20.0),
         },
     )
-    first = told.write("x", at=(1.0, 1.1))
-    seen = told.read(first, at=(2.0, 2.1))
-    second = told.write("y", after=seen, at=(12.0, 12.1))
-    told.read(first if stale else second, at=(13.0, 13.1))
-    told.write("z", at=(14.0, 14.1), outcome=Outcome.INFO)
-    told.read(at=(15.0, 15.1), outcome=Outcome.INFO)
-    return of_workload(told.trial(), REGISTERS)
+    first = history.write("x", at=(1.0, 1.1))
+    seen = history.read(first, at=(2.0, 2.1))
+    second = history.write("y", after=seen, at=(12.0, 12.1))
+    history.read(first if stale else second, at=(13.0, 13.1))
+    history.write("z", at=(14.0, 14.1), outcome=Outcome.INFO)
+    history.read(at=(15.0, 15.1), outcome=Outcome.INFO)
+    return of_workload(history.trial(), REGISTERS)
 
 
-def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> None:
+def test_cap_point_counts_stale_and_failed_requests_after_detection() -> None:
     [cost] = measure_cap_map_points([registers(SLOPPY, stale=True)], "split")
     assert (cost.requests, cost.unavailable) == (4, 50.0)
     assert (cost.mode, cost.fault, cost.stale) == ("sloppy 1/1", "split", 100.0)
 
 
-def test_the_matrix_is_every_mode_under_every_fault() -> None:
+def test_matrix_runs_every_mode_under_every_fault() -> None:
     trials = Matrix().plan_trials(("refuse", "drop", "stall"), 1)
     assert [trial.name for trial in trials] == list(SCENARIOS)
     assert all(set(trial.modes) == {*MODES, CONSISTENT} for trial in trials)
@@ -124,7 +126,7 @@ def test_the_matrix_is_every_mode_under_every_fault() -> None:
     assert len({mode.name for mode in MODES if mode.conflicts is Conflicts.LWW}) == len(MODES) / 2
 
 
-def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() -> None:
+def test_all_modes_use_same_seeded_partitions() -> None:
     def partitions(seed):
         [plan] = Matrix(["split"], calm=False).plan_trials(("drop",), seed)
         made = [flow.make_workload() for flow in plan.load]
@@ -134,7 +136,7 @@ def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() 
     assert partitions(1).isdisjoint(partitions(2))
 
 
-def test_only_a_promised_zero_has_no_interval() -> None:
+def test_interval_is_omitted_only_for_guaranteed_zero() -> None:
     [loose] = measure_cap_map_points([registers(SLOPPY, stale=False)], "split")
     [strict] = measure_cap_map_points([registers(SIBLINGS, stale=False)], "split")
     [broken] = measure_cap_map_points([registers(SIBLINGS, stale=True)], "split")
@@ -142,18 +144,18 @@ def test_only_a_promised_zero_has_no_interval() -> None:
     assert [bool(dot.stale_interval) for dot in (loose, strict, broken)] == [True, False, True]
 
 
-def test_the_kind_of_cut_is_the_one_that_is_asked_for() -> None:
+def test_matrix_uses_requested_cut_kind() -> None:
     assert {trial.cut for trial in Matrix().plan_trials(("stall",), 1)} == {"", "stall"}
 
 
-def test_the_matrix_may_be_of_some_faults_beside_none() -> None:
+def test_fault_subset_includes_calm_trial() -> None:
     matrix = Matrix(("kill", "split"))
     assert [trial.name for trial in matrix.plan_trials(("drop",), 1)] == ["calm", "split", "kill"]
     assert matrix.command == "dynamo chaos matrix --fault split --fault kill"
     assert Matrix(tuple(SCENARIOS)).command == Matrix().command == "dynamo chaos matrix"
 
 
-def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
+def test_matrix_concludes_from_partial_recording() -> None:
     split = registers(SLOPPY, stale=True)
     named = msgspec.structs.replace(split, head=msgspec.structs.replace(split.head, name="split"))
     findings = Matrix().conclude(recording(named))
@@ -172,7 +174,7 @@ def test_cap_map_includes_failures_before_detection():
     assert "25 %" in describe_findings(findings)
 
 
-def test_rounds_have_other_keys_and_narrow_the_intervals():
+def test_extra_rounds_use_new_keys_and_narrow_intervals():
     first, second = Matrix(["split"], calm=False, rounds=2).plan_trials(["drop"], 1)
     assert first.load[0].make_workload().keys != second.load[0].make_workload().keys
     [one], [four] = (

@@ -1,4 +1,4 @@
-"""What is concluded where every node sees another part of the cluster."""
+"""The experiment in which each node reaches a different part of the cluster."""
 
 import pytest
 
@@ -11,20 +11,20 @@ from chaos.experiments.catalogue.no_global_majority import (
     STEADY,
     NoGlobalMajority,
 )
-from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
+from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rows, rule
 from tests.unit.chaos.experiments.recordings import named, recording
 
 
 def concluded(*, changes: float = 0.0, known: bool = True) -> Findings:
     """Two cuts from 10 to 42 s; n1 changes its mind so often once all know of them."""
-    told = Told()
-    told.write("w", at=(15.0, 15.1))
-    told.head = {
+    history = HistoryBuilder()
+    history.write("w", at=(15.0, 15.1))
+    history.head = {
         "cut": "drop",
         "marks": marks(broken=10.0, healed=42.0, **({"settled": 12.0} if known else {})),
     }
-    told.samples = [
+    history.samples = [
         looked(at_s, **{node: {"opinions_changed_total": 4.0} for node in NODES[1:]}, n1=one)
         for at_s, one in (
             (12.1, {"opinions_changed_total": 0.0}),
@@ -34,27 +34,27 @@ def concluded(*, changes: float = 0.0, known: bool = True) -> Findings:
     ]
     trials = []
     for name, (cut, _) in SHAPES.items():
-        told.head["faults"] = (fault("cut", 10.0, 42.0, *map(str, cut.directions(NODES))),)
-        trials.append(named(told.trial(), name))
+        history.head["faults"] = (fault("cut", 10.0, 42.0, *map(str, cut.directions(NODES))),)
+        trials.append(named(history.trial(), name))
     return NoGlobalMajority().conclude(recording(*trials))
 
 
 @pytest.mark.parametrize("shape", [RING, BRIDGE])
-def test_opinions_that_stay_are_well(shape: str) -> None:
+def test_stable_peer_status_passes(shape: str) -> None:
     assert rule(concluded(changes=2.0), STEADY, shape).verdict is Verdict.PASS
 
 
-def test_opinions_that_flap_fail() -> None:
+def test_flapping_peer_status_fails() -> None:
     outcome = rule(concluded(changes=60.0), STEADY, RING)
     assert outcome.verdict is Verdict.FAIL
     assert round(outcome.numbers["changes_per_node_and_minute"], 1) == 24.2
 
 
-def test_of_a_cut_that_nobody_knew_of_nothing_is_concluded() -> None:
+def test_undetected_cut_is_invalid() -> None:
     assert rule(concluded(known=False), STEADY, RING).verdict is Verdict.INVALID
 
 
-def test_who_is_asked_decides_what_can_be_answered() -> None:
+def test_tables_list_reachable_nodes_per_coordinator() -> None:
     ring, bridge = concluded().tables
     assert [row[:2] for row in rows(ring)[:2]] == [("n1", "n1 n2 n5"), ("n2", "n1 n2 n3")]
     assert [row[1] for row in rows(bridge)] == [

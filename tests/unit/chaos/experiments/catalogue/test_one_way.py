@@ -1,11 +1,11 @@
-"""What is concluded where one node is not heard: what became of writes nobody heard of again."""
+"""The one-way cut experiment: the effect of unacknowledged writes."""
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, StoredSibling, Trial
 from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, check_applied_once
 from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
-from tests.unit.chaos.checkers.histories import INFO, Told, fault, marks
+from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import rows
 from tests.unit.chaos.experiments.recordings import named, recording
 
@@ -14,21 +14,21 @@ DONE = "unknown_writes_stored_anyway_percent"
 
 def trial(name: str, *, kept: bool = True, twice: bool = False, shown: bool = False) -> Trial:
     """One write to another node is acknowledged, and of one it is not known what became."""
-    told = Told()
-    told.write("before", at=(1.0, 1.1), key="a")
-    told.write("acked", at=(11.0, 11.1), node="n2")
-    lost = told.write("unheard of", at=(11.2, 12.1), node="n2", outcome=INFO)
-    told.write("refused", at=(11.3, 11.4), node="n1", outcome=Outcome.FAIL)
+    history = HistoryBuilder()
+    history.write("before", at=(1.0, 1.1), key="a")
+    history.write("acked", at=(11.0, 11.1), node="n2")
+    lost = history.write("unheard of", at=(11.2, 12.1), node="n2", outcome=INFO)
+    history.write("refused", at=(11.3, 11.4), node="n1", outcome=Outcome.FAIL)
     if shown:
-        told.read(lost, at=(13.0, 13.1))
+        history.read(lost, at=(13.0, 13.1))
     again = StoredSibling(text=lost.written or "")
-    told.ends(*[again] * (kept + twice))
-    told.head = {
+    history.ends(*[again] * (kept + twice))
+    history.head = {
         "cut": "drop",
         "faults": (fault("cut", 10.0, 20.0, "n1->n2"),),
         "marks": marks(broken=10.0, settled=12.5, healed=20.0),
     }
-    return named(told.trial(), name)
+    return named(history.trial(), name)
 
 
 def concluded(replies: Trial) -> Findings:
@@ -40,29 +40,29 @@ def done_percent(findings: Findings) -> float | None:
     return found
 
 
-def test_a_write_that_is_there_was_done_though_nobody_was_told() -> None:
+def test_stored_unacknowledged_write_counts_as_applied() -> None:
     findings = concluded(trial(REPLIES))
     assert done_percent(findings) == 100
 
 
-def test_a_write_that_was_shown_was_done_though_it_is_replaced_in_the_end() -> None:
+def test_read_then_overwritten_write_counts_as_applied() -> None:
     assert done_percent(concluded(trial(REPLIES, kept=False, shown=True))) == 100
 
 
-def test_a_write_that_arrived_and_is_nowhere_is_not_as_predicted() -> None:
+def test_delivered_but_missing_write_violates_prediction() -> None:
     run = recording(trial(ALL), trial(REPLIES, kept=False), trial(REQUESTS), experiment="one-way")
     [outcome] = [r for r in judge_run(OneWay(), run).findings.rules if r.rule == AS_PREDICTED.name]
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), done_percent(OneWay().conclude(run))) == (1, 0)
 
 
-def test_a_write_that_stands_beside_itself_fails() -> None:
+def test_write_applied_twice_fails() -> None:
     outcome = check_applied_once(trial(REPLIES, twice=True))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (2,)
     assert check_applied_once(trial(ALL)).verdict is Verdict.PASS
 
 
-def test_what_became_of_writes_is_told_by_who_was_asked() -> None:
+def test_write_outcomes_are_tabulated_by_coordinator() -> None:
     [table] = concluded(trial(REPLIES)).tables
     assert rows(table)[2:4] == [(REPLIES, "mute", 1, 1, 0, 0), (REPLIES, "others", 2, 0, 1, 1)]

@@ -1,4 +1,4 @@
-"""What E18 concludes, from a made-up network in which every delay is known."""
+"""The staleness experiment (E18), on a synthetic network with known delays."""
 
 from dataclasses import dataclass, field
 from itertools import permutations
@@ -60,8 +60,8 @@ class Network:
     operations: list[Operation] = field(default_factory=list)
 
     def traced(self, action: Action, node: str, at_s: float, took_s: dict[str, float]) -> None:
-        told = " ".join(f"{other}={1000 * t:g}" for other, t in took_s.items())
-        self._add(action, TRACED, node, "t", at_s, max(took_s.values()), note=f"took_ms {told}")
+        history = " ".join(f"{other}={1000 * t:g}" for other, t in took_s.items())
+        self._add(action, TRACED, node, "t", at_s, max(took_s.values()), note=f"took_ms {history}")
 
     def trace(self) -> None:
         """Requests over every link, first without and then with its delay."""
@@ -163,7 +163,7 @@ def conclude(network: Network) -> Findings:
     return StalenessPrediction().conclude(network.recording())
 
 
-def test_reads_that_the_delays_explain_are_as_predicted(network: Network) -> None:
+def test_staleness_matching_prediction_passes(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number)
     found = conclude(network)
@@ -175,7 +175,7 @@ def test_reads_that_the_delays_explain_are_as_predicted(network: Network) -> Non
     assert one.points[0].measured < one.points[-1].measured
 
 
-def test_reads_that_are_staler_than_the_delays_explain_are_a_failure(network: Network) -> None:
+def test_reads_staler_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=False)
     outcome = rule(conclude(network), PREDICTED, "delayed")
@@ -186,13 +186,13 @@ def test_reads_that_are_staler_than_the_delays_explain_are_a_failure(network: Ne
     }
 
 
-def test_reads_that_are_fresher_than_can_be_are_a_failure(network: Network) -> None:
+def test_reads_fresher_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=True)
     assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.FAIL
 
 
-def test_few_reads_of_delays_that_vary_prove_nothing() -> None:
+def test_too_few_reads_with_jitter_are_invalid() -> None:
     network = Network(jitter_s=0.009)
     network.trace()
     for number in range(5, 10):
@@ -200,7 +200,7 @@ def test_few_reads_of_delays_that_vary_prove_nothing() -> None:
     assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.INVALID
 
 
-def test_links_that_were_not_measured_predict_nothing() -> None:
+def test_unmeasured_links_are_invalid() -> None:
     network = Network()
     for number in range(5, 55):
         network.look(ONE, number)
@@ -209,7 +209,7 @@ def test_links_that_were_not_measured_predict_nothing() -> None:
     assert any("n1>n2" in reason for reason in outcome.unknown)
 
 
-def test_ways_there_are_what_a_round_takes_less_the_way_back(network: Network) -> None:
+def test_outbound_delay_is_round_trip_minus_return_delay(network: Network) -> None:
     calm = [op for op in network.operations if op.invoked_s < DELAYED_S]
     delays = MeasuredDelays.from_requests(calm, network.operations[len(calm) :])
     assert delays.return_s == pytest.approx(BACK_S)

@@ -1,4 +1,4 @@
-"""What E19 concludes: which histories it takes for proofs, and when it says nothing."""
+"""The experiment (E19) that looks for non-linearizable histories with strict quorums."""
 
 from collections.abc import Iterable
 
@@ -17,44 +17,44 @@ from chaos.experiments.catalogue.quorum_is_not_atomic import (
     QUORUM,
     QuorumIsNotAtomic,
 )
-from tests.unit.chaos.checkers.histories import Told, fault
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault
 from tests.unit.chaos.experiments.findings import observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
-def told() -> Told:
+def make_history() -> HistoryBuilder:
     """Requests are delayed from 1 s on."""
     delayed = fault("latency", 1.0, 9.0, "n1>n2")
-    return Told(mode=QUORUM, head={"modes": (QUORUM, ONE, ALL), "faults": (delayed,)})
+    return HistoryBuilder(mode=QUORUM, head={"modes": (QUORUM, ONE, ALL), "faults": (delayed,)})
 
 
-def conclude(made_up: Told) -> Findings:
-    return QuorumIsNotAtomic().conclude(recording(made_up.trial()))
+def conclude(history: HistoryBuilder) -> Findings:
+    return QuorumIsNotAtomic().conclude(recording(history.trial()))
 
 
-def explained(made_up: Told, key: str) -> None:
+def explained(history: HistoryBuilder, key: str) -> None:
     """A race in which the new value came and stayed."""
-    old = made_up.write("old", key=key, by="w", at=(0.1, 0.2))
-    new = made_up.write("new", key=key, by="w", at=(2.0, 2.1), after=old)
-    made_up.read(old, key=key, by="r1", at=(2.01, 2.02))
-    made_up.read(new, key=key, by="r2", at=(2.03, 2.04))
-    made_up.read(new, key=key, by="r1", at=(2.05, 2.06))
+    old = history.write("old", key=key, by="w", at=(0.1, 0.2))
+    new = history.write("new", key=key, by="w", at=(2.0, 2.1), after=old)
+    history.read(old, key=key, by="r1", at=(2.01, 2.02))
+    history.read(new, key=key, by="r2", at=(2.03, 2.04))
+    history.read(new, key=key, by="r1", at=(2.05, 2.06))
 
 
-def went_back(made_up: Told, key: str, *, begun_s: float = 3.0) -> None:
+def went_back(history: HistoryBuilder, key: str, *, begun_s: float = 3.0) -> None:
     """A race in which one saw the new value, and then another the old one."""
-    old = made_up.write("old", key=key, by="w", at=(0.3, 0.4))
+    old = history.write("old", key=key, by="w", at=(0.3, 0.4))
     at_s = begun_s
-    new = made_up.write("new", key=key, by="w", at=(at_s, at_s + 0.1), after=old)
-    made_up.read(new, key=key, by="r1", node="n2", at=(at_s + 0.01, at_s + 0.02))
-    made_up.read(old, key=key, by="r2", node="n3", at=(at_s + 0.03, at_s + 0.04))
+    new = history.write("new", key=key, by="w", at=(at_s, at_s + 0.1), after=old)
+    history.read(new, key=key, by="r1", node="n2", at=(at_s + 0.01, at_s + 0.02))
+    history.read(old, key=key, by="r2", node="n3", at=(at_s + 0.03, at_s + 0.04))
 
 
-def test_a_read_that_goes_back_in_time_is_found_and_drawn() -> None:
-    made_up = told()
-    explained(made_up, "k1")
-    went_back(made_up, "k2")
-    found = conclude(made_up)
+def test_read_inversion_is_detected_and_drawn() -> None:
+    history = make_history()
+    explained(history, "k1")
+    went_back(history, "k2")
+    found = conclude(history)
     assert rule(found, FOUND).verdict is Verdict.PASS
     assert (rule(found, FOUND).checked, rule(found, FOUND).numbers) == (2, {"not_linearizable": 1})
     [drawn] = found.lanes
@@ -63,59 +63,59 @@ def test_a_read_that_goes_back_in_time_is_found_and_drawn() -> None:
     assert "still under way until 3.100 s" in drawn.description
 
 
-def test_histories_that_can_be_explained_show_nothing() -> None:
-    made_up = told()
-    explained(made_up, "k1")
-    found = conclude(made_up)
+def test_linearizable_history_is_invalid() -> None:
+    history = make_history()
+    explained(history, "k1")
+    found = conclude(history)
     assert rule(found, FOUND).verdict is Verdict.INVALID
     assert not found.lanes
 
 
-def test_a_race_before_anything_was_delayed_does_not_count() -> None:
-    made_up = told()
-    explained(made_up, "k1")
-    went_back(made_up, "k2", begun_s=0.5)
-    assert rule(conclude(made_up), FOUND).verdict is Verdict.INVALID
+def test_race_before_delay_is_ignored() -> None:
+    history = make_history()
+    explained(history, "k1")
+    went_back(history, "k2", begun_s=0.5)
+    assert rule(conclude(history), FOUND).verdict is Verdict.INVALID
 
 
-def test_reading_one_replica_may_miss_it() -> None:
-    made_up = told()
-    explained(made_up, "k1")
-    made_up.mode = ONE
-    old = made_up.write("old", key="k2", by="w", at=(0.1, 0.2))
-    made_up.write("new", key="k2", by="w", at=(2.0, 2.1), after=old)
-    made_up.read(old, key="k2", by="r1", at=(2.2, 2.3))
-    found = conclude(made_up)
+def test_stale_single_replica_read_is_counted() -> None:
+    history = make_history()
+    explained(history, "k1")
+    history.mode = ONE
+    old = history.write("old", key="k2", by="w", at=(0.1, 0.2))
+    history.write("new", key="k2", by="w", at=(2.0, 2.1), after=old)
+    history.read(old, key="k2", by="r1", at=(2.2, 2.3))
+    found = conclude(history)
     assert (1, 1, 1, 1) in observed(found, "r", "w", "stale", "reads")
 
 
-def test_reading_all_replicas_is_predicted_to_go_back_never() -> None:
-    made_up = told()
-    made_up.mode = ALL
-    went_back(made_up, "k1")
-    figures = {figure.group: figure for figure in conclude(made_up).measurements}
+def test_inversion_with_r_all_violates_prediction() -> None:
+    history = make_history()
+    history.mode = ALL
+    went_back(history, "k1")
+    figures = {figure.group: figure for figure in conclude(history).measurements}
     assert not figures[ALL.name].is_as_predicted
 
 
-def test_the_clearest_proof_has_two_readers() -> None:
-    made_up = told()
-    old = made_up.write("old", key="k1", by="w", at=(0.1, 0.2))
-    new = made_up.write("new", key="k1", by="w", at=(2.0, 2.1), after=old)
-    made_up.read(new, key="k1", by="r1", at=(2.01, 2.02))
-    made_up.read(old, key="k1", by="r1", at=(2.08, 2.09))
-    went_back(made_up, "k2")
-    [drawn] = conclude(made_up).lanes
+def test_diagram_prefers_counterexample_with_two_readers() -> None:
+    history = make_history()
+    old = history.write("old", key="k1", by="w", at=(0.1, 0.2))
+    new = history.write("new", key="k1", by="w", at=(2.0, 2.1), after=old)
+    history.read(new, key="k1", by="r1", at=(2.01, 2.02))
+    history.read(old, key="k1", by="r1", at=(2.08, 2.09))
+    went_back(history, "k2")
+    [drawn] = conclude(history).lanes
     assert drawn.title.endswith("k2")
 
 
-def test_of_keys_whose_search_was_given_up_nothing_is_said(
+def test_abandoned_search_is_invalid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def give_up(operations: Iterable[Operation]) -> dict[tuple[str, str], SearchGivenUp]:
         return {op.bucket_and_key: SearchGivenUp(steps=1) for op in operations}
 
-    made_up = told()
-    went_back(made_up, "k1")
-    assert rule(conclude(made_up), DECIDED).verdict is Verdict.PASS
+    history = make_history()
+    went_back(history, "k1")
+    assert rule(conclude(history), DECIDED).verdict is Verdict.PASS
     monkeypatch.setattr(history_check, "check_each_key_linearizable", give_up)
-    assert rule(conclude(made_up), DECIDED).verdict is Verdict.INVALID
+    assert rule(conclude(history), DECIDED).verdict is Verdict.INVALID

@@ -1,4 +1,4 @@
-"""E6's conclusion: siblings may lose nothing, and the last write has to lose something."""
+"""Experiment E6: siblings must keep every addition, and last-write-wins must lose some."""
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
@@ -49,11 +49,11 @@ def concluded(sets: Sets) -> Findings:
     return SiblingsOrClocks().conclude(recording(sets.trial()))
 
 
-def test_no_two_variants_share_a_set() -> None:
+def test_variants_use_distinct_keys() -> None:
     assert len({variant.bucket_and_key for variant in VARIANTS}) == len(VARIANTS)
 
 
-def test_clocks_lose_and_siblings_keep() -> None:
+def test_lww_loses_additions_and_siblings_do_not() -> None:
     findings = concluded(torn())
     assert rule(findings, NOTHING_LOST).verdict is Verdict.PASS
     assert rule(findings, LOST).verdict is Verdict.PASS
@@ -68,20 +68,20 @@ def test_clocks_lose_and_siblings_keep() -> None:
     assert observed(findings, "added", "lost") == [(6, 0)]
 
 
-def test_an_addition_that_siblings_lose_is_the_stores_fault() -> None:
+def test_addition_lost_with_siblings_fails() -> None:
     outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), NOTHING_LOST)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 2
     assert outcome.evidence
 
 
-def test_a_last_write_that_loses_nothing_refutes_the_hypothesis() -> None:
+def test_lww_without_losses_fails() -> None:
     outcome = rule(concluded(torn(without=LOCKED)), LOST)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers[f"{LOCKED.quorum}, lost_percent"] == 0
 
 
-def test_where_one_side_added_nothing_during_the_cut_nothing_was_tried() -> None:
+def test_side_without_additions_during_cut_is_invalid() -> None:
     sets = Sets(modes=tuple(dict.fromkeys(variant.mode for variant in VARIANTS)))
     for variant in VARIANTS:
         sets.ends(kept(variant), sets.adds(kept(variant), "c1", 11, "1"))
@@ -91,7 +91,7 @@ def test_where_one_side_added_nothing_during_the_cut_nothing_was_tried() -> None
     assert all(" B " in reason for reason in rule(findings, NOTHING_LOST).unknown)
 
 
-def test_the_table_counts_as_the_protocol_does() -> None:
+def test_table_counts_additions_per_variant() -> None:
     sets = torn()
     sets.refused(kept(RACED), "c5", 13)
     [table] = concluded(sets).tables
@@ -99,7 +99,7 @@ def test_the_table_counts_as_the_protocol_does() -> None:
     assert rows(table)[-1][1:] == (3, 3, 0, 0, 1)
 
 
-def test_a_loss_by_the_split_is_drawn_with_the_write_that_hid_it():
+def test_split_loss_diagram_shows_overwriting_write():
     sets = torn()
     [lanes] = concluded(sets).lanes
     lost, rival = (sets.operations[index] for index in lanes.highlight)
@@ -107,7 +107,7 @@ def test_a_loss_by_the_split_is_drawn_with_the_write_that_hid_it():
     assert lanes.operations == (lost.based_on, lost.index, rival.based_on, rival.index)
 
 
-def test_the_loser_of_a_race_is_drawn_with_the_write_of_the_same_time():
+def test_race_loss_diagram_shows_concurrent_write():
     sets, of = Sets(modes=tuple(dict.fromkeys(one.mode for one in VARIANTS))), kept(RACED)
     first = sets.adds(of, "c1", 1, "1")
     loser, winner = sets.adds(of, "c1", 2, "1 2", first), sets.adds(of, "c2", 2.005, "1 3", first)

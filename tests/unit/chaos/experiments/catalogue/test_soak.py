@@ -1,4 +1,4 @@
-"""The soak's own rule and words, and that its report needs no more than the recording."""
+"""The soak's recovery rule, findings and plan options."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.catalogue.soak import RECOVERED, Soak, check_recovery
 from chaos.experiments.catalogue.soak_plan import ROUND_S
 from chaos.faults.links import CutKind
-from tests.unit.chaos.checkers.histories import Told, fault, marks
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import observed, rows
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -19,36 +19,36 @@ def trial(*, answered: int, refused: int, healed_s: float = 24.0) -> Trial:
         "faults": (fault("kill", 10.0, healed_s, "n1"), fault("cut", 12.0, 20.0, "n1->n2")),
         "marks": marks(broken=10.0, healed=healed_s, quiet=30.0),
     }
-    told = Told(head=head)
+    history = HistoryBuilder(head=head)
     for number in range(answered):
-        told.read(at=(28.0 + number / 1000, 28.1 + number / 1000))
+        history.read(at=(28.0 + number / 1000, 28.1 + number / 1000))
     for number in range(refused):
-        told.read(at=(29.0 + number / 1000, 29.1 + number / 1000), outcome=Outcome.INFO)
-    return told.trial()
+        history.read(at=(29.0 + number / 1000, 29.1 + number / 1000), outcome=Outcome.INFO)
+    return history.trial()
 
 
-def test_a_cluster_that_answers_again_passes() -> None:
+def test_recovered_cluster_passes() -> None:
     outcome = check_recovery(trial(answered=98, refused=2))
     assert (outcome.rule, outcome.verdict) == (RECOVERED.name, Verdict.PASS)
     assert (outcome.checked, outcome.numbers["answered_percent"]) == (100, 98)
 
 
-def test_a_cluster_that_stays_silent_fails_and_says_who_asked() -> None:
+def test_unrecovered_cluster_fails_with_evidence() -> None:
     outcome = check_recovery(trial(answered=90, refused=10))
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), outcome.checked) == (10, 100)
     assert outcome.evidence[0] == 90
 
 
-def test_what_was_asked_while_something_was_broken_does_not_count() -> None:
+def test_requests_during_faults_do_not_count_as_recovery() -> None:
     assert check_recovery(trial(answered=90, refused=10, healed_s=29.5)).verdict is Verdict.INVALID
 
 
-def test_nothing_asked_proves_nothing() -> None:
+def test_trial_without_requests_is_invalid() -> None:
     assert check_recovery(trial(answered=0, refused=0)).verdict is Verdict.INVALID
 
 
-def test_what_happened_is_said_with_its_numbers() -> None:
+def test_findings_summarize_faults_and_requests() -> None:
     findings = Soak().conclude(recording(trial(answered=98, refused=2)))
     names = "kinds", "answered_percent", "requests", "stale_percent"
     assert observed(findings, *names) == [({"kill": 1, "cut": 1}, 98, 100, 0)]
@@ -64,13 +64,13 @@ def test_what_happened_is_said_with_its_numbers() -> None:
 @pytest.mark.parametrize(
     ("duration_s", "rounds"), [(10, 1), (40, 1), (ROUND_S, 1), (120, 2), (600, 10)]
 )
-def test_a_soak_is_repeated_as_it_was_typed(duration_s: float, rounds: int) -> None:
+def test_command_and_round_count_follow_duration(duration_s: float, rounds: int) -> None:
     soak = Soak(duration_s)
     assert soak.command == f"dynamo chaos soak --duration-s {duration_s:g}"
     assert len(soak.plan_trials((), 1)) == rounds
 
 
-def test_links_are_cut_as_the_one_who_asks_wants_it() -> None:
+def test_soak_uses_requested_cut_kinds() -> None:
     def kinds(*cuts: str) -> set[CutKind]:
         faults = [each.fault for plan in Soak(240).plan_trials(cuts, 3) for each in plan.faults]
         return {fault.how for fault in faults if fault.how}
@@ -80,7 +80,7 @@ def test_links_are_cut_as_the_one_who_asks_wants_it() -> None:
     assert kinds() == set(CutKind)
 
 
-def test_a_report_finds_it_without_knowing_how_long_it_was() -> None:
+def test_findings_do_not_depend_on_soak_duration() -> None:
     [found] = find_experiments("soak")
     assert found.conclude(recording(trial(answered=98, refused=2))) == Soak(40).conclude(
         recording(trial(answered=98, refused=2))

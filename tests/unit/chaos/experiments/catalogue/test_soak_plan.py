@@ -1,4 +1,4 @@
-"""What a soak draws: the same from the same seed, within bounds, and in time all that there is."""
+"""Generated soak rounds are deterministic, bounded, and cover all faults and workloads."""
 
 from itertools import pairwise
 
@@ -44,16 +44,16 @@ def down(each: ScheduledFault) -> tuple[str, ...]:
 
 
 @given(seeds, durations_s)
-def test_the_same_seed_draws_the_same(seed: int, duration_s: float) -> None:
+def test_rounds_are_deterministic_for_seed(seed: int, duration_s: float) -> None:
     assert draw_rounds(seed, duration_s, CLIENTS) == draw_rounds(seed, duration_s, CLIENTS)
 
 
-def test_other_seeds_draw_other_things() -> None:
+def test_different_seeds_give_different_rounds() -> None:
     assert len({repr(draw_rounds(seed, 40, CLIENTS)) for seed in range(50)}) == 50
 
 
 @given(seeds, durations_s)
-def test_all_faults_are_over_when_the_round_is(seed: int, duration_s: float) -> None:
+def test_faults_end_within_their_round(seed: int, duration_s: float) -> None:
     for drawn in draw_rounds(seed, duration_s, CLIENTS):
         for each in drawn.faults:
             assert each.at_s >= 0
@@ -62,7 +62,7 @@ def test_all_faults_are_over_when_the_round_is(seed: int, duration_s: float) -> 
 
 
 @given(seeds, durations_s)
-def test_at_most_two_members_are_down_at_once_or_else_all(seed: int, duration_s: float) -> None:
+def test_outages_affect_at_most_two_members_or_all(seed: int, duration_s: float) -> None:
     for drawn in draw_rounds(seed, duration_s, CLIENTS):
         downs = [each for each in drawn.faults if down(each) not in ((), (SPARE,))]
         assert all(len({*down(h)}) == len(down(h)) <= 2 or down(h) == NODES for h in downs)
@@ -81,7 +81,7 @@ def test_no_round_can_lose_all_copies_of_a_write(seed: int, duration_s: float) -
 
 
 @given(seeds)
-def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
+def test_generated_faults_are_valid(seed: int) -> None:
     for drawn in draw_rounds(seed, 120, CLIENTS):
         for each in drawn.faults:
             faults = ActiveFaults()
@@ -92,7 +92,7 @@ def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
 
 
 @given(seeds)
-def test_every_round_keeps_siblings_somewhere_and_asks_each_thing_once(seed: int) -> None:
+def test_rounds_have_sibling_workload_and_distinct_buckets(seed: int) -> None:
     for drawn in draw_rounds(seed, 60, CLIENTS):
         assert any(flow.mode.conflicts is Conflicts.SIBLINGS for flow in drawn.load)
         whats = [flow.make_workload().bucket for flow in drawn.load]
@@ -102,12 +102,12 @@ def test_every_round_keeps_siblings_somewhere_and_asks_each_thing_once(seed: int
 
 
 @given(seeds)
-def test_settings_are_some_that_nodes_take(seed: int) -> None:
+def test_generated_settings_are_valid_node_config(seed: int) -> None:
     for drawn in draw_rounds(seed, 60, CLIENTS):
         NodeConfig(node_id=NodeId("n1"), data_dir="data", **drawn.node)  # type: ignore[arg-type]
 
 
-def test_in_time_everything_is_drawn() -> None:
+def test_many_seeds_cover_all_faults_and_workloads() -> None:
     rounds = rounds_of(range(100))
     faults = faults_of(rounds)
     # a `cut` and a `reset-links` do the first two
@@ -132,12 +132,12 @@ def test_in_time_everything_is_drawn() -> None:
 
 
 @given(seeds, st.sampled_from(CutKind))
-def test_links_are_cut_in_the_ways_that_are_asked_for(seed: int, way: CutKind) -> None:
+def test_rounds_use_requested_cut_kinds(seed: int, way: CutKind) -> None:
     faults = faults_of([*draw_rounds(seed, 60, CLIENTS, [way])])
     assert {each.fault.how for each in faults if each.fault.scope is FaultScope.CUT} == {way}
 
 
-def test_a_round_leaves_most_out() -> None:
+def test_some_rounds_omit_whole_fault_classes() -> None:
     """Swarms: what is always there hides what only happens without it."""
     rounds = rounds_of(range(100))
     without_cuts_of_nodes = [r for r in rounds if not any(map(down, r.faults))]
@@ -148,7 +148,7 @@ def test_a_round_leaves_most_out() -> None:
     assert 5 < len(undisturbed) < 50
 
 
-def test_a_long_soak_has_a_fresh_cluster_every_minute() -> None:
+def test_long_soak_is_split_into_distinct_rounds() -> None:
     rounds = draw_rounds(3, 600, CLIENTS)
     assert len(rounds) == 600 / ROUND_S
     assert sum(drawn.lasts_s for drawn in rounds) == 600

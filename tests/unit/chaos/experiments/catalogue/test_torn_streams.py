@@ -1,4 +1,4 @@
-"""What is concluded of torn streams: that requests end, and connections come back."""
+"""The torn streams experiment: requests complete and connections are restored."""
 
 from collections import Counter
 from random import Random
@@ -23,7 +23,7 @@ from chaos.experiments.catalogue.torn_streams import (
 )
 from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
-from tests.unit.chaos.checkers.histories import FAIL, INFO, NODES, OK, Told, fault, marks
+from tests.unit.chaos.checkers.histories import FAIL, INFO, NODES, OK, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rows, rule
 from tests.unit.chaos.experiments.recordings import recording
 
@@ -37,21 +37,21 @@ def concluded(
     files: float | None = 20.0,
 ) -> Findings:
     """Streams are torn from 2 to 10 s, and a request fails; two follow when all is over."""
-    told = Told(mode=STRICT)
-    torn = told.write("torn", at=(3.0, 3.1), outcome=INFO)
-    told.read(at=(14.0, 14.1))
-    told.read(at=(15.0, 15.1), outcome=after)
-    told.operations[torn.index] = msgspec.structs.replace(torn, error=error, status=status)
-    told.operations = [_explained(operation) for operation in told.operations]
+    history = HistoryBuilder(mode=STRICT)
+    torn = history.write("torn", at=(3.0, 3.1), outcome=INFO)
+    history.read(at=(14.0, 14.1))
+    history.read(at=(15.0, 15.1), outcome=after)
+    history.operations[torn.index] = msgspec.structs.replace(torn, error=error, status=status)
+    history.operations = [_explained(operation) for operation in history.operations]
     figures = {} if files is None else {f"{BEFORE}n1": 20.0, f"{AFTERWARDS}n1": files}
-    told.head = {
+    history.head = {
         "modes": (STRICT,),
         "faults": (fault("torn", 2.0, 10.0, "n1>n2"),),
         "marks": marks(warm=0.5, healed=10.0, quiet=16.0),
         "figures": figures,
     }
-    told.samples = [looked(1.0), looked(16.0, n2={"peers_connected": peers})]
-    return TornStreams().conclude(recording(told.trial()))
+    history.samples = [looked(1.0), looked(16.0, n2={"peers_connected": peers})]
+    return TornStreams().conclude(recording(history.trial()))
 
 
 def _explained(operation: Operation) -> Operation:
@@ -60,40 +60,38 @@ def _explained(operation: Operation) -> Operation:
     return msgspec.structs.replace(operation, error="the request timed out")
 
 
-def test_requests_that_end_and_connections_that_return_are_well() -> None:
+def test_completed_requests_and_restored_connections_pass() -> None:
     assert {outcome.verdict for outcome in concluded().rules} == {Verdict.PASS}
 
 
 @pytest.mark.parametrize(
     ("error", "status"), [(NEVER_RETURNED, None), ("", None), ("it broke", 500)]
 )
-def test_a_request_that_ends_without_saying_what_is_known_is_found_out(
-    error: str, status: int | None
-) -> None:
+def test_unclassified_request_error_fails(error: str, status: int | None) -> None:
     outcome = rule(concluded(error=error, status=status), CLASSIFIED)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (0,))
 
 
-def test_requests_that_still_fail_afterwards_are_found_out() -> None:
+def test_request_errors_after_healing_fail() -> None:
     outcome = rule(concluded(after=FAIL), RECOVERS)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (2,))
 
 
-def test_a_peer_that_is_not_dialled_again_is_found_out() -> None:
+def test_peer_not_reconnected_fails() -> None:
     outcome = rule(concluded(peers=3.0), RECOVERS)
     assert outcome.verdict is Verdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n2"]
 
 
-def test_files_that_stay_open_are_found_out() -> None:
+def test_leaked_file_descriptors_fail() -> None:
     assert rule(concluded(files=45.0), CLOSED).verdict is Verdict.FAIL
 
 
-def test_where_the_system_does_not_tell_of_files_there_is_no_rule_about_them() -> None:
+def test_descriptor_rule_is_skipped_without_metric() -> None:
     assert CLOSED.name not in {outcome.rule for outcome in concluded(files=None).rules}
 
 
-def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> None:
+def test_turns_affect_half_the_links_and_balance_kinds() -> None:
     among = [Link(a, b) for a in NODES for b in NODES if a != b]
     of_clients = [Link("c1", node) for node in NODES]
     drawn = [*draw_link_faults(Random(1), among, of_clients)]
@@ -105,7 +103,7 @@ def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> Non
     assert Counter(turn[0].kind for turn in drawn) == {"tear": 3, "slice": 3, "reset-links": 3}
 
 
-def test_the_same_seed_draws_the_same_turns() -> None:
+def test_turns_are_deterministic_for_seed() -> None:
     links = [Link("n1", "n2"), Link("n2", "n1")]
     assert [*draw_link_faults(Random(7), links, links)] == [
         *draw_link_faults(Random(7), links, links)
@@ -121,13 +119,11 @@ def test_the_same_seed_draws_the_same_turns() -> None:
         ("the connection to http://127.0.0.1:99 ended: Server disconnected", None),
     ],
 )
-def test_errors_are_of_one_kind_whatever_node_and_number_they_name(
-    error: str, kind: str | None
-) -> None:
-    failed = msgspec.structs.replace(Told().read(outcome=FAIL), error=error)
+def test_classify_error_ignores_node_names_and_numbers(error: str, kind: str | None) -> None:
+    failed = msgspec.structs.replace(HistoryBuilder().read(outcome=FAIL), error=error)
     assert classify_error(failed) == (kind or "connection ended before the answer")
 
 
-def test_failed_writes_are_told_apart_from_unknown_ones() -> None:
+def test_table_separates_failed_and_unknown_writes() -> None:
     [table] = concluded().tables
     assert rows(table) == [("the connection ended", "none", 0, 0, 1)]

@@ -1,4 +1,4 @@
-"""E9's conclusion: of two writes the later should win, and siblings should not care."""
+"""The clock skew experiment (E9): skew affects last-write-wins but not siblings."""
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
@@ -24,7 +24,7 @@ SET = Kept(SIBLINGS, "siblings")
 WELL = (sample(2.0), sample(5.0))
 
 
-def told() -> Sets:
+def make_sets() -> Sets:
     """All that is as it should be: a set with siblings to which both sides add."""
     sets = Sets(
         modes=(LAST, SIBLINGS, SEEN),
@@ -63,8 +63,8 @@ def as_predicted(sets: Sets) -> dict[str, bool]:
     return {figure.group: figure.is_as_predicted for figure in concluded(sets).measurements}
 
 
-def test_the_slow_node_loses_what_it_did_not_see_and_wins_over_what_it_saw() -> None:
-    sets = told()
+def test_slow_clock_loses_only_to_unseen_writes() -> None:
+    sets = make_sets()
     connected(sets, last_stays=True)
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
     turns(sets, FAR, NEAR, key="k2", last_stays=True)
@@ -76,8 +76,8 @@ def test_the_slow_node_loses_what_it_did_not_see_and_wins_over_what_it_saw() -> 
     assert observed(findings, "lost", "added") == [(0, 3)]
 
 
-def test_a_clock_that_makes_no_difference_is_not_as_predicted() -> None:
-    sets = told()
+def test_skew_without_effect_violates_prediction() -> None:
+    sets = make_sets()
     connected(sets, last_stays=True)
     turns(sets, FAR, SLOW, key="k1", last_stays=True)
     turns(sets, FAR, NEAR, key="k2", last_stays=False)
@@ -89,52 +89,52 @@ def test_a_clock_that_makes_no_difference_is_not_as_predicted() -> None:
     }
 
 
-def test_a_write_that_loses_against_what_its_node_had_seen_is_the_stores_fault() -> None:
-    sets = told()
+def test_write_losing_to_value_seen_by_its_node_fails() -> None:
+    sets = make_sets()
     connected(sets, last_stays=False)
     outcome = rule(concluded(sets), ORDERED)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.evidence) == 2
 
 
-def test_nothing_replaced_through_the_slow_node_proves_nothing() -> None:
-    assert rule(concluded(told()), ORDERED).verdict is Verdict.INVALID
+def test_no_overwrite_through_slow_node_is_invalid() -> None:
+    assert rule(concluded(make_sets()), ORDERED).verdict is Verdict.INVALID
 
 
-def test_an_addition_that_siblings_lose_is_the_stores_fault() -> None:
-    sets = told()
+def test_addition_lost_with_siblings_fails() -> None:
+    sets = make_sets()
     assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.PASS
     sets.states.clear()
     sets.ends(SET, sets.operations[-1])
     assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.FAIL
 
 
-def test_a_node_that_is_suspected_for_its_clock_is_named() -> None:
-    sets = told()
+def test_node_suspected_for_clock_skew_fails() -> None:
+    sets = make_sets()
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))
     outcome = rule(concluded(sets), TRUSTED)
     assert outcome.verdict is Verdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n4"]
 
 
-def test_who_is_missed_while_it_restarts_or_is_cut_off_is_missed_rightly() -> None:
-    sets = told()
+def test_suspicion_during_restart_or_cut_is_allowed() -> None:
+    sets = make_sets()
     sets.samples = (looked(1.5, n4={"up": 4.0}), *WELL, looked(12.0, n4={"up": 3.0}))
     assert rule(concluded(sets), TRUSTED).verdict is Verdict.PASS
     sets.samples = ()
     assert rule(concluded(sets), TRUSTED).verdict is Verdict.INVALID
 
 
-def test_a_later_write_that_lost_is_drawn() -> None:
-    sets = told()
+def test_lost_later_write_has_request_diagram() -> None:
+    sets = make_sets()
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
     [lanes] = concluded(sets).lanes
     assert "slow wrote #11 through n1 on side A, 2.0 s later" in lanes.description
     assert set(lanes.highlight) < set(lanes.operations)
 
 
-def test_writes_that_overlap_say_nothing_of_clocks() -> None:
-    sets = told()
+def test_concurrent_writes_are_not_counted() -> None:
+    sets = make_sets()
     of = Kept(LAST, "last", "k1")
     one, other = sets.read(of, FAR, 12.0), sets.read(of, SLOW, 12.0)
     first = sets.write(of, FAR, 12.02, "1", after=one)

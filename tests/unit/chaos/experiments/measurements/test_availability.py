@@ -1,4 +1,4 @@
-"""Availability as it is measured: whose requests, in which window, and what the ring foretells."""
+"""Measured and predicted availability, by side and time window."""
 
 import msgspec
 import pytest
@@ -16,7 +16,7 @@ from chaos.experiments.measurements.availability import (
     measure_availability,
 )
 from chaos.report.times import percent_answered
-from tests.unit.chaos.checkers.histories import Told, is_unknown_for
+from tests.unit.chaos.checkers.histories import HistoryBuilder, is_unknown_for
 from tests.unit.chaos.experiments.recordings import Cut
 
 GET, PUT, DELETE = Action.GET, Action.PUT, Action.DELETE
@@ -30,7 +30,7 @@ def rows(cut: Cut) -> dict[tuple[str, str], Availability]:
     return {(row.side, row.action): row for row in measure_availability([cut.trial()])}
 
 
-def test_each_side_is_measured_by_itself() -> None:
+def test_sides_are_measured_separately() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
     cut.asks("B", GET, KNOWN[:6])
@@ -46,14 +46,14 @@ def test_each_side_is_measured_by_itself() -> None:
     }
 
 
-def test_a_deletion_is_a_write() -> None:
+def test_delete_counts_as_write() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", PUT, KNOWN[:5])
     cut.asks("A", DELETE, KNOWN[5:], answered=False)
     assert rows(cut)["A", "write"].measured == 50.0
 
 
-def test_what_was_asked_before_the_fault_was_known_counts_by_itself() -> None:
+def test_requests_before_detection_are_measured_separately() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, [9.0])  # nothing is broken yet
     cut.asks("A", GET, [10.5, 11.0, 11.5], answered=False)
@@ -65,21 +65,21 @@ def test_what_was_asked_before_the_fault_was_known_counts_by_itself() -> None:
     assert row.headline_percent == 100 * 11 / 14
 
 
-def test_what_may_be_answered_after_the_fault_is_left_out() -> None:
+def test_requests_near_end_of_fault_are_excluded() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
     cut.asks("A", GET, [20.0 - TAIL_S + 0.01], answered=False)
     assert rows(cut)["A", "read"].requests == len(KNOWN)
 
 
-def test_what_the_lab_did_not_send_says_nothing_of_the_store() -> None:
+def test_unsent_requests_are_excluded() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
     cut.asks("A", GET, KNOWN, answered=False, error=OVERFULL)
     assert rows(cut)["A", "read"].measured == 100.0
 
 
-def test_the_prediction_is_for_the_keys_that_were_asked_for() -> None:
+def test_prediction_uses_placement_of_requested_keys() -> None:
     cut = Cut(mode=STRICT)  # two of three primaries are on side A
     for side in ("A", "B"):
         cut.asks(side, GET, KNOWN)
@@ -90,13 +90,13 @@ def test_the_prediction_is_for_the_keys_that_were_asked_for() -> None:
     assert rows(sloppy)["B", "read"].predicted == 100.0
 
 
-def test_roaming_clients_are_a_side_of_their_own() -> None:
+def test_roaming_clients_form_separate_side() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("roaming", GET, KNOWN)
     assert rows(cut).keys() == {("roaming", "read")}
 
 
-def test_who_reached_whom_may_be_told() -> None:
+def test_prediction_accepts_custom_reachability() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
     lonely = reachability_with_cuts({("n1", other) for other in ("n2", "n3", "n4", "n5")})
@@ -104,23 +104,23 @@ def test_who_reached_whom_may_be_told() -> None:
     assert row.predicted == 0.0
 
 
-def test_without_a_fault_that_was_known_there_is_no_row() -> None:
-    told = Told()
-    told.read()
-    assert measure_availability([told.trial()]) == ()
+def test_no_rows_without_detected_fault() -> None:
+    history = HistoryBuilder()
+    history.read()
+    assert measure_availability([history.trial()]) == ()
 
 
-def test_of_no_requests_there_is_no_share() -> None:
+def test_statistics_are_none_without_requests() -> None:
     assert (percent_answered([]), latency_quantile_ms([], 0.5)) == (None, None)
 
 
 @pytest.mark.parametrize(("share", "ms"), [(0.0, 10), (0.5, 60), (0.99, 100), (1.0, 100)])
-def test_a_quantile_is_that_of_answered_requests(share: float, ms: float) -> None:
-    told = Told()
+def test_latency_quantile_uses_only_successful_requests(share: float, ms: float) -> None:
+    history = HistoryBuilder()
     for tenth in range(1, 11):
-        told.read(at=(1.0, 1.0 + tenth / 100))
-    told.read(at=(1.0, 99.0), outcome=Outcome.INFO)
-    assert latency_quantile_ms(told.operations, share) == pytest.approx(ms)
+        history.read(at=(1.0, 1.0 + tenth / 100))
+    history.read(at=(1.0, 99.0), outcome=Outcome.INFO)
+    assert latency_quantile_ms(history.operations, share) == pytest.approx(ms)
 
 
 # What nobody asked
@@ -137,14 +137,14 @@ def on_both_sides() -> Cut:
     return cut
 
 
-def test_a_share_on_each_side_is_enough() -> None:
+def test_requests_on_every_side_pass() -> None:
     outcome = everywhere(on_both_sides().trial())
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 2
     assert outcome.numbers == {"fewest_requests": 7}
 
 
-def test_a_side_that_asked_only_while_all_was_well_proves_nothing() -> None:
+def test_side_without_requests_during_fault_is_invalid() -> None:
     cut = on_both_sides()
     cut.asks("A", PUT, [9.0, *KNOWN])
     cut.asks("B", PUT, [9.0])
@@ -153,13 +153,13 @@ def test_a_side_that_asked_only_while_all_was_well_proves_nothing() -> None:
     assert is_unknown_for(outcome, "write", "strict 2/2", "B")
 
 
-def test_a_fault_that_was_never_known_proves_nothing() -> None:
+def test_undetected_fault_is_invalid() -> None:
     trial = on_both_sides().trial()
     head = msgspec.structs.replace(trial.head, marks=())
     assert everywhere(msgspec.structs.replace(trial, head=head)).verdict is Verdict.INVALID
 
 
-def test_objects_whose_place_is_not_known_prove_nothing() -> None:
+def test_missing_placements_are_invalid() -> None:
     trial = on_both_sides().trial()
     head = msgspec.structs.replace(trial.head, placements=())
     outcome = everywhere(msgspec.structs.replace(trial, head=head))

@@ -1,4 +1,4 @@
-"""What is concluded from a trial in which the members change."""
+"""Measurements of trials with a membership change."""
 
 import pytest
 from msgspec.structs import replace
@@ -41,7 +41,7 @@ def test_requests_are_counted_by_phase():
     assert findings.rules[0].verdict is Verdict.PASS
 
 
-def test_a_phase_begins_when_the_lab_begins_to_make_its_fault():
+def test_fault_phase_starts_when_injection_begins():
     made = trial()
     slow = replace(made.head.faults[0], began=TimeBounds(from_s=9.0, until_s=10.0))
     assert (
@@ -50,7 +50,7 @@ def test_a_phase_begins_when_the_lab_begins_to_make_its_fault():
     )
 
 
-def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
+def test_summary_and_fault_phase_count_same_requests():
     cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False))
     cut.asks("A", Action.GET, [5.0, 9.5, 15.0, 20.5, 26.0])
     made = cut.trial()
@@ -66,7 +66,7 @@ def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
     assert observed(findings, "answered", "sent") == [(3, 3)]
 
 
-def test_a_move_may_begin_before_the_fault_and_outlast_it():
+def test_rebalance_may_span_whole_fault():
     made = trial()
     parts = split_into_phases(
         replace(made, head=replace(made.head, marks=marks(ordered=8.0, moved=25.0)))
@@ -75,17 +75,17 @@ def test_a_move_may_begin_before_the_fault_and_outlast_it():
 
 
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
-def test_a_move_fails_if_it_does_not_end_or_leaves_the_new_node_empty(flaw):
+def test_rebalance_fails_if_unfinished_or_new_node_is_empty(flaw):
     assert check_rebalancing_ended([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])
-def test_only_failures_after_the_order_are_held_against_the_move(at_s, verdict):
+def test_only_failures_after_rebalance_starts_count(at_s, verdict):
     assert check_all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(9.0, Verdict.PASS), (11.0, Verdict.FAIL)])
-def test_without_a_move_failures_count_from_the_fault_on(at_s, verdict):
+def test_failures_count_from_fault_start_without_rebalance(at_s, verdict):
     made = trial(fails_at_s=at_s)
     made = replace(made, head=replace(made.head, marks=marks(broken=10.0)))
     assert check_all_answered([made]).rules[0].verdict is verdict

@@ -1,4 +1,4 @@
-"""What experiments with cuts of odd shapes share: who reaches whom, and what it cost."""
+"""Measurements shared by the experiments with irregular network partitions."""
 
 import pytest
 
@@ -10,14 +10,14 @@ from chaos.experiments.measurements.partitions import (
     status_changes_per_minute,
     tabulate_availability_by_node,
 )
-from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
+from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, measured, rows
 from tests.unit.chaos.experiments.recordings import Cut
 
 STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
-def test_what_a_node_answered_stands_beside_what_it_could() -> None:
+def test_table_shows_measured_and_predicted_availability_per_node() -> None:
     made = Cut(mode=STRICT, sides={"A": ("n1",), "B": NODES[1:]}, primaries=("n1", "n2", "n3"))
     made.asks("A", Action.PUT, [13.0, 14.0], answered=False)
     made.asks("B", Action.PUT, [13.0, 14.0])
@@ -29,30 +29,28 @@ def test_what_a_node_answered_stands_beside_what_it_could() -> None:
     assert rows(table)[2] == ("n3", "n2 n3 n4 n5", (None, None))
 
 
-def test_stale_reads_are_counted_on_the_side_that_saw_them() -> None:
-    told = Told()
-    old = told.write("old", at=(1.0, 1.1))
-    told.write("new", after=told.read(old, at=(1.2, 1.3)), at=(12.5, 12.6))
-    told.read(old, at=(13.0, 13.1))
-    told.head = {
+def test_stale_reads_are_counted_per_side() -> None:
+    history = HistoryBuilder()
+    old = history.write("old", at=(1.0, 1.1))
+    history.write("new", after=history.read(old, at=(1.2, 1.3)), at=(12.5, 12.6))
+    history.read(old, at=(13.0, 13.1))
+    history.head = {
         "sides": {"roaming": NODES},
         "modes": (STRICT,),
         "faults": (fault("cut", 10.0, 20.0, "n1->n3"),),
         "marks": marks(settled=12.0),
     }
-    assert rows(measure_stale_reads([told.trial()]).tables[0]) == [("strict 2/2", (100, 1))]
+    assert rows(measure_stale_reads([history.trial()]).tables[0]) == [("strict 2/2", (100, 1))]
 
 
 @pytest.mark.parametrize(("changed", "a_minute"), [(0.0, 0.0), (5.0, 10.0)])
-def test_changes_of_opinion_are_counted_once_all_know_of_the_cut(
-    changed: float, a_minute: float
-) -> None:
-    told = Told()
-    told.head = {
+def test_status_changes_are_counted_after_cut_is_detected(changed: float, a_minute: float) -> None:
+    history = HistoryBuilder()
+    history.head = {
         "faults": (fault("cut", 10.0, 42.5, "n1->n3"),),
         "marks": marks(settled=12.0),
     }
-    told.samples = [
+    history.samples = [
         looked(at_s, **{node: {"opinions_changed_total": count} for node in NODES})
         for at_s, count in (
             (9.0, 4.0),
@@ -62,11 +60,11 @@ def test_changes_of_opinion_are_counted_once_all_know_of_the_cut(
             (43.0, 99.0),
         )
     ]
-    assert status_changes_per_minute(told.trial()) == pytest.approx(a_minute)
+    assert status_changes_per_minute(history.trial()) == pytest.approx(a_minute)
 
 
-def test_what_nobody_knew_of_is_not_measured() -> None:
-    told = Told()
-    told.head = {"faults": (fault("cut", 10.0, 20.0, "n1->n3"),)}
-    assert status_changes_per_minute(told.trial()) is None
-    assert [*measured(measure_detection_time([told.trial()])).values()] == [None]
+def test_measurements_are_none_for_undetected_cut() -> None:
+    history = HistoryBuilder()
+    history.head = {"faults": (fault("cut", 10.0, 20.0, "n1->n3"),)}
+    assert status_changes_per_minute(history.trial()) is None
+    assert [*measured(measure_detection_time([history.trial()])).values()] == [None]

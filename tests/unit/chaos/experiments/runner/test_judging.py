@@ -1,4 +1,4 @@
-"""From findings to a verdict: what stands whatever the machine did, and what does not."""
+"""How findings combine into the verdict of a run, and when a run is invalid."""
 
 from collections.abc import Sequence
 
@@ -29,7 +29,7 @@ from chaos.experiments.runner.judging import (
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
-from tests.unit.chaos.checkers.histories import LWW, Told, is_unknown_for, probe, sample
+from tests.unit.chaos.checkers.histories import LWW, HistoryBuilder, is_unknown_for, probe, sample
 from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import named, recording
 
@@ -63,17 +63,17 @@ class Concluding(Experiment):
 
 def healthy(**head: object) -> Trial:
     """A trial of which no rule has anything bad to say."""
-    told = Told(head={"probes": (probe("leak test"),), **head})
-    told.ends(told.write("x"))
-    return told.trial()
+    history = HistoryBuilder(head={"probes": (probe("leak test"),), **head})
+    history.ends(history.write("x"))
+    return history.trial()
 
 
 def losing(**head: object) -> Trial:
     """A trial that lost what it had acknowledged."""
-    told = Told(head={"probes": (probe("leak test"),), **head})
-    told.write("x")
-    told.ends()
-    return told.trial()
+    history = HistoryBuilder(head={"probes": (probe("leak test"),), **head})
+    history.write("x")
+    history.ends()
+    return history.trial()
 
 
 def judged(
@@ -104,36 +104,36 @@ def own(verdict: Verdict, *, trial="", is_safety=False) -> RuleOutcome:
 BROKEN_LAB = (probe("leak test", passed=False),)
 
 
-def test_what_holds_passes() -> None:
+def test_run_passes_when_all_rules_pass() -> None:
     judgement = judged(healthy(), rules=[own(PASS)])
     assert [rule for rule in judgement.findings.rules if rule.verdict is not PASS] == []
     assert judgement.verdict is PASS
 
 
-def test_a_rule_of_every_run_that_fails_fails_the_run() -> None:
+def test_standard_rule_failure_fails_run() -> None:
     judgement = judged(losing(), rules=[own(PASS)])
     assert judgement.verdict is FAIL
     assert of_rule(judgement, lost_writes.RULE).verdict is FAIL
 
 
-def test_a_rule_of_the_experiments_own_that_fails_fails_the_run() -> None:
+def test_experiment_rule_failure_fails_run() -> None:
     assert judged(healthy(), rules=[own(FAIL)]).verdict is FAIL
 
 
 @pytest.mark.parametrize("spoiled", [{"probes": BROKEN_LAB}, {"figures": {LATE: LATE_S_MAX + 0.1}}])
-def test_a_broken_lab_or_a_busy_machine_spoils_measurements_and_hides_no_loss(spoiled):
+def test_spoiled_trial_is_invalid_unless_writes_are_lost(spoiled):
     assert judged(healthy(**spoiled), rules=[own(FAIL)]).verdict is INVALID
     assert judged(losing(**spoiled), rules=[own(PASS)]).verdict is FAIL
 
 
-def test_a_trial_that_proves_nothing_hides_no_failure_of_another():
+def test_invalid_trial_does_not_hide_failure_of_another():
     invalid, fails = own(INVALID, trial="a"), own(FAIL, trial="b")
     assert verdict_of_run([invalid, fails]) is FAIL
     assert verdict_of_run([invalid, own(FAIL, trial="a")]) is INVALID
     assert verdict_of_run([invalid, own(FAIL)]) is INVALID  # nobody knows of which trial it is
 
 
-def test_one_trial_that_fails_is_enough() -> None:
+def test_single_failed_trial_fails_run() -> None:
     run = recording(healthy(), named(losing(), "second"), named(healthy(), "third"))
     judgement = judge_run(Concluding(Findings()), run)
     assert judgement.verdict is FAIL
@@ -142,7 +142,7 @@ def test_one_trial_that_fails_is_enough() -> None:
     assert judgement.trials == ("t", "second", "third")
 
 
-def test_the_words_of_the_experiment_and_of_the_run_are_handed_on() -> None:
+def test_judgement_includes_experiment_and_run_metadata() -> None:
     judgement = judged(healthy())
     assert judgement.title == "E99: A title"
     assert (judgement.hypothesis, judgement.must_hold) == ("A hypothesis.", "All.")
@@ -152,13 +152,13 @@ def test_the_words_of_the_experiment_and_of_the_run_are_handed_on() -> None:
 # What holds of nothing
 
 
-def test_a_run_without_trials_passes_nothing() -> None:
+def test_run_without_trials_is_invalid() -> None:
     judgement = judge_run(Concluding(Findings()), recording())
     assert judgement.verdict is INVALID
     assert of_rule(judgement, TRIED).verdict is INVALID
 
 
-def test_a_trial_in_which_nothing_was_broken_passes_nothing_unless_it_is_to_be_calm() -> None:
+def test_trial_without_faults_is_invalid_unless_calm() -> None:
     trial = named(healthy(), "storm")
     judgement = judged(trial, rules=[own(PASS)])
     assert judgement.verdict is INVALID
@@ -167,16 +167,16 @@ def test_a_trial_in_which_nothing_was_broken_passes_nothing_unless_it_is_to_be_c
     assert judged(healthy(), rules=[own(PASS)]).verdict is PASS
 
 
-def test_a_trial_in_which_no_write_was_acknowledged_passes_nothing() -> None:
-    told = Told(head={"probes": (probe("leak test"),)})
-    told.ends(told.write("x", outcome=Outcome.INFO))
-    judgement = judged(told.trial(), rules=[own(PASS)])
+def test_trial_without_acknowledged_writes_is_invalid() -> None:
+    history = HistoryBuilder(head={"probes": (probe("leak test"),)})
+    history.ends(history.write("x", outcome=Outcome.INFO))
+    judgement = judged(history.trial(), rules=[own(PASS)])
     assert judgement.verdict is INVALID
     tried = of_rule(judgement, TRIED)
     assert (tried.verdict, tried.numbers["acknowledged_writes"]) == (INVALID, 0)
 
 
-def test_an_experiment_concludes_nothing_where_nothing_was_broken() -> None:
+def test_experiment_findings_are_omitted_without_faults() -> None:
     judgement = judged(named(healthy(), "storm"), figures=[figure(100.0)], rules=[own(PASS)])
     assert judgement.findings.measurements == ()
     assert "of its own" not in {rule.rule for rule in judgement.findings.rules}
@@ -209,14 +209,14 @@ def row(measured: float, predicted: float | None = 40.0) -> Availability:
     )
 
 
-def test_where_nothing_was_predicted_there_is_no_such_rule() -> None:
+def test_prediction_rule_is_omitted_without_predictions() -> None:
     figures = [figure(1.0, predicted=None), figure(1.0, within=None)]
     judgement = judged(healthy(), figures=figures, rows=[row(1.0, predicted=None)])
     assert AS_PREDICTED.name not in {rule.rule for rule in judgement.findings.rules}
     assert judgement.verdict is PASS
 
 
-def test_predictions_that_came_true_are_counted() -> None:
+def test_matching_predictions_are_counted() -> None:
     judgement = judged(healthy(), figures=[figure(97.0)], rows=[row(43.0), row(37.0)])
     outcome = of_rule(judgement, AS_PREDICTED)
     assert outcome.verdict is PASS
@@ -231,9 +231,7 @@ def test_predictions_that_came_true_are_counted() -> None:
         ([figure(100.0)], [row(43.1)]),
     ],
 )
-def test_a_prediction_that_did_not_come_true_fails_the_run(
-    figures: list[Measurement], rows: list[Availability]
-) -> None:
+def test_missed_prediction_fails_run(figures: list[Measurement], rows: list[Availability]) -> None:
     judgement = judged(healthy(), figures=figures, rows=rows)
     outcome = of_rule(judgement, AS_PREDICTED)
     assert (len(outcome.breaches), outcome.checked) == (1, 2)
@@ -243,17 +241,17 @@ def test_a_prediction_that_did_not_come_true_fails_the_run(
 # Arrivals
 
 
-def test_arrivals_that_were_never_sent_make_the_run_worthless() -> None:
-    told = Told()
-    told.write("x")
-    told.read(outcome=Outcome.FAIL)
-    told.operations[-1] = msgspec.structs.replace(told.operations[-1], error=OVERFULL)
-    outcome = check_load_was_sent(told.trial())
+def test_unsent_requests_make_run_invalid() -> None:
+    history = HistoryBuilder()
+    history.write("x")
+    history.read(outcome=Outcome.FAIL)
+    history.operations[-1] = msgspec.structs.replace(history.operations[-1], error=OVERFULL)
+    outcome = check_load_was_sent(history.trial())
     assert (outcome.rule, outcome.verdict) == (SENT.name, INVALID)
     assert is_unknown_for(outcome, OVERFULL)
 
 
-def test_a_load_that_lags_behind_its_plan_is_not_the_one_that_was_meant() -> None:
+def test_late_load_makes_run_invalid() -> None:
     assert check_load_was_sent(healthy(figures={LATE: LATE_S_MAX})).verdict is PASS
     late = check_load_was_sent(healthy(figures={LATE: LATE_S_MAX + 0.1}))
     assert late.verdict is INVALID
@@ -264,7 +262,7 @@ def test_a_load_that_lags_behind_its_plan_is_not_the_one_that_was_meant() -> Non
 
 
 @pytest.mark.parametrize(("settings", "verdict"), [({}, FAIL), ({"hinted_handoff": False}, PASS)])
-def test_hints_may_expire_only_where_nobody_was_to_deliver_them(
+def test_expired_hints_pass_only_with_handoff_disabled(
     settings: dict[str, object], verdict: Verdict
 ) -> None:
     hints = {"stored": 7, "delivered": 0, "superseded": 0, "expired": 7, "held": 0}
@@ -274,38 +272,38 @@ def test_hints_may_expire_only_where_nobody_was_to_deliver_them(
 # Notes for pictures
 
 
-def test_pictures_show_stale_reads_and_lost_writes() -> None:
-    told = Told()
-    old = told.write("old", by="c1")
-    new = told.write("new", by="c1", after=told.read(old, by="c1"))
-    stale = told.read(old, by="c2")
-    told.read(new, by="c3")
-    told.ends(old)
-    noted = find_anomalies(recording(told.trial()))["t"]
+def test_anomalies_include_stale_reads_and_lost_writes() -> None:
+    history = HistoryBuilder()
+    old = history.write("old", by="c1")
+    new = history.write("new", by="c1", after=history.read(old, by="c1"))
+    stale = history.read(old, by="c2")
+    history.read(new, by="c3")
+    history.ends(old)
+    noted = find_anomalies(recording(history.trial()))["t"]
     assert (noted.stale, noted.lost) == (frozenset({stale.index}), frozenset({new.index}))
 
 
-def test_pictures_show_every_lost_write_and_not_only_the_few_that_are_evidence() -> None:
-    told = Told()
-    lost = [told.write(f"x{number}", by=f"c{number}") for number in range(20)]
-    told.ends()
-    noted = find_anomalies(recording(told.trial()))["t"]
+def test_anomalies_include_all_lost_writes() -> None:
+    history = HistoryBuilder()
+    lost = [history.write(f"x{number}", by=f"c{number}") for number in range(20)]
+    history.ends()
+    noted = find_anomalies(recording(history.trial()))["t"]
     assert noted.lost == frozenset(write.index for write in lost)
 
 
-def test_pictures_show_what_clocks_decided_against() -> None:
-    told = Told(mode=LWW)
-    loser, winner = told.write("x", by="c1"), told.write("y", by="c2")
-    told.ends(winner)
-    assert find_anomalies(recording(told.trial()))["t"].lost == frozenset({loser.index})
+def test_anomalies_include_lww_losses() -> None:
+    history = HistoryBuilder(mode=LWW)
+    loser, winner = history.write("x", by="c1"), history.write("y", by="c2")
+    history.ends(winner)
+    assert find_anomalies(recording(history.trial()))["t"].lost == frozenset({loser.index})
 
 
-def test_where_all_is_well_pictures_show_nothing() -> None:
+def test_healthy_trial_has_no_anomalies() -> None:
     noted = find_anomalies(recording(healthy()))["t"]
     assert (noted.stale, noted.lost) == (frozenset(), frozenset())
 
 
-def test_of_a_script_that_was_cut_short_nothing_is_concluded_and_it_is_no_pass() -> None:
+def test_aborted_script_never_passes() -> None:
     whole, short = judged(healthy()), judged(healthy(cut_short="the nodes do not notice"))
     assert of_rule(whole, TO_THE_END).verdict is PASS
     assert of_rule(short, TO_THE_END).verdict is FAIL
@@ -332,7 +330,7 @@ def not_back(late_s, state="starting", problems=()):
     ],
     ids=["starved", "not starved", "logged an error", "died"],
 )
-def test_only_a_starved_machine_excuses_a_node_that_runs_but_does_not_serve(trial, verdict):
+def test_unresponsive_node_fails_unless_machine_is_starved(trial, verdict):
     judgement = judged(trial)
     assert of_rule(judgement, health.RULE).verdict is verdict
     crashed = of_rule(judgement, health.RULE)
@@ -342,7 +340,7 @@ def test_only_a_starved_machine_excuses_a_node_that_runs_but_does_not_serve(tria
     assert bool(reason_to_repeat_trial(Concluding(Findings()), trial)) == (verdict is INVALID)
 
 
-def test_a_trial_that_the_machine_spoiled_is_repeated_unless_a_rule_was_broken():
+def test_spoiled_trial_is_repeated_unless_safety_rule_failed():
     experiment = Concluding(Findings())
     late = {LATE: LATE_S_MAX + 1}
     assert reason_to_repeat_trial(experiment, healthy(figures=late))
@@ -352,6 +350,6 @@ def test_a_trial_that_the_machine_spoiled_is_repeated_unless_a_rule_was_broken()
     assert not reason_to_repeat_trial(experiment, healthy(figures=late))
 
 
-def test_a_report_names_only_the_cuts_that_were_made():
+def test_report_names_only_applied_cut_kinds():
     assert "dropped" in judged(healthy(cut="drop")).faults
     assert "refused" not in judged(healthy(cut="drop")).faults

@@ -1,4 +1,4 @@
-"""Requests of one turn of the loop become one bulk request, which ends with its owner."""
+"""Requests in one event loop iteration form a bulk request, cancelled with its owner."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ class Bucket:
             self.has_ended = True
 
 
-async def test_a_request_that_fails_as_a_whole_fails_each_key_and_not_the_owner():
+async def test_bulk_error_propagates_to_each_key_but_not_owner():
     bucket = Bucket(DeadlineExceeded(definite=True))
     async with asyncio.TaskGroup() as group:
         bulk = BulkBucket(bucket, group)
@@ -33,7 +33,7 @@ async def test_a_request_that_fails_as_a_whole_fails_each_key_and_not_the_owner(
     assert results == [bucket.error, bucket.error]
 
 
-async def test_a_request_has_ended_when_its_cancelled_owner_has():
+async def test_cancelling_owner_ends_request():
     bucket, callers = Bucket(), []
 
     async def step():

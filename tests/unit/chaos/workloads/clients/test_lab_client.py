@@ -1,4 +1,4 @@
-"""Clients and their history: what each request came to, whatever answered it."""
+"""The lab client, and the outcomes that it records in the history."""
 
 import asyncio
 import itertools
@@ -73,7 +73,7 @@ def last(client: LabClient) -> Operation:
     return client.history.operations()[-1]
 
 
-async def test_a_write_names_itself_and_a_read_shows_it(client: LabClient) -> None:
+async def test_put_writes_tagged_value_and_get_returns_it(client: LabClient) -> None:
     written = await put(client)
     read = await get(client)
     first, second = client.history.operations()
@@ -87,7 +87,7 @@ async def test_a_write_names_itself_and_a_read_shows_it(client: LabClient) -> No
     assert [op.outcome for op in (first, second)] == [Outcome.OK, Outcome.OK]
 
 
-async def test_of_a_long_value_the_history_keeps_the_name(
+async def test_history_stores_only_name_of_long_value(
     client: LabClient, store: LittleStore
 ) -> None:
     await client.put(LabRequestTarget(STRICT, "work", "b", "k", "n1"), filler_bytes=100_000)
@@ -99,7 +99,7 @@ async def test_of_a_long_value_the_history_keeps_the_name(
     assert len(stored) > 100_000
 
 
-async def test_a_long_value_that_was_cut_is_shown_as_what_nobody_wrote(
+async def test_truncated_value_is_recorded_as_unrecognized(
     client: LabClient, store: LittleStore
 ) -> None:
     store.kept_bytes_max = 16_384
@@ -110,7 +110,7 @@ async def test_a_long_value_that_was_cut_is_shown_as_what_nobody_wrote(
     assert len(reply.shown[0]) < 200
 
 
-async def test_a_write_that_depends_on_an_empty_key_fails_for_certain_if_there_is_a_value(
+async def test_if_none_match_fails_definitely_when_key_exists(
     client: LabClient,
 ) -> None:
     async def claim() -> Reply:
@@ -127,7 +127,7 @@ async def test_a_write_that_depends_on_an_empty_key_fails_for_certain_if_there_i
     assert (await claim()).is_ok
 
 
-async def test_a_key_that_was_never_written_shows_nothing_and_gives_no_context(
+async def test_missing_key_returns_no_values_or_context(
     client: LabClient,
 ) -> None:
     nothing = await get(client)
@@ -136,7 +136,7 @@ async def test_a_key_that_was_never_written_shows_nothing_and_gives_no_context(
     assert last(client).based_on is None, "without a context the write was blind"
 
 
-async def test_a_write_replaces_what_it_is_based_on_and_nothing_else(client: LabClient) -> None:
+async def test_put_replaces_only_values_in_context(client: LabClient) -> None:
     first = await put(client, returning=True)
     blind = await put(client, returning=True)
     assert first.shown is not None
@@ -150,7 +150,7 @@ async def test_a_write_replaces_what_it_is_based_on_and_nothing_else(client: Lab
     assert operation.status == 300
 
 
-async def test_a_deleted_key_shows_nothing_but_that_it_was_deleted(client: LabClient) -> None:
+async def test_deleted_key_returns_tombstone_and_context(client: LabClient) -> None:
     await delete(client, await put(client, returning=True))
     deletion = last(client)
     gone = await get(client)
@@ -163,7 +163,7 @@ async def test_a_deleted_key_shows_nothing_but_that_it_was_deleted(client: LabCl
     assert last(client).shown_deleted is False
 
 
-async def test_a_delete_beside_a_value_is_shown_as_both(client: LabClient) -> None:
+async def test_concurrent_delete_returns_value_and_tombstone(client: LabClient) -> None:
     first = await put(client, returning=True)
     await put(client)
     await delete(client, first)
@@ -173,9 +173,7 @@ async def test_a_delete_beside_a_value_is_shown_as_both(client: LabClient) -> No
     assert last(client).shown_deleted is True
 
 
-async def test_a_delete_without_a_context_is_never_sent(
-    client: LabClient, store: LittleStore
-) -> None:
+async def test_delete_without_context_is_not_sent(client: LabClient, store: LittleStore) -> None:
     nothing = await get(client)
     with pytest.raises(BadRequest):
         await delete(client, nothing)
@@ -183,7 +181,7 @@ async def test_a_delete_without_a_context_is_never_sent(
     assert len(client.history.operations()) == 1
 
 
-async def test_requests_say_what_their_mode_wants(client: LabClient, store: LittleStore) -> None:
+async def test_requests_include_mode_parameters(client: LabClient, store: LittleStore) -> None:
     shown = await put(client, returning=True)
     await put(client)
     await get(client)
@@ -255,7 +253,9 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_what_a_client_may_conclude(case: str, client: LabClient, store: LittleStore) -> None:
+async def test_error_responses_map_to_outcomes(
+    case: str, client: LabClient, store: LittleStore
+) -> None:
     known = await put(client, returning=True)
     store.instead, (outcome, status, acks) = CASES[case]
     asked: list[Callable[[], Awaitable[Reply]]] = [
@@ -273,7 +273,7 @@ async def test_what_a_client_may_conclude(case: str, client: LabClient, store: L
     assert (read.outcome, last(client).acks) == (Outcome.FAIL, None), "a read has no effect"
 
 
-async def test_a_node_that_takes_no_connection_certainly_does_nothing() -> None:
+async def test_connection_refused_is_definite_failure() -> None:
     async with client_of(f"http://127.0.0.1:{unused_port()}") as client:
         reply = await put(client)
         operation = last(client)
@@ -281,7 +281,7 @@ async def test_a_node_that_takes_no_connection_certainly_does_nothing() -> None:
     assert (operation.status, operation.acks) == (None, None)
 
 
-async def test_a_node_that_stays_silent_may_have_stored_it(store: LittleStore) -> None:
+async def test_write_timeout_has_unknown_outcome(store: LittleStore) -> None:
     async def is_silent(request: web.Request) -> web.StreamResponse:
         await asyncio.Event().wait()
         raise AssertionError
@@ -293,15 +293,13 @@ async def test_a_node_that_stays_silent_may_have_stored_it(store: LittleStore) -
         assert (await get(client)).outcome is Outcome.FAIL
 
 
-async def test_bytes_that_are_no_text_are_shown_as_what_nobody_wrote(
-    client: LabClient, store: LittleStore
-) -> None:
+async def test_non_utf8_value_is_escaped(client: LabClient, store: LittleStore) -> None:
     store.instead = says(200, b"\xff\xfe", Content_Type="text/plain", X_Riak_Vclock="AQ==")
     reply = await get(client)
     assert reply.shown == (r"\xff\xfe",)
 
 
-async def test_what_never_returned_is_unknown(client: LabClient, store: LittleStore) -> None:
+async def test_cancelled_write_has_unknown_outcome(client: LabClient, store: LittleStore) -> None:
     reached = asyncio.Event()
 
     async def is_silent(request: web.Request) -> web.StreamResponse:
@@ -321,7 +319,7 @@ async def test_what_never_returned_is_unknown(client: LabClient, store: LittleSt
     assert operation.returned_s > operation.invoked_s
 
 
-async def test_operations_are_numbered_as_they_are_invoked_and_timed_by_one_clock(
+async def test_operations_are_indexed_and_timed_in_invocation_order(
     client: LabClient,
 ) -> None:
     for key in ("k", "l"):
@@ -338,7 +336,7 @@ async def test_operations_are_numbered_as_they_are_invoked_and_timed_by_one_cloc
     assert operations[2].latency_s == 2.25
 
 
-async def test_lanes_of_a_client_have_names_of_their_own_and_its_connections(
+async def test_lanes_have_own_names_and_share_connections(
     client: LabClient,
 ) -> None:
     lane = client.copy_for_lane(2)
