@@ -34,13 +34,13 @@ def member(number):
 
 async def fill(cluster, folder, sizes):
     with redis_server(folder) as source:
-        async with connected(source) as talk:
+        async with connected(source) as client:
             for size in sizes:
                 for at in range(0, size, 1000):
                     some = range(at, min(at + 1000, size))
                     fields = (word for n in some for word in (member(n), f"{n:016}"))
                     scores = (word for n in some for word in (n * 7919 % 100_003, member(n)))
-                    await talk.pipeline(
+                    await client.pipeline(
                         ("HSET", f"h{size}", *fields), ("ZADD", f"z{size}", *scores)
                     )
         url = f"redis://127.0.0.1:{source}"
@@ -67,10 +67,10 @@ async def cost(cluster, ports, command, size, steps):
     )
     before_s = cpu_s(pids)
     for at, port in enumerate(ports):
-        async with connected(port) as talk:
+        async with connected(port) as client:
             for step in steps[at :: len(ports)]:
                 words = command.format(size=size, step=step, member=member(step * 7919 % size))
-                assert not isinstance(reply := await talk.ask(*words.split()), Error), reply
+                assert not isinstance(reply := await client.ask(*words.split()), Error), reply
     await asyncio.sleep(0.03)  # for the third replica
     used_us, after = 1e6 * (cpu_s(pids) - before_s), await sent_and_stored_bytes(cluster)
     return [total / len(steps) for total in (used_us, after[0] - before[0], after[1] - before[1])]

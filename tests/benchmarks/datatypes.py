@@ -42,30 +42,30 @@ def cpu_us(cluster):
     )
 
 
-async def send(talks, requests, method, path, keys, body):
+async def send(connections, requests, method, path, keys, body):
     numbers = count()
 
-    async def client(talk):
+    async def client(connection):
         while (number := next(numbers)) < requests:
-            told = await talk.ask(method, f"{path}/k{number % keys}", JSON, body)
-            assert told.status == 204, told
+            response = await connection.ask(method, f"{path}/k{number % keys}", JSON, body)
+            assert response.status == 204, response
 
-    await asyncio.gather(*map(client, talks))
+    await asyncio.gather(*map(client, connections))
 
 
-async def measure(cluster, talks, requests, rounds):
+async def measure(cluster, connections, requests, rounds):
     async with Client(cluster.urls[:1]) as client:
         for datatype in ("counter", "set"):
             await client.create_bucket_type(datatype, {"datatype": datatype})
             await client.activate_bucket_type(datatype)
     members = json.dumps({"add_all": [f"member-{number}" for number in range(MEMBERS)]}).encode()
     for method, path, keys, body in LOADS.values():
-        await send(talks, keys, method, path, keys, members if b"member" in body else body)
+        await send(connections, keys, method, path, keys, members if b"member" in body else body)
     used = {name: [] for name in LOADS}
     for _ in range(rounds):
         for name, load in LOADS.items():
             before_us = cpu_us(cluster)
-            await send(talks, requests, *load)
+            await send(connections, requests, *load)
             used[name].append((cpu_us(cluster) - before_us) / requests)
     plain, *_ = used.values()
     for name, some in used.items():
@@ -82,11 +82,11 @@ async def main():
         data = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "data"
         cluster = LocalCluster(data, nodes=3, base_port=free_base_port(3))
         await stack.enter_async_context(cluster)
-        talks = [
+        connections = [
             await stack.enter_async_context(connected(SimpleNamespace(port=urlsplit(url).port)))
             for url in cluster.urls * CONNECTIONS_PER_NODE
         ]
-        await measure(cluster, talks, options.requests, options.rounds)
+        await measure(cluster, connections, options.requests, options.rounds)
 
 
 if __name__ == "__main__":

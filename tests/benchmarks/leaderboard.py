@@ -74,11 +74,11 @@ class Leaderboard:
         async with connected(port) as ours, connected(self._source) as theirs:
             for at in range(0, self._options.players + 1, 5000):
                 replies = []
-                for talk in ours, theirs:
-                    talk.send(("ZRANGE", "board", at, at + 4999, "WITHSCORES"), ("ECHO", "end"))
+                for client in ours, theirs:
+                    client.send(("ZRANGE", "board", at, at + 4999, "WITHSCORES"), ("ECHO", "end"))
                     reply = b""
                     while not reply.endswith(b"end\r\n"):
-                        reply += await talk.reader.read(2**20) or b"closed, end\r\n"
+                        reply += await client.reader.read(2**20) or b"closed, end\r\n"
                     replies.append(reply)
                 assert replies[0] == replies[1], replies[0][:200]
 
@@ -106,9 +106,9 @@ class Leaderboard:
                         reply = await ours.ask(*again)
 
         async def get():
-            async with connected(self._ports[0]) as talk:
+            async with connected(self._ports[0]) as client:
                 while (began_s := time.monotonic()) < until_s:
-                    if reply := await talk.ask("GET", f"other{len(taken_ms)}"):
+                    if reply := await client.ask("GET", f"other{len(taken_ms)}"):
                         tell(f"GET has failed: {reply}")
                     taken_ms.append(1000 * (time.monotonic() - began_s))
                     await asyncio.sleep(0.003)
@@ -118,10 +118,10 @@ class Leaderboard:
 
     async def use_and_dump(self, file):
         nodes = self._cluster.nodes
-        async with self.step("at rest"), connected(self._source) as talk:
+        async with self.step("at rest"), connected(self._source) as client:
             for at in range(0, self._options.players, 1000):
                 pairs = scores(range(at, at + 1000)).items()
-                await talk.ask("ZADD", "board", *(word for pair in pairs for word in pair[::-1]))
+                await client.ask("ZADD", "board", *(word for pair in pairs for word in pair[::-1]))
         async with self.step("checked, imported and compared"):
             await self.command("import", "--from", f"redis://127.0.0.1:{self._source}")
         taken_ms = {False: [], True: []}

@@ -69,10 +69,10 @@ class _Servers:
         finally:
             for transport, _ in made:
                 transport.abort()
-        async with connected(self.port) as talk:
+        async with connected(self.port) as client:
 
             async def are_gone():
-                return await talk.ask("PUBSUB", "CHANNELS") == []
+                return await client.ask("PUBSUB", "CHANNELS") == []
 
             await eventually(are_gone, within_s=60, what="the subscribers are gone")
 
@@ -106,9 +106,9 @@ async def _compare(stores, rounds, messages):
         f"PUBLISH to {MANY}": (messages // 16, MANY, CONNECTIONS),
     }
     for servers in stores.values():
-        async with connected(servers.port) as talk:
+        async with connected(servers.port) as client:
             sets = [("SET", f"key:{key:012}", TEXT) for key in range(KEYS)]
-            assert set(await talk.pipeline(*sets)) == {"OK"}
+            assert set(await client.pipeline(*sets)) == {"OK"}
     measured = defaultdict(list)
     for _ in range(rounds):
         for name, run in runs.items():

@@ -48,25 +48,25 @@ class QueueStore(NamedTuple):
             yield [await stack.enter_async_context(connected(port)) for port in ports]
 
     async def fill(self, key, count):
-        async with self.clients(1) as (talk,):
+        async with self.clients(1) as (client,):
             for length in range(PUSHED_AT_ONCE, count + 1, PUSHED_AT_ONCE):
-                reply = await talk.ask("RPUSH", key, *[JOB] * PUSHED_AT_ONCE)
+                reply = await client.ask("RPUSH", key, *[JOB] * PUSHED_AT_ONCE)
                 assert reply == length, reply
 
     async def throughput(self, key, duration_s):
         """Each client pushes a job and takes one, so the queue keeps its length."""
 
-        async def work(talk):
+        async def work(client):
             count = 0
             while time.monotonic() < began_s + duration_s:
-                assert isinstance(reply := await talk.ask("RPUSH", key, JOB), int), reply
-                assert (reply := await talk.ask("BLPOP", key, 5)) == [key.encode(), JOB], reply
+                assert isinstance(reply := await client.ask("RPUSH", key, JOB), int), reply
+                assert (reply := await client.ask("BLPOP", key, 5)) == [key.encode(), JOB], reply
                 count += 1
             return count
 
-        async with self.clients(CLIENTS) as talks:
+        async with self.clients(CLIENTS) as clients:
             began_s, before_s = time.monotonic(), cpu_s(self.pids)
-            count = sum(await asyncio.gather(*map(work, talks)))
+            count = sum(await asyncio.gather(*map(work, clients)))
             return {
                 f"jobs a second, {key}": count / (time.monotonic() - began_s),
                 f"us of CPU for a job, {key}": 1e6 * (cpu_s(self.pids) - before_s) / count,
@@ -86,9 +86,9 @@ class QueueStore(NamedTuple):
         return {"ms from a push to its waiting worker": median(taken_ms)}
 
     async def idle(self, waiters, duration_s):
-        async with self.clients(waiters) as talks:
-            for number, talk in enumerate(talks):
-                talk.send(("BLPOP", f"idle{number}", 0))
+        async with self.clients(waiters) as clients:
+            for number, client in enumerate(clients):
+                client.send(("BLPOP", f"idle{number}", 0))
             await asyncio.sleep(5)
             before_s = cpu_s(self.pids)
             await asyncio.sleep(duration_s)

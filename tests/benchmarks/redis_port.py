@@ -66,10 +66,10 @@ async def _servers_us(measuring):
 async def _compare(redis, cluster, port, rounds, duration_s):
     await redis.preload()
     await over_http(cluster.urls, 0.5)
-    async with connected(port) as talk:
+    async with connected(port) as client:
         value = make_incompressible_text(VALUE_BYTES).encode()
         sets = [("SET", f"key:{key:012}", value) for key in range(KEYS)]
-        assert set(await talk.pipeline(*sets)) == {"OK"}
+        assert set(await client.pipeline(*sets)) == {"OK"}
     turn = CONNECTIONS * DEPTH  # so that redis-benchmark sends no more than it is asked to
     keys = max(round(duration_s * _KEYS_A_SECOND / turn), 1) * turn
     resp = partial(_by_resp, port, [node.pid for node in cluster.nodes.values()], keys)

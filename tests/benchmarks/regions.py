@@ -60,10 +60,10 @@ async def fill(regions, keys: int) -> None:
 
 async def incr_p99_ms(cluster, database: int, duration_s: float) -> float:
     took_ms, until_s = [], time.monotonic() + duration_s
-    async with connected(cluster.nodes["n1"].config.redis_port) as talk:
-        await talk.pipeline(("SELECT", database))
+    async with connected(cluster.nodes["n1"].config.redis_port) as client:
+        await client.pipeline(("SELECT", database))
         while (began_s := time.monotonic()) < until_s:
-            await talk.pipeline(("INCR", f"k{len(took_ms) % 1000}"))
+            await client.pipeline(("INCR", f"k{len(took_ms) % 1000}"))
             took_ms.append(1000 * (time.monotonic() - began_s))
             await asyncio.sleep(0.003)
     return statistics.quantiles(took_ms, n=100)[98]

@@ -59,9 +59,9 @@ async def preload(cluster, keys, *, value_bytes=200, ttl_s=86_400, name=b"k", hi
 
     The node `hinted` stays down and does not get its keys: the other replicas keep hints for it.
     """
-    async with connected(cluster.nodes["n1"].config.redis_port) as talk:
+    async with connected(cluster.nodes["n1"].config.redis_port) as redis:
         value, (lasting, expires) = os.urandom(value_bytes), _SAMPLES
-        await talk.pipeline(("SET", lasting, value), ("SET", expires, value, "EX", ttl_s))
+        await redis.pipeline(("SET", lasting, value), ("SET", expires, value, "EX", ttl_s))
     async with Client(cluster.urls) as client:
         replicas = (await client.placement())["replicas"]
     async with stopped(cluster, hinted) as stores:

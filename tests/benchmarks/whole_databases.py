@@ -20,9 +20,9 @@ class DatabaseSteps(BulkSteps):
     """The steps, on a cluster that has its keys."""
 
     async def _ask(self, name, *words):
-        async with connected(self._nodes[name].config.redis_port) as talk:
-            talk.send(words)
-            return (await talk.reader.readline()).decode().strip()
+        async with connected(self._nodes[name].config.redis_port) as client:
+            client.send(words)
+            return (await client.reader.readline()).decode().strip()
 
     async def dbsize(self):
         async def count():

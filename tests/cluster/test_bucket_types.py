@@ -12,7 +12,7 @@ from tests.support.processes import dynamo, eventually
 pytestmark = pytest.mark.cluster
 
 
-async def said(node: str, *arguments: str, status: int = 0) -> str:
+async def run_command(node: str, *arguments: str, status: int = 0) -> str:
     """What a command says, errors too."""
     command, *others = arguments
     async with dynamo("bucket-type", command, "--node", node, *others) as asked:
@@ -24,10 +24,10 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
     cluster: LocalCluster,
 ) -> None:
     n1, n2, n3 = cluster.urls
-    assert "carts created" in await said(n1, "create", "carts", '{"props":{"n_val":2}}')
-    listed = await said(n2, "list")
+    assert "carts created" in await run_command(n1, "create", "carts", '{"props":{"n_val":2}}')
+    listed = await run_command(n2, "list")
     assert listed.splitlines() == ["default (active)", "carts (not active)"]
-    assert (await said(n2, "status", "carts")).splitlines()[:3] == [
+    assert (await run_command(n2, "status", "carts")).splitlines()[:3] == [
         "carts has been created and may be activated",
         "",
         "active: false",
@@ -36,13 +36,15 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
         key = f"{n3}/types/carts/buckets/b/keys/k"
         plain = {"Content-Type": "text/plain"}
         assert (await session.put(key, data=b"1", headers=plain)).status == 404
-        assert await said(n3, "activate", "carts") == "carts has been activated\n"
-        assert await said(n1, "activate", "carts") == "carts is active already\n"
+        assert await run_command(n3, "activate", "carts") == "carts has been activated\n"
+        assert await run_command(n1, "activate", "carts") == "carts is active already\n"
         assert (await session.put(key, data=b"1", headers=plain)).status == 204
-        refused = await said(n1, "create", "carts", status=1)
+        refused = await run_command(n1, "create", "carts", status=1)
         assert refused == "Error: carts is active already; it can be updated, not created anew\n"
-        assert await said(n2, "update", "carts", '{"r":1}') == "carts updated\n"
-        assert "claimant: Cannot" in await said(n2, "update", "carts", '{"claimant":"x"}', status=1)
+        assert await run_command(n2, "update", "carts", '{"r":1}') == "carts updated\n"
+        assert "claimant: Cannot" in await run_command(
+            n2, "update", "carts", '{"claimant":"x"}', status=1
+        )
 
         async def shows_through() -> bool:
             answer = await session.get(f"{n1}/types/carts/buckets/b/props")
@@ -53,10 +55,10 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
 
     last = list(cluster.nodes.values())[2]
     await last.kill()
-    await said(n1, "create", "logs")
-    status = await said(n1, "status", "logs", status=ExitStatus.UNSETTLED)
+    await run_command(n1, "create", "logs")
+    status = await run_command(n1, "status", "logs", status=ExitStatus.UNSETTLED)
     assert "logs has been created, but cannot be activated yet: not known by n3 (" in status
-    refused = await said(n1, "activate", "logs", status=1)
+    refused = await run_command(n1, "activate", "logs", status=1)
     assert refused.startswith("Error: logs cannot be activated yet: not every node knows it. n3: ")
     assert "Bring these nodes back, or remove those that are gone for good" in refused
     await last.start()
@@ -68,4 +70,4 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
             return ended == 0 and "logs has been created and may be activated\n" in asked.said
 
     await eventually(is_ready, within_s=20, what="n3 is back and knows the type")
-    assert await said(n1, "activate", "logs") == "logs has been activated\n"
+    assert await run_command(n1, "activate", "logs") == "logs has been activated\n"

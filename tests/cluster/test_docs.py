@@ -141,8 +141,8 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
         with suppress(ProcessLookupError):  # what a failed block has left in the background
             os.killpg(process.pid, signal.SIGKILL)
         await process.communicate()
-    said = f"{trial.commands}\n{printed.decode()}{errors.decode()}"
-    assert process.returncode == trial.status, said
+    transcript = f"{trial.commands}\n{printed.decode()}{errors.decode()}"
+    assert process.returncode == trial.status, transcript
     return printed.decode()
 
 

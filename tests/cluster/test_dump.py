@@ -91,8 +91,8 @@ async def test_large_collection_survives_compaction_wipe_backup_and_restore(tmp_
     file, players = tmp_path / "a.dump", [b"%d" % at + b"." * 100 for at in range(10_000)]
 
     async def ask(cluster, *words):
-        async with connected(cluster.nodes["n1"].config.redis_port) as talk:
-            return await talk.ask(*words)
+        async with connected(cluster.nodes["n1"].config.redis_port) as redis:
+            return await redis.ask(*words)
 
     async def on_directory(node, *words):
         async with dynamo(*words, "--data-dir", node.settings_path.parent / "data") as command:

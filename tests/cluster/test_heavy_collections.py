@@ -76,11 +76,11 @@ def lines_of(text):
 class HeavyKey:
     """A node with one collection, and the costs of the requests on it."""
 
-    def __init__(self, node, talk, other, kind, member_bytes):
-        self.node, self.talk, self.other, self.kind = node, talk, other, kind
+    def __init__(self, node, connection, other, kind, member_bytes):
+        self.node, self.connection, self.other, self.kind = node, connection, other, kind
         self.text, self.size = b"x" * member_bytes, KEY_BYTES // member_bytes
         self.added, self.costs = 0, []
-        talk.timeout_s = other.timeout_s = 120
+        connection.timeout_s = other.timeout_s = 120
 
     def command(self, line):
         names = range(self.added - self.size, self.added)
@@ -97,7 +97,7 @@ class HeavyKey:
 
     async def surely(self, *words):
         async def is_answered():
-            replies.append(await self.talk.ask(*words))
+            replies.append(await self.connection.ask(*words))
             return not isinstance(replies[-1], Error)
 
         replies = []
@@ -137,7 +137,7 @@ class HeavyKey:
 
     async def send(self, *commands):
         async def request():
-            *_, reply = await self.talk.pipeline(*commands)
+            *_, reply = await self.connection.pipeline(*commands)
             assert reply != CLOSED
             if isinstance(reply, Error) and reply.code == "TRYAGAIN":
                 await self.surely("persist", 1)  # it waits for the work, which goes on
@@ -153,9 +153,13 @@ class HeavyKey:
         await self.send(["eval", SCRIPT, 1, 1, *command])
 
     async def status_of(self, method, path, body=None):
-        async with http.connected(SimpleNamespace(port=self.node.settings.node.http_port)) as talk:
+        async with http.connected(
+            SimpleNamespace(port=self.node.settings.node.http_port)
+        ) as connection:
             data = body and json.dumps(body).encode()
-            return (await talk.ask(method, path, {"Content-Type": "application/json"}, data)).status
+            return (
+                await connection.ask(method, path, {"Content-Type": "application/json"}, data)
+            ).status
 
     async def fetch(self, method, path, body=None):
         await self.measure(f"{method} {path:.70}", self.status_of(method, path, body))
@@ -177,8 +181,8 @@ async def key(tmp_path, kind, member_bytes):
         [node] = cluster.nodes.values()
         resource.prlimit(node.pid, resource.RLIMIT_DATA, (LIMIT_BYTES, LIMIT_BYTES))
         port = node.settings.node.redis_port
-        async with connected(port) as talk, connected(port) as other:
-            key = HeavyKey(node, talk, other, kind, member_bytes)
+        async with connected(port) as connection, connected(port) as other:
+            key = HeavyKey(node, connection, other, kind, member_bytes)
             await key.surely("lpop", 1)  # the cluster has reached its level
             await key.surely("sadd", 2, *range(key.size))
             yield key

@@ -151,8 +151,8 @@ async def test_paused_node_exits_when_parent_is_killed(tmp_path: Path) -> None:
         *(sys.executable, "-c", PAUSES_AND_DIES, str(tmp_path), str(free_base_port(1))),
         stdout=asyncio.subprocess.PIPE,
     )
-    said, _ = await parent.communicate()
-    pid = int(said)
+    output, _ = await parent.communicate()
+    pid = int(output)
     try:
         await eventually(lambda: not is_alive(pid), within_s=10, what="the node has ended")
     finally:
@@ -379,8 +379,8 @@ async def test_custom_command_replaces_node_program(tmp_path: Path) -> None:
     settings_path = tmp_path / "n1" / "node.toml"
     with pytest.raises(StartupError) as caught:
         await cluster.start()
-    said = f"odd serve --config {settings_path} --stop-on-eof"
-    assert str(caught.value) == f"n1 did not start: {said}"
+    output = f"odd serve --config {settings_path} --stop-on-eof"
+    assert str(caught.value) == f"n1 did not start: {output}"
 
 
 async def test_cluster_restarts_and_grows_after_founder_is_removed(tmp_path):

@@ -85,8 +85,8 @@ async def test_process_count_can_be_raised_and_lowered(tmp_path):
         await eventually(lambda: is_port_free(port + 2), within_s=30, what="a-3 exits")
         assert await supervisor.ends(signal.SIGINT) == 0
         assert "is started again" not in await supervisor.errors()
-    status, said = await run("serve", "--config", path, "--processes", 2)
-    assert (status, "processes/3" in said) == (1, True)
+    status, output = await run("serve", "--config", path, "--processes", 2)
+    assert (status, "processes/3" in output) == (1, True)
     shutil.rmtree(tmp_path / "a/processes/3")
     async with serve(path, 2) as supervisor, Client([at[1]]) as client:
         await supervisor.says(serving(2))
@@ -132,6 +132,6 @@ async def test_keys_stay_available_when_one_of_three_machines_is_killed(tmp_path
             assert found.value.body == b"before"
             await bucket.put(key, b"after", context=found.context, pw=2, node_confirms=2)
             assert (await bucket.get(key)).value.body == b"after"
-        _, said = await run("status", "--node", urls[0])
-        assert "12 nodes on 3 machines" in said
-        assert "machine c" in said
+        _, output = await run("status", "--node", urls[0])
+        assert "12 nodes on 3 machines" in output
+        assert "machine c" in output

@@ -19,7 +19,7 @@ async def test_commands_printed_for_two_secure_regions_work(tmp_path):
     async with dynamo("up", "--regions", "eu,us", "--delay-ms", 40, *options) as up:
         await up.says("Ctrl-C stops")
         for line in re.findall(r"^  dynamo (.*)", up.said, re.MULTILINE):
-            status, said = await run(*shlex.split(line))
-            assert status == 0, said
-        assert said.strip() == "hello"
+            status, output = await run(*shlex.split(line))
+            assert status == 0, output
+        assert output.strip() == "hello"
         assert await up.ends(signal.SIGTERM) == 0

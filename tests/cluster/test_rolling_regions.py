@@ -44,14 +44,14 @@ class Region:
         return await run(*arguments, "--config", self.nodes[0].settings)
 
     async def do(self, *arguments):
-        status, said = await self.command(*arguments)
-        assert status == 0, said
-        return said
+        status, output = await self.command(*arguments)
+        assert status == 0, output
+        return output
 
     async def redis(self, *commands, turn=0):
         node = self._balanced[turn % len(self._balanced)]
-        async with connected(self._redis_ports[node]) as talk:
-            return await talk.pipeline(*commands)
+        async with connected(self._redis_ports[node]) as client:
+            return await client.pipeline(*commands)
 
     async def restart(self, meanwhile):
         """Node by node. Each is drained of Redis clients first, as by a load balancer."""
@@ -119,9 +119,9 @@ async def old_keys(region, bucket):
 
 
 async def is_refused_at_level_2(region, *arguments):
-    status, said = await region.command("region", *arguments)
+    status, output = await region.command("region", *arguments)
     assert status != 0
-    assert re.search(r"needs level 3.* at level 2.*`dynamo cluster upgrade[ `]", said), said
+    assert re.search(r"needs level 3.* at level 2.*`dynamo cluster upgrade[ `]", output), output
 
 
 async def test_upgraded_clusters_become_regions_and_survive_rolling_restart(regions, tmp_path):
@@ -137,8 +137,8 @@ async def test_upgraded_clusters_become_regions_and_survive_rolling_restart(regi
         assert await upgrade(eu.nodes[0]) == (0, "")
         eu.card.write_text(await eu.do("region", "card", "eu"))
 
-        status, said = await us.command("region", "add", eu.card)
-        assert (status, "runs an older release" in said) == (1, True), said
+        status, output = await us.command("region", "add", eu.card)
+        assert (status, "runs an older release" in output) == (1, True), output
         us.set_ports("link_port", us.link_port)
         await us.restart(eu.goes_on)
         await is_refused_at_level_2(us, "card", "us")

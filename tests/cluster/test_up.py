@@ -23,8 +23,8 @@ pytestmark = pytest.mark.cluster
 READY = r"Ctrl-C stops all nodes\.\n"
 
 
-def pids_in(said: str) -> list[int]:
-    return [int(pid) for pid in re.findall(r", process (\d+),", said)]
+def pids_in(output: str) -> list[int]:
+    return [int(pid) for pid in re.findall(r", process (\d+),", output)]
 
 
 async def test_commands_suggested_by_up_work(tmp_path: Path) -> None:
@@ -95,9 +95,11 @@ async def test_up_rejects_directory_in_use(tmp_path: Path) -> None:
         await up.says(READY)
         async with dynamo("up", *options, free_base_port(1)) as second:
             assert await second.ends() == 1
-            said = await second.errors()
-        assert said.startswith(f"Error: {tmp_path} is in use by process {up.process.pid} or nodes")
-        assert said.count("\n") == 1
+            output = await second.errors()
+        assert output.startswith(
+            f"Error: {tmp_path} is in use by process {up.process.pid} or nodes"
+        )
+        assert output.count("\n") == 1
         assert await up.ends(signal.SIGTERM) == 0
 
 
@@ -210,9 +212,9 @@ async def test_serve_rejects_port_in_use(tmp_path: Path) -> None:
         with socket.create_server(("127.0.0.1", port)):
             async with dynamo("serve", "--config", settings) as node:
                 assert await node.ends() == 1
-                said = await node.errors()
-        assert said.startswith(f"Error: cannot listen on 127.0.0.1:{port} {purpose}: ")
-        assert said.count("\n") == 1
+                output = await node.errors()
+        assert output.startswith(f"Error: cannot listen on 127.0.0.1:{port} {purpose}: ")
+        assert output.count("\n") == 1
 
 
 async def test_cli_put_get_locate_and_delete(

@@ -50,43 +50,43 @@ class Part(NamedTuple):
     body: bytes
 
 
-def differences(exchange: Exchange, told: Told, pairs: Pairs) -> list[str]:
+def differences(exchange: Exchange, response: Told, pairs: Pairs) -> list[str]:
     """The parts of an answer that differ from the recorded one: `status`, header names, `body`."""
     expected = exchange.expected
     assert expected is not None, "nothing to compare with"
-    found = ["status"] if told.status != expected.status else []
-    names = _headers_compared(exchange, expected, told)
-    found += [name for name in names if not _same_header(name, expected, told, pairs)]
-    if exchange.method != "HEAD" and not _same_body(expected, told, pairs):
+    found = ["status"] if response.status != expected.status else []
+    names = _headers_compared(exchange, expected, response)
+    found += [name for name in names if not _same_header(name, expected, response, pairs)]
+    if exchange.method != "HEAD" and not _same_body(expected, response, pairs):
         found.append("body")
     return found
 
 
-def learn(exchange: Exchange, told: Told, pairs: Pairs) -> None:
+def learn(exchange: Exchange, response: Told, pairs: Pairs) -> None:
     """Pair what Riak chose in its answer with what was chosen here."""
     expected = exchange.expected
     assert expected is not None, "nothing to learn from"
     for name in (*_CHOSEN, "last-modified"):
-        if name in expected.headers and name in told.headers:
-            pairs.learn(expected.headers[name].strip('"'), told.headers[name].strip('"'))
-    if "location" in expected.headers and "location" in told.headers:
-        pairs.learn(_last(expected.headers["location"]), _last(told.headers["location"]))
-    if _context_in(expected) and _context_in(told):
-        pairs.learn(_context_in(expected), _context_in(told))
-    here = {part[1:]: part.vtag for part in _parts(told)}
+        if name in expected.headers and name in response.headers:
+            pairs.learn(expected.headers[name].strip('"'), response.headers[name].strip('"'))
+    if "location" in expected.headers and "location" in response.headers:
+        pairs.learn(_last(expected.headers["location"]), _last(response.headers["location"]))
+    if _context_in(expected) and _context_in(response):
+        pairs.learn(_context_in(expected), _context_in(response))
+    here = {part[1:]: part.vtag for part in _parts(response)}
     for part in _parts(expected):
         if part[1:] in here:
             pairs.learn(part.vtag, here[part[1:]])
 
 
-def outcome(told: Told, differing: list[str]) -> str:
+def outcome(response: Told, differing: list[str]) -> str:
     """An answer that differs in few words: the status and, of a failure, its first line.
 
     Where that is as recorded, the parts that are not follow.
     """
-    words = [str(told.status)]
-    if told.status >= 400 and told.headers.get("content-type") == "text/plain":
-        words.append(told.text.partition("\n")[0])
+    words = [str(response.status)]
+    if response.status >= 400 and response.headers.get("content-type") == "text/plain":
+        words.append(response.text.partition("\n")[0])
     if "status" not in differing:
         words.append(f"({', '.join(differing)})")
     return " ".join(words)
@@ -95,12 +95,12 @@ def outcome(told: Told, differing: list[str]) -> str:
 # -- headers -------------------------------------------------------------------------------------
 
 
-def _headers_compared(exchange: Exchange, expected: Told, told: Told) -> list[str]:
+def _headers_compared(exchange: Exchange, expected: Told, response: Told) -> list[str]:
     if expected.status >= 400 and _is_page(expected):
         return ["allow"]
-    everywhere = {*expected.headers, *told.headers}
+    everywhere = {*expected.headers, *response.headers}
     clients_own = sorted(name for name in everywhere if name.startswith(_CLIENTS_OWN))
-    of_caches = ["vary"] if exchange.method == "GET" and told.status in (200, 300) else []
+    of_caches = ["vary"] if exchange.method == "GET" and response.status in (200, 300) else []
     return [*_COMPARED, *of_caches, *clients_own]
 
 
@@ -108,8 +108,8 @@ def _is_page(expected: Told) -> bool:
     return b"<html" in expected.body.lower()
 
 
-def _same_header(name: str, expected: Told, told: Told, pairs: Pairs) -> bool:
-    recorded, here = expected.headers.get(name), told.headers.get(name)
+def _same_header(name: str, expected: Told, response: Told, pairs: Pairs) -> bool:
+    recorded, here = expected.headers.get(name), response.headers.get(name)
     if recorded is None or here is None:
         return recorded == here
     if name in _CHOSEN:
@@ -138,52 +138,54 @@ def _last(location: str) -> str:
 # -- bodies --------------------------------------------------------------------------------------
 
 
-def _same_body(expected: Told, told: Told, pairs: Pairs) -> bool:
+def _same_body(expected: Told, response: Told, pairs: Pairs) -> bool:
     if _is_page(expected):
         return True
-    kinds = [_kind(expected), _kind(told)]
+    kinds = [_kind(expected), _kind(response)]
     if kinds == ["application/json"] * 2:
-        recorded, here = _context_in(expected), _context_in(told)
+        recorded, here = _context_in(expected), _context_in(response)
         if recorded and here:  # only here a removal changes it
-            return _same_json(expected.body.replace(recorded.encode(), here.encode()), told.body)
-        return _same_json(expected.body, told.body)
+            return _same_json(
+                expected.body.replace(recorded.encode(), here.encode()), response.body
+            )
+        return _same_json(expected.body, response.body)
     if kinds == ["multipart/mixed"] * 2 and not any(part.vtag for part in _parts(expected)):
-        return _results(expected) == _results(told)
+        return _results(expected) == _results(response)
     if kinds == ["multipart/mixed"] * 2:
         return sorted(part[1:] for part in _parts(expected)) == sorted(
-            part[1:] for part in _parts(told)
+            part[1:] for part in _parts(response)
         )
     recorded = expected.body.decode("utf-8", "surrogateescape")
-    here = told.body.decode("utf-8", "surrogateescape")
+    here = response.body.decode("utf-8", "surrogateescape")
     if recorded.startswith("Siblings:\n"):
         form = rf"Siblings:\n(\w+\n){{{recorded.count(chr(10)) - 1}}}"
         return re.fullmatch(form, here) is not None
     return pairs.translated(recorded) == here
 
 
-def _results(told: Told) -> list[str]:
+def _results(response: Told) -> list[str]:
     """What the parts of a streamed query have found, wherever they are cut."""
-    pages = [json.loads(part.body).items() for part in _parts(told)]
+    pages = [json.loads(part.body).items() for part in _parts(response)]
     return sorted(f"{name} {one}" for page in pages for name, found in page for one in found)
 
 
-def _context_in(told: Told) -> str:
+def _context_in(response: Told) -> str:
     """The context in the answer about a set or map; "" in any other."""
-    found = re.search(rb'"context":"([\w+/=]+)"', told.body)
+    found = re.search(rb'"context":"([\w+/=]+)"', response.body)
     return found[1].decode() if found else ""
 
 
-def _kind(told: Told) -> str:
-    return told.headers.get("content-type", "").partition(";")[0]
+def _kind(response: Told) -> str:
+    return response.headers.get("content-type", "").partition(";")[0]
 
 
-def _parts(told: Told) -> list[Part]:
+def _parts(response: Told) -> list[Part]:
     """The siblings in a multipart answer; none in any other."""
-    kind = told.headers.get("content-type", "")
+    kind = response.headers.get("content-type", "")
     if not kind.startswith("multipart/mixed"):
         return []
     head = f"Content-Type: {kind}\r\n\r\n".encode()
-    message = BytesParser(policy=email.policy.HTTP).parsebytes(head + told.body)
+    message = BytesParser(policy=email.policy.HTTP).parsebytes(head + response.body)
     parts = []
     for part in message.iter_parts():
         body = part.get_payload(decode=True)

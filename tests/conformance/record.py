@@ -40,28 +40,30 @@ def exchanges(state: str) -> list[Exchange]:
 
 
 def _exchange(line: str) -> Exchange:
-    said = json.loads(line)
-    body, answer = said["body"], said["expect"]
+    entry = json.loads(line)
+    body, answer = entry["body"], entry["expect"]
     return Exchange(
-        name=said["name"],
-        state=said["state"],
-        method=said["method"],
-        path=said["path"],
-        headers=tuple((name, text) for name, text in said["headers"]),
+        name=entry["name"],
+        state=entry["state"],
+        method=entry["method"],
+        path=entry["path"],
+        headers=tuple((name, text) for name, text in entry["headers"]),
         body=None if body is None else _bytes(body),
         expected=None if answer is None else _answer(answer),
-        wait_s=said.get("sleep_s", 0.0),
+        wait_s=entry.get("sleep_s", 0.0),
     )
 
 
-def _answer(said: dict[str, object]) -> Told:
-    status, headers, body = said["status"], said["headers"], said["body"]
+def _answer(entry: dict[str, object]) -> Told:
+    status, headers, body = entry["status"], entry["headers"], entry["body"]
     assert isinstance(status, int)
     assert isinstance(headers, dict)
     assert isinstance(body, str)
     # Header lines were recorded a character a byte.
-    told = {name.lower(): text.encode("latin-1").decode() for name, text in headers.items()}
-    return Told(status, told, _bytes(body))
+    decoded_headers = {
+        name.lower(): text.encode("latin-1").decode() for name, text in headers.items()
+    }
+    return Told(status, decoded_headers, _bytes(body))
 
 
 def _bytes(text: str) -> bytes:

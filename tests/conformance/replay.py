@@ -28,7 +28,7 @@ class Differing(NamedTuple):
     """An answer that is not the recorded one."""
 
     exchange: Exchange
-    told: Told
+    response: Told
     outcome: str
 
 
@@ -47,17 +47,17 @@ class Replay:
             if exchange.expected is None:
                 await self._ask(_whole(exchange) if exchange.state == "up" else exchange)
                 continue
-            told = await self._ask(exchange)
+            response = await self._ask(exchange)
             for _ in range(HURRIED_TRIALS_MAX if exchange.name in HURRIED else 0):
-                if told.status == exchange.expected.status:
+                if response.status == exchange.expected.status:
                     break
-                told = await self._ask(exchange)
-            if exchange.name in OUTRUN and told.status == 200:
+                response = await self._ask(exchange)
+            if exchange.name in OUTRUN and response.status == 200:
                 continue
-            parts = differences(exchange, told, self._pairs)
-            learn(exchange, told, self._pairs)
+            parts = differences(exchange, response, self._pairs)
+            learn(exchange, response, self._pairs)
             if parts:
-                found[exchange.name] = Differing(exchange, told, outcome(told, parts))
+                found[exchange.name] = Differing(exchange, response, outcome(response, parts))
         return found
 
     async def _ask(self, exchange: Exchange) -> Told:

@@ -143,8 +143,8 @@ def _joined(run: str) -> dict[str, object]:
     whole: dict[str, object] = {}
     decoder, at = json.JSONDecoder(), 0
     while at < len(run):
-        said, at = decoder.raw_decode(run, at)
-        for name, value in said.items():
+        document, at = decoder.raw_decode(run, at)
+        for name, value in document.items():
             held = whole.get(name)
             whole[name] = held + value if isinstance(held, list) else value
     return whole

@@ -81,9 +81,9 @@ def _require_proper(answer: bytes, what: str) -> None:
         assert 100 <= status < 500 or status in (501, 503), f"{status} for {what}: {answer[:500]!r}"
 
 
-def _answers(said: bytes) -> list[bytes]:
+def _answers(received: bytes) -> list[bytes]:
     """The final statuses in it; 100 is none."""
-    return [status for status in _STATUS.findall(said) if status != b"100"]
+    return [status for status in _STATUS.findall(received) if status != b"100"]
 
 
 async def _context(address: Address) -> bytes:
@@ -322,7 +322,9 @@ def _headers(context: bytes) -> dict[bytes, st.SearchStrategy[bytes]]:
     }
 
 
-_QUERY_NAMES = [str(name).encode() for name, said in PARAMETERS.items() if said["in"] == "query"]
+_QUERY_NAMES = [
+    str(name).encode() for name, parameter in PARAMETERS.items() if parameter["in"] == "query"
+]
 _QUERY_VALUES = st.one_of(
     _NUMBERS,
     st.sampled_from([b"true", b"false", b"all", b"one", b"default", b"backend", b"stream", b"%ff"]),
@@ -410,8 +412,11 @@ def _try_headers(address: Address, context: bytes) -> None:
             b"Content-Type": b"text/plain",
             b"Content-Length": b"%d" % len(body),
         }
-        said = [*lines, *((name, text) for name, text in usual.items() if name not in given_names)]
-        head = b"".join(b"%b: %b\r\n" % line for line in said)
+        header_lines = [
+            *lines,
+            *((name, text) for name, text in usual.items() if name not in given_names),
+        ]
+        head = b"".join(b"%b: %b\r\n" % line for line in header_lines)
         request = b"%b %b?%b HTTP/1.1\r\n%b\r\n%b" % (method, path, query, head, body)
         whole = _FRAMING.isdisjoint(given_names)
         answer = _ask(address, request, whole=whole)

@@ -29,7 +29,7 @@ OURS = OBJECT | {
 }
 
 
-def _told(body: str = "", status: int = 200, headers: Mapping[str, str] = OURS) -> Told:
+def _response(body: str = "", status: int = 200, headers: Mapping[str, str] = OURS) -> Told:
     return Told(status, dict(headers), body.encode())
 
 
@@ -38,7 +38,7 @@ def _recorded(expected: Told, method: str = "GET") -> Exchange:
 
 
 def _json(body: str) -> Told:
-    return _told(body, headers={"content-type": "application/json"})
+    return _response(body, headers={"content-type": "application/json"})
 
 
 def _siblings(boundary: str, *parts: tuple[str, str]) -> Told:
@@ -49,24 +49,24 @@ def _siblings(boundary: str, *parts: tuple[str, str]) -> Told:
     ]
     kind = f"multipart/mixed; boundary={boundary}"
     body = "".join([*texts, f"\r\n--{boundary}--\r\n"])
-    return _told(body, 300, {"content-type": kind})
+    return _response(body, 300, {"content-type": kind})
 
 
 def test_server_generated_values_and_list_order_are_ignored() -> None:
-    assert differences(_recorded(_told("v", headers=OBJECT)), _told("v"), Pairs()) == []
+    assert differences(_recorded(_response("v", headers=OBJECT)), _response("v"), Pairs()) == []
 
 
 @pytest.mark.parametrize("name", OBJECT)
 def test_missing_header_is_reported(name: str) -> None:
     headers = {other: text for other, text in OURS.items() if other != name}
-    exchange = _recorded(_told("v", headers=OBJECT))
-    assert differences(exchange, _told("v", headers=headers), Pairs()) == [name]
+    exchange = _recorded(_response("v", headers=OBJECT))
+    assert differences(exchange, _response("v", headers=headers), Pairs()) == [name]
 
 
 @pytest.mark.parametrize("name", ["x-riak-deleted", "x-riak-meta-size", "content-encoding"])
 def test_extra_header_is_reported(name: str) -> None:
-    exchange = _recorded(_told("v", headers=OBJECT))
-    assert differences(exchange, _told("v", headers={**OURS, name: "x"}), Pairs()) == [name]
+    exchange = _recorded(_response("v", headers=OBJECT))
+    assert differences(exchange, _response("v", headers={**OURS, name: "x"}), Pairs()) == [name]
 
 
 @pytest.mark.parametrize(
@@ -80,51 +80,51 @@ def test_extra_header_is_reported(name: str) -> None:
     ],
 )
 def test_changed_header_is_reported(name: str, text: str) -> None:
-    exchange = _recorded(_told("v", headers=OBJECT))
-    assert differences(exchange, _told("v", headers={**OURS, name: text}), Pairs()) == [name]
+    exchange = _recorded(_response("v", headers=OBJECT))
+    assert differences(exchange, _response("v", headers={**OURS, name: text}), Pairs()) == [name]
 
 
 def test_status_and_body_are_compared() -> None:
-    exchange = _recorded(_told("v", headers=OBJECT))
-    assert differences(exchange, _told("w", 300), Pairs()) == ["status", "body"]
+    exchange = _recorded(_response("v", headers=OBJECT))
+    assert differences(exchange, _response("w", 300), Pairs()) == ["status", "body"]
 
 
 def test_head_response_body_is_ignored() -> None:
-    exchange = _recorded(_told(headers=OBJECT), "HEAD")
-    assert differences(exchange, _told("v"), Pairs()) == []
+    exchange = _recorded(_response(headers=OBJECT), "HEAD")
+    assert differences(exchange, _response("v"), Pairs()) == []
 
 
 def test_error_pages_compare_only_status_and_allow_header() -> None:
     recorded = {"content-type": "text/html", "allow": "GET, HEAD"}
-    exchange = _recorded(_told("<html>it crashed</html>", 405, recorded))
+    exchange = _recorded(_response("<html>it crashed</html>", 405, recorded))
     plain = {"content-type": "text/plain"}
-    same = _told("no", 405, {**plain, "allow": "HEAD, GET"})
-    other = _told("no", 400, {**plain, "allow": "PUT"})
+    same = _response("no", 405, {**plain, "allow": "HEAD, GET"})
+    other = _response("no", 400, {**plain, "allow": "PUT"})
     assert differences(exchange, same, Pairs()) == []
     assert differences(exchange, other, Pairs()) == ["status", "allow"]
 
 
 @pytest.mark.parametrize("name", ["etag", "x-riak-vclock"])
 def test_value_repeated_by_riak_must_be_repeated(name: str) -> None:
-    exchange = _recorded(_told("v", headers=OBJECT))
+    exchange = _recorded(_response("v", headers=OBJECT))
     pairs = Pairs()
-    learn(exchange, _told("v"), pairs)
-    changed = _told("v", headers=OURS | {name: '"another"'})
+    learn(exchange, _response("v"), pairs)
+    changed = _response("v", headers=OURS | {name: '"another"'})
     assert differences(exchange, changed, pairs) == [name]
 
 
 @pytest.mark.parametrize("name", ["etag", "x-riak-vclock"])
 def test_value_changed_by_riak_must_change(name: str) -> None:
     pairs = Pairs()
-    learn(_recorded(_told("v", headers=OBJECT)), _told("v"), pairs)
-    news = _recorded(_told("v", headers=OBJECT | {name: '"riaks-next"'}))
-    assert differences(news, _told("v"), pairs) == [name]
+    learn(_recorded(_response("v", headers=OBJECT)), _response("v"), pairs)
+    news = _recorded(_response("v", headers=OBJECT | {name: '"riaks-next"'}))
+    assert differences(news, _response("v"), pairs) == [name]
 
 
 def test_location_is_compared_except_for_generated_key() -> None:
-    exchange = _recorded(_told("", 201, {"location": "/buckets/b/keys/DrawnByRiak"}), "POST")
-    drawn = _told("", 201, {"location": "/buckets/b/keys/DrawnHere"})
-    elsewhere = _told("", 201, {"location": "/riak/b/DrawnHere"})
+    exchange = _recorded(_response("", 201, {"location": "/buckets/b/keys/DrawnByRiak"}), "POST")
+    drawn = _response("", 201, {"location": "/buckets/b/keys/DrawnHere"})
+    elsewhere = _response("", 201, {"location": "/riak/b/DrawnHere"})
     assert differences(exchange, drawn, Pairs()) == []
     assert differences(exchange, elsewhere, Pairs()) == ["location"]
 
@@ -163,10 +163,10 @@ def test_properties_must_match_except_for_claimant() -> None:
 
 def test_text_sibling_count_must_match() -> None:
     plain = {"content-type": "text/plain"}
-    exchange = _recorded(_told("Siblings:\nr1\nr2\n", 300, plain))
-    assert differences(exchange, _told("Siblings:\no1\no2\n", 300, plain), Pairs()) == []
+    exchange = _recorded(_response("Siblings:\nr1\nr2\n", 300, plain))
+    assert differences(exchange, _response("Siblings:\no1\no2\n", 300, plain), Pairs()) == []
     for other in ("Siblings:\no1\n", "Siblings:\no1\no2\no3\n", "Siblings:\n\n\n"):
-        assert differences(exchange, _told(other, 300, plain), Pairs()) == ["body"]
+        assert differences(exchange, _response(other, 300, plain), Pairs()) == ["body"]
 
 
 def test_multipart_siblings_match_in_any_order() -> None:
@@ -197,7 +197,7 @@ def test_translation_prefers_longest_match() -> None:
 
 def test_outcome_includes_status_and_distinguishing_details() -> None:
     plain = {"content-type": "text/plain"}
-    short = _told("W-value unsatisfied: 2/3\nmore\n", 503, plain)
+    short = _response("W-value unsatisfied: 2/3\nmore\n", 503, plain)
     assert outcome(short, ["status", "body"]) == "503 W-value unsatisfied: 2/3"
     assert outcome(short, ["body"]) == "503 W-value unsatisfied: 2/3 (body)"
-    assert outcome(_told("v", 200, plain), ["link", "body"]) == "200 (link, body)"
+    assert outcome(_response("v", 200, plain), ["link", "body"]) == "200 (link, body)"

@@ -57,10 +57,12 @@ async def test_documented_methods_match_handled_methods(
     path: str,
 ) -> None:
     handled = set()
-    async with running() as node, talking(node) as talk:
+    async with running() as node, talking(node) as client:
         for method in ("get", "head", "put", "post", "delete"):
-            told = await talk.ask(method.upper(), path.replace("{", "").replace("}", ""), body=b"")
-            if told.status != 405:
+            response = await client.ask(
+                method.upper(), path.replace("{", "").replace("}", ""), body=b""
+            )
+            if response.status != 405:
                 handled.add(method)
     assert set(PATHS[path]) == handled
 
@@ -136,9 +138,9 @@ def _described_things(part: object, where: str = "") -> Iterator[tuple[str, str]
 
 
 def test_descriptions_are_sentences() -> None:
-    for where, said in _described_things(DOCUMENT):
-        assert said.strip().endswith("."), f"{where}: {said}"
-        assert said[0].isupper() or said[0] == "`", f"{where}: {said}"
+    for where, description in _described_things(DOCUMENT):
+        assert description.strip().endswith("."), f"{where}: {description}"
+        assert description[0].isupper() or description[0] == "`", f"{where}: {description}"
 
 
 # -- what is said of properties ------------------------------------------------------------------
@@ -168,27 +170,29 @@ def test_property_validation_and_output_match_schema(name: str, value: object) -
 
 def test_schema_defaults_match_code() -> None:
     shown = SCHEMAS["Properties"]["properties"]
-    assert {name: said["default"] for name, said in shown.items() if "default" in said} == DEFAULTS
+    assert {
+        name: schema["default"] for name, schema in shown.items() if "default" in schema
+    } == DEFAULTS
 
 
 # -- served --------------------------------------------------------------------------------------
 
 
 async def test_document_is_served() -> None:
-    async with running() as node, talking(node) as talk:
-        told = await talk.get("/openapi.json")
-        assert (told.status, told.headers["content-type"]) == (200, "application/json")
-        served = json.loads(told.body)
+    async with running() as node, talking(node) as client:
+        response = await client.get("/openapi.json")
+        assert (response.status, response.headers["content-type"]) == (200, "application/json")
+        served = json.loads(response.body)
         assert served["paths"] == PATHS
-        head = await talk.ask("HEAD", "/openapi.json")
-        assert head.headers["content-length"] == told.headers["content-length"]
+        head = await client.ask("HEAD", "/openapi.json")
+        assert head.headers["content-length"] == response.headers["content-length"]
 
 
 async def test_document_is_served_before_node_joins() -> None:
-    async with running(joins=False) as node, talking(node) as talk:
-        assert (await talk.get("/openapi.json")).status == 200
+    async with running(joins=False) as node, talking(node) as client:
+        assert (await client.get("/openapi.json")).status == 200
 
 
 async def test_document_returns_406_if_json_is_not_accepted() -> None:
-    async with running() as node, talking(node) as talk:
-        assert (await talk.get("/openapi.json", Accept="image/png")).status == 406
+    async with running() as node, talking(node) as client:
+        assert (await client.get("/openapi.json", Accept="image/png")).status == 406

@@ -38,9 +38,9 @@ async def test_import_copies_all_databases_types_and_ttls_idempotently(tmp_path)
         )
         assert (await at.imports("--dry-run")).exit_code == 0
         assert await at.new.ask("DBSIZE") == 0
-        for told in ("imported 66 keys", "skipped 66 keys with the same value"):
+        for summary in ("imported 66 keys", "skipped 66 keys with the same value"):
             done = await at.imports()
-            assert (done.exit_code, told in done.stdout) == (0, True), done.output
+            assert (done.exit_code, summary in done.stdout) == (0, True), done.output
         assert await at.new.pipeline(*reads) == await at.old.pipeline(*reads)
         assert await at.new.ask("TTL", "ranks") == pytest.approx(600, abs=60)
 

@@ -55,9 +55,9 @@ def drawn(rng, forms):
     return [rng.choice(WORDS[name]) if name in WORDS else name for name in names]
 
 
-async def heard(talk, batch=()):
-    talk.send(*batch, ("PING", "end"))
-    data = await talk.reader.readuntil(b"$3\r\nend\r\n")
+async def heard(client, batch=()):
+    client.send(*batch, ("PING", "end"))
+    data = await client.reader.readuntil(b"$3\r\nend\r\n")
     is_open = any(words[-1].endswith("UNSUBSCRIBE") or "CHANNELS" in words for words in batch)
     return sorted(data.split(b"\r\n")) if is_open or data.count(b"pmessage") > 1 else data
 
@@ -82,8 +82,8 @@ async def compare(tmp_path, redis_ports, protocol):
             [await stack.enter_async_context(connected(one)) for one in (port, real)]
             for port in (*redis_ports, redis_ports[0])
         ]
-        for talk in (talk for pair in pairs for talk in pair):
-            await heard(talk, [("HELLO", protocol), ("DEL", "k")])
+        for client in (client for pair in pairs for client in pair):
+            await heard(client, [("HELLO", protocol), ("DEL", "k")])
         for _ in range(sized(150, thorough=5000)):
             if rng.random() < 0.5:
                 pair, batch = rng.choice(pairs[1:]), [drawn(rng, OF_SUBSCRIBER)]
@@ -91,8 +91,8 @@ async def compare(tmp_path, redis_ports, protocol):
                 pair, batch = pairs[0], [drawn(rng, OF_PUBLISHER) for _ in range(rng.randint(1, 3))]
                 batch = rng.choice((batch, [["MULTI"], *batch, ["EXEC"]]))
             assert await heard(pair[0], batch) == await heard(pair[1], batch), batch
-            for talk in pair if batch == [["RESET"]] else ():
-                await heard(talk, [("HELLO", protocol)])
+            for client in pair if batch == [["RESET"]] else ():
+                await heard(client, [("HELLO", protocol)])
             for ours, theirs in pairs[1:]:
                 assert await heard(ours) == await heard(theirs), batch
         for ours, _ in pairs:

@@ -195,11 +195,11 @@ def commands(rng, forms):
     return [["MULTI"], *some, ["EXEC"]]
 
 
-async def replies(talk, batch):
-    talk.send(*batch, ("ECHO", "end"))
+async def replies(client, batch):
+    client.send(*batch, ("ECHO", "end"))
     received = b""
     while not received.endswith(b"$3\r\nend\r\n"):  # a long list exceeds the limit of one read
-        received += await talk.reader.readuntil(b"\n")
+        received += await client.reader.readuntil(b"\n")
     return received
 
 
@@ -212,8 +212,8 @@ async def test_replies_match_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
         async with front_end() as at, connected(port) as redis:
             for subject, forms in FORMS.items():
                 rng = Random(f"{SEARCH.seed}/{subject}/{protocol}")
-                for talk in (at.talk, redis):
-                    await replies(talk, [("HELLO", protocol), ("FLUSHDB",)])
+                for client in (at.talk, redis):
+                    await replies(client, [("HELLO", protocol), ("FLUSHDB",)])
                 for _ in range(len(forms) * sized(4, thorough=100)):
                     batch = commands(rng, forms)
                     assert await replies(at.talk, batch) == await replies(redis, batch), batch

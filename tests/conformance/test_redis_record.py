@@ -25,10 +25,10 @@ async def test_cluster_matches_recorded_replies_and_survives_node_kill(tmp_path)
     ) as cluster:
         assert await asyncio.to_thread(list, differences(("127.0.0.1", ports["n2"]), CLIENTS)) == []
 
-        async with connected(ports["n1"]) as talk:
-            assert await talk.ask("SET", "session", "ann", "EX", 600) == "OK"
+        async with connected(ports["n1"]) as redis:
+            assert await redis.ask("SET", "session", "ann", "EX", 600) == "OK"
         await cluster.nodes["n1"].kill()
-        async with connected(ports["n3"]) as talk, Client(cluster.urls[1:]) as client:
-            assert await talk.ask("GET", "session") == b"ann"
+        async with connected(ports["n3"]) as redis, Client(cluster.urls[1:]) as client:
+            assert await redis.ask("GET", "session") == b"ann"
             found = await client.bucket("0", bucket_type="redis").get("session")
             assert [value.body for value in found.values] == [b"ann"]

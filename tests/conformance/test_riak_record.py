@@ -40,8 +40,8 @@ class Group(NamedTuple):
 
 
 def groups() -> list[Group]:
-    said = tomllib.loads((HERE / "differences.toml").read_text())
-    return [Group(name, group["why"], group["answers"]) for name, group in said.items()]
+    document = tomllib.loads((HERE / "differences.toml").read_text())
+    return [Group(name, group["why"], group["answers"]) for name, group in document.items()]
 
 
 @pytest.mark.cluster
@@ -68,7 +68,7 @@ async def test_responses_match_riak_except_for_listed_differences(
         await second.stop()
         await _until_only([asked])
         found |= await replay.play(exchanges("down2"))
-    listed = {name: said for group in groups() for name, said in group.answers.items()}
+    listed = {name: outcome for group in groups() for name, outcome in group.answers.items()}
     complaints = _complaints(found, listed)
     assert not complaints, "\n".join(complaints)
 
@@ -103,7 +103,7 @@ async def _until_only(reached: Sequence[NodeProcess]) -> None:
 def _complaints(found: Mapping[str, Differing], listed: Mapping[str, str]) -> list[str]:
     """What differs and is not listed, what is listed and does not, and what does in other ways."""
     unlisted = [
-        f"{name} is answered with {differing.outcome!r}: {differing.told}"
+        f"{name} is answered with {differing.outcome!r}: {differing.response}"
         f" and not as Riak does: {differing.exchange}"
         for name, differing in found.items()
         if name not in listed

@@ -75,13 +75,13 @@ async def _run(node: NodeProcess, directory: Path, which: str):
     )
     try:
         async with asyncio.timeout(RUN_S_MAX):
-            said, _ = await process.communicate()
+            output, _ = await process.communicate()
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
     assert process.returncode == 0, (
-        f"{said.decode(errors='replace')}\n"
+        f"{output.decode(errors='replace')}\n"
         f"to replay: pytest tests/conformance/test_schemathesis.py --seed {SEARCH.seed}"
         f"{sized('', thorough=' --thorough')}"
     )

@@ -99,8 +99,10 @@ def _settings(config):
         meaning = meanings[field.name]
         allowed = hints[field.name].__metadata__[0].description
         choices = re.findall(r'"\w+"', allowed)
-        is_said = allowed in _USUAL_VALUES or (choices and all(one in meaning for one in choices))
-        text = meaning if is_said else f"{meaning} Allowed: {allowed}."
+        is_redundant = allowed in _USUAL_VALUES or (
+            choices and all(one in meaning for one in choices)
+        )
+        text = meaning if is_redundant else f"{meaning} Allowed: {allowed}."
         rows.append((f"`{field.name}`", _default(field), text))
     return _table(("Setting", "Default", "Description"), *rows)
 

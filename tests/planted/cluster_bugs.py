@@ -44,8 +44,10 @@ def answers_reads_from_one_replica() -> Iterator[None]:
 
     def wrong(right: Any) -> Any:
         def verdict(tally: ReadTally) -> QuorumVerdict:
-            said: QuorumVerdict = right.fget(tally)
-            return QuorumVerdict.MET if said is QuorumVerdict.PENDING and tally.good else said
+            original: QuorumVerdict = right.fget(tally)
+            return (
+                QuorumVerdict.MET if original is QuorumVerdict.PENDING and tally.good else original
+            )
 
         return property(verdict)
 

@@ -52,7 +52,7 @@ def regions_hear_later():
     return replaced(Flusher, "_store", lambda _: lambda it, some: it._quorum.store(some))
 
 
-def new_regions_are_not_told():
+def new_regions_miss_generations():
     """Only a flush itself tells other regions a generation."""
     return replaced(Flusher, "send_generations", _nothing)
 

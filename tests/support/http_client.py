@@ -107,5 +107,5 @@ async def serving(node, local_password="", certificates=None, **how):
 @asynccontextmanager
 async def talking(node):
     """The HTTP interface of `node`, and a connection to it."""
-    async with serving(node) as server, connected(server) as talk:
-        yield talk
+    async with serving(node) as server, connected(server) as client:
+        yield client

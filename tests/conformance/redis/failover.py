@@ -42,8 +42,8 @@ class Nodes:
 
         async def ask(name, *words):
             with suppress(OSError):
-                async with connected(self.ports[name]) as talk:
-                    return await talk.ask("SENTINEL", *words, "dynamo")
+                async with connected(self.ports[name]) as client:
+                    return await client.ask("SENTINEL", *words, "dynamo")
             return CLOSED
 
         async def all_know_all():
@@ -149,14 +149,14 @@ async def outcomes(nodes, fault, commands, *, writes=20):
         except AssertionError as error:
             error.add_note(str([one.errors[-5:] for one in writers if not one.acknowledged]))
             raise
-        async with nodes.failed(victim, fault), connected(nodes.ports[others[0]]) as talk:
+        async with nodes.failed(victim, fault), connected(nodes.ports[others[0]]) as client:
             failed_s = time.monotonic()
             with suppress(AssertionError):  # the pause shows it
                 await eventually(have_written(writes, failed_s), within_s=30, what="all go on")
             pauses_s = [one.pause_s(failed_s) for one in writers]
             await stack.aclose()
             lost = [
-                [key for key in one.acknowledged if await talk.ask("EXISTS", key) != 1]
+                [key for key in one.acknowledged if await client.ask("EXISTS", key) != 1]
                 for one in writers
             ]
     return list(zip(pauses_s, lost, writers, strict=True))

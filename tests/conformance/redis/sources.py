@@ -15,10 +15,10 @@ from tests.support.redis_client import CLOSED, Error, Talk, connected, front_end
 from tests.unit.commands.running import run
 
 
-async def until(talk, command, part):
+async def until(client, command, part):
     """Wait until the reply to a command has this part."""
     async with asyncio.timeout(30):
-        while part not in (await talk.ask(*command) or b""):  # noqa: ASYNC110  Redis has no event
+        while part not in (await client.ask(*command) or b""):  # noqa: ASYNC110  Redis has no event
             await asyncio.sleep(0.02)
 
 
@@ -47,9 +47,9 @@ class Lab:
             (folder / "conf").write_text(config)
         started = redis_server(folder, *options, config=["conf"] * bool(config))
         port = self._stack.enter_context(started)
-        talk = await self._stack.enter_async_context(connected(port))
-        talk.port = port
-        return talk
+        client = await self._stack.enter_async_context(connected(port))
+        client.port = port
+        return client
 
     async def replica_of(self, master, *options):
         await master.ask("CONFIG", "SET", "repl-diskless-sync-delay", 0)

@@ -54,13 +54,13 @@ in_each_bucket = pytest.mark.parametrize(
 def story(key=KEY, level=LEVEL_MAX, excused=()):
     """Runs a story in a started world. It gets the primaries of the key, then the other nodes."""
 
-    def run(told):
+    def run(steps):
         async def scenario(world):
             for machine in world.machines.values():
                 machine.level_max = level
             await world.start_all()
             first = primaries(world.node("n1"), key)
-            return await told(world, *first, *sorted({*world.names} - {*first}))
+            return await steps(world, *first, *sorted({*world.names} - {*first}))
 
         return in_world(1, FIVE, scenario, excused=excused)
 

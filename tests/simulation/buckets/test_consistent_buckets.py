@@ -51,13 +51,13 @@ KEY = Key(*BUCKET, b"k")
 def story(options=THREE, level=LEVEL_MAX):
     """Runs a story in a started world. It gets the primaries of `KEY`, then the other nodes."""
 
-    def run(told):
+    def run(steps):
         async def scenario(world):
             for machine in world.machines.values():
                 machine.level_max = level
             await world.start_all()
             first = primaries(world.node("n1"), KEY)
-            return await told(world, *first, *sorted({*world.names} - {*first}))
+            return await steps(world, *first, *sorted({*world.names} - {*first}))
 
         return in_world(1, options, scenario)
 

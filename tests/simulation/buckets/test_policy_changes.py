@@ -23,11 +23,11 @@ KEY = Key(*BUCKET, b"k")
 ONE = RequestOptions(r=1, w=1, dw=1)
 
 
-def story(told):
+def story(steps):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", b"first", RequestOptions(w=3))
-        await told(world)
+        await steps(world)
 
     in_world(1, WorldOptions(partitions=8), scenario)
 
@@ -101,7 +101,7 @@ def test_scrub_enables_collection_of_key_without_recorded_policy():
         key = encode_key(KEY)
 
         async def merge_and_scan(node):
-            await await_commit(lambda told: node.stores.objects.merge(key, state, told))
+            await await_commit(lambda done: node.stores.objects.merge(key, state, done))
             await node.maintenance.scrubber.scrub_partition(node.ring.partition_of(key))
 
         await world.call(node.view.me, merge_and_scan)

@@ -49,13 +49,13 @@ def replicas(world):
 def story(options=THREE, excused=()):
     """Runs a story in a cluster that has the hash, and checks the chunks afterwards."""
 
-    def run(told):
+    def run(steps):
         async def scenario(world):
             await world.start_all()
             await fill(world)
             await settled(world)
             assert chunks_at(world, replicas(world)[0]) > FIELDS
-            result = await told(world)
+            result = await steps(world)
             assert not await lasting_wrong_chunks(world)
             return result
 

@@ -42,10 +42,10 @@ HUGE_BYTES = 10**6
 
 
 def story(options=ONLY_HINTS, excused=()):
-    def run(told):
+    def run(steps):
         async def scenario(world):
             await world.start_all()
-            return await told(world)
+            return await steps(world)
 
         return in_world(1, options, scenario, excused=excused)
 

@@ -419,7 +419,7 @@ async def linked_after_a_cut(globe, text="0"):
 
 
 def test_region_receives_only_new_chunks_after_catching_up():
-    async def told(globe):
+    async def scenario(globe):
         eu, us = await linked_after_a_cut(globe)
         async with increments(eu, "eu2", 0.3) as replies:
             await until(lambda: len(globe.holders(KEY)) == 6, within_s=90)
@@ -433,12 +433,12 @@ def test_region_receives_only_new_chunks_after_catching_up():
             assert await redis(globe.world_of(there), there, "HGET h f0") == [here]
         assert copied == [chunks_copied(world) for world in (eu, us)]
 
-    on_globe(told)
+    on_globe(scenario)
 
 
 @pytest.mark.thorough
 def test_slowly_replicated_key_is_not_resurrected_after_delete():
-    async def told(globe):
+    async def scenario(globe):
         eu, us = await linked_after_a_cut(globe, "v" * 2000)
         globe.narrow("eu", "us", 5000)
         await until(lambda: any(chunks_at(us, name) for name in us.names), within_s=30)
@@ -449,7 +449,7 @@ def test_slowly_replicated_key_is_not_resurrected_after_delete():
             assert await redis(us, "us1", "EXISTS h") == [0]
         await globe.collected(KEY)
 
-    on_globe(told)
+    on_globe(scenario)
 
 
 @pytest.mark.thorough

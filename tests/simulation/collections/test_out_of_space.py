@@ -16,10 +16,10 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 KEY = Key(b"redis", b"0", b"k")
 
 
-def story(told):
+def story(steps):
     async def scenario(world):
         await world.start_all()
-        await told(world, primaries(world.node("n1"), KEY))
+        await steps(world, primaries(world.node("n1"), KEY))
 
     options = with_slow_heartbeats(WorldOptions(partitions=8))
     in_world(1, options, scenario, excused=["a write could not be stored"])

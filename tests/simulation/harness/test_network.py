@@ -23,7 +23,7 @@ class Recorder(asyncio.Protocol):
     """Notes what its transport tells it."""
 
     def __init__(self, *, echo: bool = False) -> None:
-        self.told: list[str] = []
+        self.events: list[str] = []
         self.data = b""
         self.pieces = 0
         self.echo = echo
@@ -33,7 +33,7 @@ class Recorder(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        self.told.append("made")
+        self.events.append("made")
 
     def data_received(self, data: bytes) -> None:
         self.data += data
@@ -43,13 +43,13 @@ class Recorder(asyncio.Protocol):
             self.transport.write(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.told.append("lost" if exc is None else type(exc).__name__)
+        self.events.append("lost" if exc is None else type(exc).__name__)
 
     def pause_writing(self) -> None:
-        self.told.append("pause")
+        self.events.append("pause")
 
     def resume_writing(self) -> None:
-        self.told.append("resume")
+        self.events.append("resume")
 
 
 class Pair:
@@ -173,8 +173,8 @@ def test_close_flushes_data_and_closes_both_ends() -> None:
         client.transport.write(b"too late")
         assert client.transport.is_closing()
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "lost"]
-        assert pair.served[0].told == ["made", "lost"]
+        assert client.events == ["made", "lost"]
+        assert pair.served[0].events == ["made", "lost"]
         assert pair.served[0].data == b"last words"
 
     with_pair(scenario)
@@ -188,7 +188,7 @@ def test_half_closed_connection_can_still_read() -> None:
         server.eof_received = lambda: server.transport.write(b"answer") or True
         client.transport.write_eof()
         await asyncio.sleep(SETTLE_S)
-        assert (client.data, client.told, server.told) == (b"answer", ["made"], ["made"])
+        assert (client.data, client.events, server.events) == (b"answer", ["made"], ["made"])
 
     with_pair(scenario)
 
@@ -200,8 +200,8 @@ def test_abort_resets_peer() -> None:
         client.transport.write(b"never sent")
         client.transport.abort()
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "lost"]
-        assert pair.served[0].told == ["made", "ConnectionResetError"]
+        assert client.events == ["made", "lost"]
+        assert pair.served[0].events == ["made", "ConnectionResetError"]
         assert pair.served[0].data == b""
 
     with_pair(scenario)
@@ -245,11 +245,11 @@ def test_paused_reader_receives_buffered_data_on_resume() -> None:
         client.transport.close()
         await asyncio.sleep(SETTLE_S)
         assert server.data == b""
-        assert server.told == ["made"]
+        assert server.events == ["made"]
         server.transport.resume_reading()
         await asyncio.sleep(SETTLE_S)
         assert server.data == b"held back"
-        assert server.told == ["made", "lost"]
+        assert server.events == ["made", "lost"]
 
     with_pair(scenario)
 
@@ -264,15 +264,15 @@ def test_writer_is_paused_while_peer_does_not_read() -> None:
         client.transport.write(b"x" * KERNEL_BYTES_MAX)
         assert client.transport.get_write_buffer_size() == 0
         client.transport.write(b"x" * DEFAULT_HIGH_BYTES)
-        assert client.told == ["made"]
+        assert client.events == ["made"]
         client.transport.write(b"x")
-        assert client.told == ["made", "pause"]
+        assert client.events == ["made", "pause"]
         client.transport.close()
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "pause"]  # what was written has to leave first
+        assert client.events == ["made", "pause"]  # what was written has to leave first
         server.transport.resume_reading()
         await asyncio.sleep(SETTLE_S)
-        assert client.told[-1] == "lost"
+        assert client.events[-1] == "lost"
         assert len(server.data) == KERNEL_BYTES_MAX + DEFAULT_HIGH_BYTES + 1
 
     with_pair(scenario, LatencyProfile(split_share=0.0))
@@ -285,7 +285,7 @@ def test_paused_writer_is_resumed() -> None:
         client.transport.set_write_buffer_limits(high=10)
         client.transport.write(b"x" * (KERNEL_BYTES_MAX + 11))
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "pause", "resume"]
+        assert client.events == ["made", "pause", "resume"]
 
     with_pair(scenario)
 
@@ -298,7 +298,7 @@ def test_refuse_cut_resets_connections_and_refuses_new_ones() -> None:
         client = await pair.dial()
         pair.network.cut("a", "b", Cut.REFUSE)
         await asyncio.sleep(SETTLE_S)
-        assert client.told == pair.served[0].told == ["made", "ConnectionResetError"]
+        assert client.events == pair.served[0].events == ["made", "ConnectionResetError"]
         with pytest.raises(ConnectionRefusedError):
             await pair.dial()
         pair.network.heal("a", "b")
@@ -323,7 +323,7 @@ def test_one_way_drop_silently_breaks_connection_permanently(
         client.transport.write(b"y")
         await asyncio.sleep(60)
         assert client.data == b""
-        assert client.told == ["made"]
+        assert client.events == ["made"]
 
     with_pair(scenario)
 
@@ -354,7 +354,7 @@ def test_stalled_bytes_arrive_in_order_after_heal() -> None:
         pair.network.heal("a", "b")
         await asyncio.sleep(SETTLE_S)
         assert pair.served[0].data == b"12"
-        assert pair.served[0].told == ["made", "lost"]
+        assert pair.served[0].events == ["made", "lost"]
 
     with_pair(scenario)
 
@@ -382,10 +382,10 @@ def test_reset_affects_only_given_hosts() -> None:
         client = await pair.dial()
         pair.network.reset("c", "b")
         await asyncio.sleep(SETTLE_S)
-        assert client.told == pair.served[0].told == ["made"]
+        assert client.events == pair.served[0].events == ["made"]
         pair.network.reset("b", "a")
         await asyncio.sleep(SETTLE_S)
-        assert client.told == pair.served[0].told == ["made", "ConnectionResetError"]
+        assert client.events == pair.served[0].events == ["made", "ConnectionResetError"]
 
     with_pair(scenario)
 
@@ -404,8 +404,8 @@ def test_killing_process_closes_its_connections() -> None:
         await asyncio.sleep(SETTLE_S)
         kill(pair, silent=False)
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "lost"]
-        assert pair.served[0].told == ["made"]
+        assert client.events == ["made", "lost"]
+        assert pair.served[0].events == ["made"]
         with pytest.raises(ConnectionRefusedError):
             await pair.dial()
         with pytest.raises(OSError, match="switched off"):
@@ -426,7 +426,7 @@ def test_data_sent_before_kill_is_delivered_before_eof() -> None:
         kill(pair, silent=False)
         await asyncio.sleep(SETTLE_S)
         assert client.data == b"last"
-        assert client.told == ["made", "lost"]
+        assert client.events == ["made", "lost"]
 
     with_pair(scenario)
 
@@ -437,14 +437,14 @@ def test_powered_off_host_is_silent_until_restarted() -> None:
         kill(pair, silent=True)
         client.transport.write(b"x")
         await asyncio.sleep(60)
-        assert client.told == ["made"]
+        assert client.events == ["made"]
         pair.b = Process(pair.a._loop, "b")
         pair.wire_b = pair.network.attach_process(pair.b)
         await pair.listen()
         client.transport.write(b"x")
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "ConnectionResetError"]
-        assert (await pair.dial()).told == ["made"]
+        assert client.events == ["made", "ConnectionResetError"]
+        assert (await pair.dial()).events == ["made"]
 
     with_pair(scenario)
 
@@ -471,7 +471,7 @@ def test_reset_before_accept_calls_connection_made_and_lost() -> None:
         await asyncio.sleep(SETTLE_S)
         pair.b.resume()
         await asyncio.sleep(SETTLE_S)
-        assert pair.served[0].told == ["made", "ConnectionResetError"]
+        assert pair.served[0].events == ["made", "ConnectionResetError"]
 
     with_pair(scenario)
 
@@ -486,7 +486,7 @@ def test_protocol_exception_fails_simulation() -> None:
         await pair.a.call(pair.wire_a.dial(Address("b", PORT), lambda: client))
         client.transport.write(b"x")
         await asyncio.sleep(SETTLE_S)
-        assert client.told == ["made", "lost"]
+        assert client.events == ["made", "lost"]
 
     with pytest.raises(AssertionError, match="Failing"):
         with_pair(scenario)

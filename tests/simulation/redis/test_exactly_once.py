@@ -66,9 +66,11 @@ def test_pop_is_applied_only_if_reply_can_meet_deadline(through, round_trips, sp
     @story(apart(0.1))
     async def _(world, *nodes):
         await say(world, nodes[0], "RPUSH k a b")
-        said = await world.call(nodes[through], lambda _: pop(world.machines[nodes[through]].api))
+        outcome = await world.call(
+            nodes[through], lambda _: pop(world.machines[nodes[through]].api)
+        )
         left = await say(world, nodes[0], "LLEN k")
-        assert (said, left) == (("job", 1) if spare_s > 0 else ("refused", 2))
+        assert (outcome, left) == (("job", 1) if spare_s > 0 else ("refused", 2))
 
 
 @pytest.mark.parametrize("padding", ["", "." * 3000], ids=["small", "chunked"])
@@ -119,8 +121,8 @@ def test_stalled_rename_does_not_delete_other_writes(monkeypatch, before, after,
 
         monkeypatch.setattr(RenameCommand, "_copy", stall)
         await say(world, first, "RPUSH k a b")
-        [said] = await send(world, second, "RENAME k new")
-        assert said.startswith(reply)
+        [actual] = await send(world, second, "RENAME k new")
+        assert actual.startswith(reply)
         assert await send(world, first, "LRANGE k 0 -1", "LRANGE new 0 -1") == [[*old], [*new]]
 
 

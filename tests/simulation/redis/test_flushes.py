@@ -541,7 +541,7 @@ STORIES = {
     flush_bugs.no_second_attempt: lambda: _missed("SET old 3", "OK", ["new", "old"]),
     flush_bugs.counts_from_its_own: lambda: _missed("FLUSHDB", "OK", []),
     flush_bugs.regions_hear_later: test_acknowledged_flush_applies_in_all_regions,
-    flush_bugs.new_regions_are_not_told: lambda: _joins(2, 0),
+    flush_bugs.new_regions_miss_generations: lambda: _joins(2, 0),
     flush_bugs.joins_with_its_flushes: lambda: _joins(1, 3),
 }
 

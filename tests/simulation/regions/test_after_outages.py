@@ -12,7 +12,7 @@ from dynamo.core.ids import encode_key
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import on_globe, options_of, redis
-from tests.simulation.support.redis_clients import redis as talk
+from tests.simulation.support.redis_clients import redis as run_commands
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -37,7 +37,7 @@ def script(source, key):
 
 
 async def say(globe, node, command):
-    [reply] = await talk(globe.world_of(node), node, command)
+    [reply] = await run_commands(globe.world_of(node), node, command)
     return reply
 
 
@@ -201,8 +201,8 @@ def test_deleted_session_is_collected_when_deletes_win():
         await say(globe, "us1", "DEL session")
         assert await everywhere(globe, "GET session") is None
         await asyncio.sleep(60)
-        told = [await say(globe, "eu1", one) for one in ("KEYS *", "DBSIZE")]
-        assert (told, globe.holders(redis("session"))) == ([[], 0], [])
+        replies = [await say(globe, "eu1", one) for one in ("KEYS *", "DBSIZE")]
+        assert (replies, globe.holders(redis("session"))) == ([[], 0], [])
 
     on_globe(story)
 

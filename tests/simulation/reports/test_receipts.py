@@ -126,7 +126,7 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
 
 def agrees(account: QuorumTrace, world: World, key: Key) -> None:
     """Whoever is said to have stored the write holds it, in that version, and nobody else."""
-    said = {
+    reported = {
         (answer.node, answer.stands_in_for): account.version
         for answer in (*account.replicas, *account.hints)
         if answer.outcome is Outcome.STORED
@@ -137,7 +137,7 @@ def agrees(account: QuorumTrace, world: World, key: Key) -> None:
             found[name, None] = version_tag(clock_of(copy))
         for target, state in hints.items():
             found[name, target] = version_tag(clock_of(state))
-    assert found == said
+    assert found == reported
 
 
 def outcomes(account: QuorumTrace) -> dict[NodeId, Outcome]:

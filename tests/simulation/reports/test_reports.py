@@ -173,7 +173,9 @@ def test_malformed_peer_report_is_treated_as_unknown():
     async def scenario(world):
         await world.start_all()
         for report in ([], {"held_bytes": -1, "room_bytes": 1}, float("nan")):
-            world.node("n2").reports.report_requests.offers["vitals"] = lambda _, said=report: said
+            world.node("n2").reports.report_requests.offers["vitals"] = lambda _, value=report: (
+                value
+            )
             assert "n2" in (await verdict(world)).unknown
 
     in_world(1, WorldOptions(), scenario)

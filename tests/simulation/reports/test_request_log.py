@@ -59,8 +59,8 @@ def test_replicas_log_request_id_and_version_of_forwarded_write(lines):
     at, dead = in_world(1, WorldOptions(nodes=5), scenario)
     [request], replicas = lines("request"), lines("replica after request")
     assert sorted(getattr(line, "stands_in_for", "") for line in replicas) == ["", "", dead]
-    [(*said, version)] = {(r.request_id, r.via, r.key_hash, r.version) for r in replicas}
-    assert said == ["r-1", at, request.key_hash]
+    [(*logged, version)] = {(r.request_id, r.via, r.key_hash, r.version) for r in replicas}
+    assert logged == ["r-1", at, request.key_hash]
     assert version != "none"
 
 

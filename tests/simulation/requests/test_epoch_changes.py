@@ -74,8 +74,8 @@ def test_rejected_write_is_not_resent_after_straggler_limit():
 def test_observers_receive_receipts_of_slow_and_failed_requests():
     async def scenario(world):
         await world.start_all()
-        told = []
-        world.node("n1").coordinator.on_notable.append(told.append)
+        reports = []
+        world.node("n1").coordinator.on_notable.append(reports.append)
         await put(world, "n1", KEY, "x", W3)
         await get(world, "n1", KEY, R3)
         world.pause("n3")
@@ -83,7 +83,7 @@ def test_observers_receive_receipts_of_slow_and_failed_requests():
         with pytest.raises(DeadlineExceeded) as error:
             await get(world, "n1", KEY, R3, timeout_s=0.03)
         await put(world, "n1", KEY, "y", W3)
-        failed, slow = told
+        failed, slow = reports
         assert failed[:4] == (KEY, "get", pytest.approx(0.03), error.value)
         assert {one.node: one.outcome for one in failed.receipt.read.replicas} == {
             "n1": Outcome.FOUND,
@@ -99,12 +99,12 @@ def test_observers_receive_receipts_of_slow_and_failed_requests():
 def test_slow_forwarded_write_is_reported_by_both_nodes():
     async def scenario(world):
         await world.start_all()
-        told = []
+        reports = []
         for node in world.running_nodes():
-            node.coordinator.on_notable.append(told.append)
+            node.coordinator.on_notable.append(reports.append)
         [outsider] = set(world.names) - set(primaries(world.node("n1"), KEY))
         await put(world, outsider, KEY, "x", W3)
-        accounts = [(one.receipt.write.forwarded_by, one.receipt.write.acks) for one in told]
+        accounts = [(one.receipt.write.forwarded_by, one.receipt.write.acks) for one in reports]
         assert accounts == [(outsider, 3), (outsider, 0)]
 
     in_world(1, replace(CALM, nodes=4, commit_s=(0.05, 0.05)), scenario)
@@ -128,12 +128,12 @@ def test_reports_of_rejected_deletes_are_rate_limited():
         await world.start_all()
         world.pause("n3")
         await asyncio.sleep(30)
-        told, coordinator = [], world.node("n1").coordinator
-        coordinator.on_notable.append(told.append)
+        reports, coordinator = [], world.node("n1").coordinator
+        coordinator.on_notable.append(reports.append)
         for _ in range(3 * NOTABLE_PER_S_MAX):
             with pytest.raises(QuorumError):
                 await coordinator.delete(KEY, None, R1, W3, Conflicts.SIBLINGS, timeout_s=1)
         world.resume("n3")
-        assert len(told) == NOTABLE_PER_S_MAX
+        assert len(reports) == NOTABLE_PER_S_MAX
 
     in_world(1, CALM, scenario)

@@ -85,11 +85,11 @@ async def answer(request):
 
 def history(seed, *, falls_back):
     """All answers and stored states of some waves of key requests, and the metrics of the nodes."""
-    rng, told, metrics = Random(seed), [], Counter()
+    rng, results, metrics = Random(seed), [], Counter()
 
     async def wave(node, contexts):
         requests = [drawn_request(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
-        told.extend(await asyncio.gather(*map(answer, requests)))
+        results.extend(await asyncio.gather(*map(answer, requests)))
         contexts.update(
             {
                 request.key: request.state.context()
@@ -115,7 +115,7 @@ def history(seed, *, falls_back):
             await world.call(rng.choice(world.names), lambda node: wave(node, contexts))
             await asyncio.sleep(0.5)
             stores = [node.stores.objects for node in world.running_nodes()]
-            told.append([store.get(encode_key(key)) for store in stores for key in KEYS])
+            results.append([store.get(encode_key(key)) for store in stores for key in KEYS])
             missed = EMPTY.write(bytes([number + 1]) * 8, encode_value(VALUES[0]), {}, 0)
             for name in rng.sample(primaries(world.node("n1"), KEYS[0]), 2):
                 merge = world.node(name).stores.objects.merge
@@ -130,7 +130,7 @@ def history(seed, *, falls_back):
         updater, "UpdateContext", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
     ):
         in_world(seed, WorldOptions(nodes=4, settings=settings), scenario)
-    return told, metrics
+    return results, metrics
 
 
 def test_update_reads_from_only_one_peer():

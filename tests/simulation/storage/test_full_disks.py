@@ -52,13 +52,13 @@ BODY = TEXT.encode()
 
 
 def story(options=THREE, level=LEVEL_MAX):
-    def run(told):
+    def run(steps):
         async def scenario(world):
             for machine in world.machines.values():
                 machine.level_max = level
                 machine.disk.bytes_max = DISK_BYTES
             await world.start_all()
-            await told(world)
+            await steps(world)
             assert not wrong_ledgers(world)
 
         in_world(1, options, scenario, excused=["a write could not be stored"])

@@ -21,11 +21,11 @@ KEY = Key(*BUCKET, b"k")
 
 
 def story(nodes):
-    def run(told):
+    def run(steps):
         async def scenario(world):
             await world.start_all()
             await asyncio.sleep(1)
-            await told(world)
+            await steps(world)
 
         options = with_slow_heartbeats(WorldOptions(nodes=nodes, partitions=8))
         in_world(1, options, scenario, excused=["a write could not be stored"])

@@ -21,12 +21,12 @@ MERGING = 3
 def story(options=THREE, level=LEVEL_MAX, **more):
     """Runs a story in a started world. It gets the primaries of `KEY` too."""
 
-    def run(told):
+    def run(steps):
         async def scenario(world):
             for machine in world.machines.values():
                 machine.level_max = level
             await world.start_all()
-            await told(world, *primaries(world.node("n1"), KEY))
+            await steps(world, *primaries(world.node("n1"), KEY))
 
         in_world(1, options, scenario, **more)
 

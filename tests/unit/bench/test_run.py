@@ -432,7 +432,7 @@ async def test_direct_run_requires_placement():
 
 
 @pytest.mark.parametrize(
-    ("configured", "told"),
+    ("configured", "expected"),
     [
         ("'--enable-optimizations' '--with-lto=full'", "(PGO, LTO)"),
         ("'--enable-optimizations' '--with-lto=no'", "(PGO)"),
@@ -441,5 +441,5 @@ async def test_direct_run_requires_placement():
         (None, "unknown"),
     ],
 )
-def test_interpreter_optimisations_are_described(configured, told):
-    assert told in describe_optimisations(configured)
+def test_interpreter_optimisations_are_described(configured, expected):
+    assert expected in describe_optimisations(configured)

@@ -329,8 +329,8 @@ async def _judge(world: World, plan: Plan, history: History) -> list[Violation]:
         for node in world.names:
             state = await _read(world, node, key_of(name), ns[name])
             if state is None or shown_in(state, policies[name]) != values:
-                said = "nothing in time" if state is None else sorted(seen_in(state).values)
-                text = f"replicas hold {sorted(values)}, and {node} answers {said}"
+                returned = "nothing in time" if state is None else sorted(seen_in(state).values)
+                text = f"replicas hold {sorted(values)}, and {node} answers {returned}"
                 violations.append(Violation(rule="answers", key=name, text=text))
     return violations
 

@@ -157,8 +157,8 @@ class _RegisterSearch(OrderSearch):
                 if not one.is_acknowledged:
                     if (version, ttl_of) != state:
                         yield [number], (version, ttl_of)
-                elif status == one.status and (told := self._after_showing(version, one)):
-                    yield [number], (told, ttl_of)
+                elif status == one.status and (next_version := self._after_showing(version, one)):
+                    yield [number], (next_version, ttl_of)
         if expiring and vanishes_from_s <= self.calls[ready[0]].ended_s:
             yield [], (MISSING, None)
 

@@ -86,7 +86,7 @@ class UnseenClients(FeatureClients):
             if node in self.world.machines and self.world.machines[node].is_serving:
                 await asyncio.wait_for(self.world.ask(node, lambda api: step(api, name)), 10)
 
-    def _told(self, what, name, is_there, is_from_stand_ins):
+    def _check_presence(self, what, name, is_there, is_from_stand_ins):
         if not is_there:
             self.counts["keys missed by stand-ins"] += 1
             if not is_from_stand_ins:
@@ -94,27 +94,29 @@ class UnseenClients(FeatureClients):
 
     async def _get(self, api, name):
         view = await api.objects.get(Key(*NEWEST, name), *USUAL)
-        self._told("a read", name, view.exists, view.is_from_stand_ins)
+        self._check_presence("a read", name, view.exists, view.is_from_stand_ins)
 
     async def _touch(self, api, name):
         touched = await api.objects.touch(Key(*NEWEST, name), RequestOptions(ttl_s=0), 3.0)
-        self._told("a touch", name, touched.was_there, touched.is_from_stand_ins)
+        self._check_presence("a touch", name, touched.was_there, touched.is_from_stand_ins)
 
     async def _add(self, api, name):
         update = Update((Add(Kind.SET, (b"more",)),))
         view = await api.datatypes.apply_operations(
             Key(*SETS, name), update, *USUAL, return_content=True
         )
-        self._told("an update", name, FIRST in view.content.root.children, view.is_from_stand_ins)
+        self._check_presence(
+            "an update", name, FIRST in view.content.root.children, view.is_from_stand_ins
+        )
 
     async def _list(self, api, name):
         unsure = set()
         if name == NAMES[0]:
             count = await api.buckets.count_keys(NEWEST, 3.0, unsure)
-            self._told("a count", b"*", count == len(NAMES), unsure)
+            self._check_presence("a count", b"*", count == len(NAMES), unsure)
         elif name == NAMES[1]:
             pages = [page async for page in api.buckets.list_keys(NEWEST, 3.0, unsure=unsure)]
-            self._told("a list", b"*", sum(map(len, pages)) == len(NAMES), unsure)
+            self._check_presence("a list", b"*", sum(map(len, pages)) == len(NAMES), unsure)
 
     async def _create(self, api, name):
         key = Key(*NEWEST, name)

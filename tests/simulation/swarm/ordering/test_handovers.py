@@ -82,5 +82,5 @@ def test_counters_stay_exact_without_unknown_outcomes_during_handover(event, see
 
     in_world(seed, OPTIONS, scenario)
     assert not [error for error in errors if error.outcome is Outcome.UNKNOWN]
-    for told in numbers.values():
-        assert sorted(told) == [*range(1, max(told) + 1)]
+    for returned in numbers.values():
+        assert sorted(returned) == [*range(1, max(returned) + 1)]

@@ -60,15 +60,22 @@ class Counters(Application):
         for key, line, increments, resets in self._counters:
             history.counts["resets"] += len(resets)
             for read in await history.last_reads(line):
-                shown, told = digits(read.reply or 0), "; ".join(str(one) for one, _ in resets)
+                shown, resets_text = (
+                    digits(read.reply or 0),
+                    "; ".join(str(one) for one, _ in resets),
+                )
                 if unknown := shown - increments.keys():
                     history.broken("counted", f"{read}, with {sorted(unknown)}", key)
                 for item, increment in increments.items():
                     is_gone, may_be_gone = self._fate(item, increment, resets)
                     if item in shown and is_gone:
-                        history.broken("reset", f"{read}, with {increment}, after {told}", key)
+                        history.broken(
+                            "reset", f"{read}, with {increment}, after {resets_text}", key
+                        )
                     if item not in shown and not may_be_gone:
-                        history.broken("counted", f"{read}, without {increment}, by {told}", key)
+                        history.broken(
+                            "counted", f"{read}, without {increment}, by {resets_text}", key
+                        )
 
     def _fate(self, item, increment, resets):
         """Whether an increment is surely gone, and whether it may be."""
