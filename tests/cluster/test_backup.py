@@ -1,4 +1,4 @@
-"""`dynamo backup` of nodes at work, and clusters that start on what it made."""
+"""`dynamo backup` of running nodes, and starting a cluster from the backup."""
 
 import asyncio
 import signal

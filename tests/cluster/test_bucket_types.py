@@ -1,4 +1,4 @@
-"""`dynamo bucket-type`, word for word, on a cluster of real processes."""
+"""The exact output of `dynamo bucket-type` on a cluster of real processes."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""A copy of a cluster's data beside the cluster: real directories, processes and ports."""
+"""Running a copy of a cluster alongside the original, with real processes and ports."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""The recipe of docs/operate/members.md that saves the writes of a split's stopped side."""
+"""The recipe in docs/operate/members.md that recovers writes from a partition's stopped side."""
 
 import asyncio
 import runpy

@@ -1,4 +1,4 @@
-"""Nodes on disks that fail them."""
+"""Nodes on full or damaged disks."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Nodes that are killed while clients write: what was acknowledged stays, and service goes on."""
+"""Killing nodes under write load loses no acknowledged write, and the cluster stays available."""
 
 import asyncio
 from collections.abc import AsyncIterator

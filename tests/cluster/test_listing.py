@@ -1,4 +1,4 @@
-"""A long listing from real nodes: whole, each key once, in bounded memory, whatever happens."""
+"""A large listing from real nodes is complete, has no duplicates and uses bounded memory."""
 
 import asyncio
 import re

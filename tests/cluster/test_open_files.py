@@ -1,4 +1,4 @@
-"""A node that may have few files open, and more clients than that."""
+"""A node with more clients than its open-file limit allows."""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""TLS and logins with real nodes: a trial, and the way of docs/operate/security.md under load."""
+"""TLS and authentication on real nodes, including docs/operate/security.md under load."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Nodes whose standard input, output or error is closed, stalled or no pipe, and signals."""
+"""Signal handling, and standard streams that are closed, blocked or not pipes."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""`dynamo up` and `dynamo serve` as a person runs them."""
+"""End-to-end tests of `dynamo up` and `dynamo serve`."""
 
 import asyncio
 import json

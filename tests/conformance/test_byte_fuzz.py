@@ -1,4 +1,4 @@
-"""Bytes that no client should send, to the HTTP port of a real node.
+"""Fuzzing of a real node's HTTP port with malformed requests.
 
 A request is answered or its connection closed, in time; nothing is the node's own fault; nothing is
 left behind. `--thorough` makes a long run of it from a fresh seed, `--seed` replays one.

@@ -1,4 +1,4 @@
-"""A comparison that cannot fail proves nothing: every part of an answer is made to differ here."""
+"""The response comparison detects a difference in every part of a response."""
 
 from collections.abc import Mapping
 

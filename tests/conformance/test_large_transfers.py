@@ -1,4 +1,4 @@
-"""Collections that no single answer holds: from Redis, to a file, and back."""
+"""Import and export of collections that are too large for a single response."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The description of the interface against the code that answers."""
+"""The OpenAPI document is valid and matches the server."""
 
 import json
 from collections.abc import Iterator, Mapping

@@ -1,4 +1,4 @@
-"""redis-py, set up as the manual says, goes on through another node when its own fails."""
+"""redis-py, configured as in the manual, fails over to another node."""
 
 import re
 import sys

@@ -1,4 +1,4 @@
-"""`dynamo import --from` finds out what its source is, and never calls a part of it equal."""
+"""`dynamo import --from` detects the source's topology, and reports incomplete imports."""
 
 import itertools
 import tempfile

@@ -1,4 +1,4 @@
-"""Whatever a script can look at in Lua's libraries is as in a real `redis-server`.
+"""The Lua libraries that scripts can use match those of a real `redis-server`.
 
 Each expression runs in both under `pcall`, so the texts of errors are compared too.
 """

@@ -1,4 +1,4 @@
-"""Whatever the description allows, and much that it does not, is answered as it says.
+"""Responses to valid and invalid generated requests conform to the OpenAPI document.
 
 `--thorough` makes a long run of it from a fresh seed, `--seed` replays one.
 """

@@ -1,4 +1,4 @@
-"""The pages for looking things up say what the code says."""
+"""The reference pages match the code."""
 
 import re
 from collections import Counter

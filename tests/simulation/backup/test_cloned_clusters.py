@@ -1,4 +1,4 @@
-"""A copy of a data directory leaves its original alone, and can be a cluster of its own."""
+"""Cloned data directories do not affect the original cluster, and can form a new one."""
 
 import asyncio
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Clusters that start on backups which were made of one node after the other."""
+"""Starting a cluster from per-node backups that were taken at different times."""
 
 import asyncio
 from dataclasses import replace

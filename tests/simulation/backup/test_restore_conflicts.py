@@ -1,4 +1,4 @@
-"""A restore keeps all of the dumped and the live key, or leaves the live one and says so."""
+"""A restore merges the dumped and the live key, or keeps the live key and reports a conflict."""
 
 import asyncio
 from dataclasses import replace

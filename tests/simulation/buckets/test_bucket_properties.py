@@ -1,4 +1,4 @@
-"""Properties of buckets in a whole cluster: changing them, and what requests make of them."""
+"""Changing bucket properties in a cluster, and their effect on requests."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Bucket types made while the cluster runs: no node uses one that another has not heard of."""
+"""Creating bucket types online: no node uses a type until all nodes know it."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Consistent buckets: a story for each way in which an order of objects can go wrong."""
+"""Consistent buckets: one scenario for each way in which linearizability could be violated."""
 
 import asyncio
 from dataclasses import replace

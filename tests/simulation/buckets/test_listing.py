@@ -1,4 +1,4 @@
-"""Listings while nodes die, return, join and lose each other: what a quorum has is listed."""
+"""Key listings are complete during crashes, restarts, joins and network partitions."""
 
 import asyncio
 import random

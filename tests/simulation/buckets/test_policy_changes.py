@@ -1,4 +1,4 @@
-"""A key that reads as deleted stays deleted and is collected, whatever its properties become."""
+"""Deleted keys stay deleted and are collected when the bucket's conflict policy changes."""
 
 import asyncio
 

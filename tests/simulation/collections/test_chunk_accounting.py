@@ -1,4 +1,4 @@
-"""Whatever counts, paces or awaits data includes the chunks of large collections."""
+"""Hints, pacing and progress reports account for the chunks of large collections."""
 
 import asyncio
 from dataclasses import replace

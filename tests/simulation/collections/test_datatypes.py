@@ -1,4 +1,4 @@
-"""Updates of data types on whole nodes: splits, replicas that are behind, contested claims."""
+"""Data type updates with network partitions, stale replicas and competing claims."""
 
 import asyncio
 from contextlib import nullcontext

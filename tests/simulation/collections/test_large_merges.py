@@ -1,4 +1,4 @@
-"""Large collections whose join takes many slices, or whose write takes many messages."""
+"""Large collections that are merged in many slices or written in many messages."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A primary lacks chunks of a large collection, and still keeps and takes writes."""
+"""A primary that lacks chunks of a large collection still retains and accepts writes."""
 
 import asyncio
 

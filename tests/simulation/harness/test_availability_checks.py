@@ -1,4 +1,4 @@
-"""When the judge promises an answer, and how many failures it allows then."""
+"""When the checker requires requests to succeed, and how many failures it tolerates."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The lab's prediction of availability against whole nodes: request by request, none may differ."""
+"""The lab's availability prediction matches simulated nodes for every request."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""What a DEL with an unknown outcome excuses, and what it does not."""
+"""Which lost members the reference model attributes to a DEL with an unknown outcome."""
 
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.reference import EVERYTHING, Change, Read, Reference

@@ -1,4 +1,4 @@
-"""Blocking pops on whole nodes: who is woken, and what a waiter survives."""
+"""Blocking pops in a cluster: wake-up order and fault tolerance."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A command takes effect once or is refused: at its deadline, in a RENAME, and beside a flush."""
+"""Commands take effect at most once, even at their deadline or during a RENAME or flush."""
 
 import asyncio
 from contextlib import asynccontextmanager

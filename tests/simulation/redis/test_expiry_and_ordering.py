@@ -1,4 +1,4 @@
-"""Where time meets data types and claims: stories through the Redis front end, on whole nodes."""
+"""How expiry and clock skew interact with data types and claims in the Redis front end."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""After a flush no earlier key shows, no later write is lost, and the space comes back."""
+"""A flush hides all earlier keys, preserves later writes and frees disk space."""
 
 import asyncio
 from dataclasses import replace

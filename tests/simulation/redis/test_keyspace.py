@@ -1,4 +1,4 @@
-"""The keys that INFO reports of a whole cluster."""
+"""The cluster-wide key counts that INFO reports."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A plain SET needs no first primary, and still has its place among the updates of its key."""
+"""A plain SET bypasses the first primary, but is still ordered with other updates of its key."""
 
 import asyncio
 

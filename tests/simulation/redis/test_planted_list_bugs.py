@@ -1,4 +1,4 @@
-"""Each bug of `list_bugs.py` breaks its rule of the swarm's judge, in a small world."""
+"""The swarm's checker detects each bug in `list_bugs.py` in a small cluster."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Messages between nodes: whom they reach, what they cost, and what a fault does to them."""
+"""Pub/sub between nodes: delivery, message cost and behaviour under faults."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Scripts that lose: stories through the Redis front end, on whole nodes."""
+"""Lua scripts that race with other writes, through the Redis front end."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""What counters, sessions and scripts of a shared database show when regions hear of each other."""
+"""Counters, sessions and scripts in a shared database after regions reconnect."""
 
 import asyncio
 

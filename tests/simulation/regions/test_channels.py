@@ -1,4 +1,4 @@
-"""Channels cross to another region only if both regions share them."""
+"""Channels are replicated to another region only if both regions share them."""
 
 import asyncio
 

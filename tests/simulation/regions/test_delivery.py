@@ -1,4 +1,4 @@
-"""When a region has a write: for `region wait`, the lag, and the end of a fill."""
+"""When a write counts as delivered to a region: for `region wait`, lag and initial sync."""
 
 import asyncio
 

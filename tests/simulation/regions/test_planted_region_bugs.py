@@ -1,4 +1,4 @@
-"""Each story holds, and notices the wrong rule that it is about."""
+"""Each region scenario passes normally, and fails with its planted bug."""
 
 import pytest
 

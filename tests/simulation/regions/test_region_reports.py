@@ -1,4 +1,4 @@
-"""What regions learn of each other by their pings, and what operators are told of it."""
+"""Status information that regions exchange in pings and report to operators."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A session token needs the link only where its writes may still be on their way."""
+"""A session token needs the link only if its writes may not have been replicated yet."""
 
 import pytest
 

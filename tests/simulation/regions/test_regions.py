@@ -1,4 +1,4 @@
-"""What the manual promises of regions, one story each."""
+"""One scenario for each documented guarantee of regions."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""What an operator can change in a share that has data."""
+"""Changing the options of a shared bucket that contains data."""
 
 import asyncio
 

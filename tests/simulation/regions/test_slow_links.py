@@ -1,4 +1,4 @@
-"""A link that carries bytes makes progress, and small writes do not wait behind large ones."""
+"""Replication progresses over slow links, and large writes do not block small ones."""
 
 import asyncio
 

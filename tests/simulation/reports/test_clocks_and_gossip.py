@@ -1,4 +1,4 @@
-"""Dots by the names of nodes, and the report of gossip, across a split."""
+"""Node names in key clocks, and the gossip report, across a network partition."""
 
 import asyncio
 from itertools import product

@@ -1,4 +1,4 @@
-"""What a whole node tells of itself."""
+"""Metrics and statistics of a running node."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""Which nodes pass the check of load balancers while nodes are down or the network is split."""
+"""Load-balancer readiness checks during node failures and network partitions."""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Receipts of whole nodes: what they tell, and that the replicas then hold just that."""
+"""Request receipts are complete, and match what the replicas have stored."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

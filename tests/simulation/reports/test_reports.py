@@ -1,4 +1,4 @@
-"""What whole nodes report about their cluster while things go wrong."""
+"""Cluster health reports during failures."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""What the logs of whole nodes say about single requests."""
+"""Logging of individual requests."""
 
 import asyncio
 import logging

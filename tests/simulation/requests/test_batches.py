@@ -1,4 +1,4 @@
-"""Keys that share a batch keep the promises of single requests."""
+"""Batched requests have the same guarantees as single requests."""
 
 import asyncio
 from dataclasses import replace

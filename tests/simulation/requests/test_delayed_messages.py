@@ -1,4 +1,4 @@
-"""What was held up on its way: bytes that arrive after their time must have no effect any more."""
+"""Messages that arrive after their deadline have no effect."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Requests that meet a newer epoch, and what observers are told of requests."""
+"""Requests that encounter a newer epoch, and notifications to request observers."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Whom reads ask, what a paused or slow replica costs them, and what they repair."""
+"""Hedged reads: replica selection, latency with a slow or paused replica, and read repair."""
 
 import asyncio
 from dataclasses import replace

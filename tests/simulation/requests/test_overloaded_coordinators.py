@@ -1,4 +1,4 @@
-"""Where a write is forwarded when those who should coordinate it have too much to do."""
+"""Write forwarding when coordinators are overloaded."""
 
 from contextlib import nullcontext
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A write that only one primary has stored is never called undone, nor made a second time."""
+"""A write stored on only one primary has an unknown outcome and is not repeated."""
 
 import asyncio
 from unittest.mock import patch

@@ -1,4 +1,4 @@
-"""Where a write is forwarded when those who should coordinate it reach too few replicas."""
+"""Write forwarding when coordinators cannot reach a quorum."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""One node whose disk or network hangs or crawls is no worse than one dead node."""
+"""A node with a slow or hung disk or network is no worse than a dead node."""
 
 import asyncio
 from dataclasses import replace

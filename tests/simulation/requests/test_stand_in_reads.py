@@ -1,4 +1,4 @@
-"""A read that reaches no primary tells so: what stand-ins miss may be there all the same."""
+"""A read reports when it reached no primary, because stand-ins may miss existing keys."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Nodes whose objects are not in memory read them off the loop, and keep all their promises."""
+"""Uncached objects are read off the event loop, with the same guarantees as cached ones."""
 
 import asyncio
 from dataclasses import replace

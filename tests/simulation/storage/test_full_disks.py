@@ -1,4 +1,4 @@
-"""Disks that fill up: what is freed, what stays, and what a refused write says."""
+"""Full disks: reclaiming expired keys, eviction, and out-of-space errors."""
 
 import asyncio
 from dataclasses import replace

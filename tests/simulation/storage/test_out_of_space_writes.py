@@ -1,4 +1,4 @@
-"""A write that lacks space is definite exactly if no copy, hint or later write has it."""
+"""An out-of-space error is definite if and only if the write was not stored anywhere."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The swarm draws each accident, and would notice if nodes let it pass."""
+"""The swarm generates each operator error, and detects when nodes fail to reject it."""
 
 from dataclasses import replace
 

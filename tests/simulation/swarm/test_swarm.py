@@ -1,4 +1,4 @@
-"""The swarm in the test run: a few seeds, many fresh ones, and what they must come upon."""
+"""Swarm runs with fixed and fresh seeds, and the situations that they must cover."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""The bytes of requests follow the plan."""
+"""Node addresses, and the encoding of requests from a benchmark plan."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""When requests are due, and what they do."""
+"""Request pacing and workload generation."""
 
 from random import Random
 

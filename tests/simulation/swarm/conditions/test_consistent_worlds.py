@@ -1,4 +1,4 @@
-"""Consistent buckets keep their rules in hostile worlds, and each planted bug breaks one."""
+"""Invariants of consistent buckets hold under faults, and each planted bug violates one."""
 
 from dataclasses import replace
 

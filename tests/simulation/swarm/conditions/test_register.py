@@ -1,4 +1,4 @@
-"""The rules for a consistent key, on histories that are written by hand."""
+"""The checker for consistent keys, tested with handwritten histories."""
 
 import pytest
 

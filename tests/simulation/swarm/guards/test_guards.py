@@ -1,4 +1,4 @@
-"""The worlds of guards in the test run: seeds that have found a fault, and what seeds draw."""
+"""Guard scenarios: regression seeds, and coverage of the generated plans."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""While nothing fails, no outcome is unknown: also when coordinators, floors or modes change."""
+"""Without faults, no outcome is unknown, even when coordinators, floors or modes change."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""The rules accept what one Redis server could have answered, and nothing else."""
+"""The checker accepts exactly the histories that a single Redis server could produce."""
 
 import math
 

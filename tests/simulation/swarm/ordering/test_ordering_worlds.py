@@ -1,4 +1,4 @@
-"""Commands are linearizable in small hostile worlds, which notice a store that merges."""
+"""Commands are linearizable under faults, and the checker detects a store that merges."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Each rule of the ordering is needed: a schedule that ends well with it ends wrong without it."""
+"""Each ordering rule is necessary: some schedule passes with it and fails without it."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Worlds of long outages keep the promises, and their rules notice a store that does not."""
+"""Invariants hold during long outages, and the checker detects planted bugs."""
 
 import asyncio
 from collections import Counter
