@@ -52,4 +52,4 @@ async def sync_barrier(regions):
 
 async def run(*arguments):
     async with dynamo(*arguments) as command:
-        return await command.ends(), command.said + await command.errors()
+        return await command.ends(), command.output + await command.errors()

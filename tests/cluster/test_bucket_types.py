@@ -16,8 +16,8 @@ async def run_command(node: str, *arguments: str, status: int = 0) -> str:
     """What a command says, errors too."""
     command, *others = arguments
     async with dynamo("bucket-type", command, "--node", node, *others) as asked:
-        assert await asked.ends() == status, asked.said + await asked.errors()
-        return asked.said + await asked.errors()
+        assert await asked.ends() == status, asked.output + await asked.errors()
+        return asked.output + await asked.errors()
 
 
 async def test_bucket_type_lifecycle_waits_for_down_nodes(
@@ -67,7 +67,7 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
     async def is_ready() -> bool:
         async with dynamo("bucket-type", "status", "--node", n1, "logs") as asked:
             ended = await asked.ends()
-            return ended == 0 and "logs has been created and may be activated\n" in asked.said
+            return ended == 0 and "logs has been created and may be activated\n" in asked.output
 
     await eventually(is_ready, within_s=20, what="n3 is back and knows the type")
     assert await run_command(n1, "activate", "logs") == "logs has been activated\n"

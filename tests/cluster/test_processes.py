@@ -40,7 +40,7 @@ def pid_in(data_dir: Path):
 async def run(*arguments):
     """Exit status and output of a command."""
     async with dynamo(*arguments) as command:
-        return await command.ends(), command.said + await command.errors()
+        return await command.ends(), command.output + await command.errors()
 
 
 async def test_paused_process_exits_when_supervisor_is_killed(tmp_path):

@@ -18,7 +18,7 @@ async def test_commands_printed_for_two_secure_regions_work(tmp_path):
     options = "--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path, "--secure"
     async with dynamo("up", "--regions", "eu,us", "--delay-ms", 40, *options) as up:
         await up.says("Ctrl-C stops")
-        for line in re.findall(r"^  dynamo (.*)", up.said, re.MULTILINE):
+        for line in re.findall(r"^  dynamo (.*)", up.output, re.MULTILINE):
             status, output = await run(*shlex.split(line))
             assert status == 0, output
         assert output.strip() == "hello"

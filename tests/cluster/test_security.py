@@ -47,7 +47,7 @@ async def test_secure_up_prints_working_commands_and_leaks_no_secrets(tmp_path):
     options = ("--nodes", 2, "--base-port", port, "--data-dir", directory)
     async with dynamo("up", "--secure", *options) as up:
         await up.says("Ctrl-C stops")
-        lines = re.findall(r"^  ((?:export|dynamo put|sed) .*)$", up.said, re.MULTILINE)
+        lines = re.findall(r"^  ((?:export|dynamo put|sed) .*)$", up.output, re.MULTILINE)
         lines.insert(0, f"PATH={os.path.dirname(sys.executable)}:$PATH")
         shell = await asyncio.create_subprocess_exec(
             "sh", "-ec", "\n".join(lines), stdout=asyncio.subprocess.PIPE
@@ -59,7 +59,7 @@ async def test_secure_up_prints_working_commands_and_leaks_no_secrets(tmp_path):
         await run("backup", "--data-dir", directory, tmp_path / "backup")
         assert await up.ends(signal.SIGTERM) == 0
     password = read_login_file(directory / "admin.login")[1]
-    assert password not in up.said
+    assert password not in up.output
     assert not any(path.stat().st_mode & 0o077 for path in (directory, directory / "n1/log"))
     for file in [*directory.glob("n*/log"), *(tmp_path / "backup").rglob("*")]:
         if file.is_file():

@@ -32,12 +32,12 @@ async def test_commands_suggested_by_up_work(tmp_path: Path) -> None:
     options = ("--nodes", 3, "--base-port", base_port, "--data-dir", tmp_path / "data")
     async with dynamo("up", *options) as up:
         await up.says(READY)
-        assert re.findall(r"(n\d): HTTP on (\S+), peers on (\S+),", up.said) == [
+        assert re.findall(r"(n\d): HTTP on (\S+), peers on (\S+),", up.output) == [
             (f"n{i + 1}", f"http://127.0.0.1:{base_port + i}", f"127.0.0.1:{base_port + 1000 + i}")
             for i in range(3)
         ]
-        (write,) = re.findall(r"^  curl -X PUT (.*)$", up.said, re.MULTILINE)
-        (read,) = re.findall(r"^  curl (http\S+)$", up.said, re.MULTILINE)
+        (write,) = re.findall(r"^  curl -X PUT (.*)$", up.output, re.MULTILINE)
+        (read,) = re.findall(r"^  curl (http\S+)$", up.output, re.MULTILINE)
         _, header, _, body, url = shlex.split(write)
         name, text = header.split(": ")
         async with aiohttp.ClientSession() as session:
@@ -54,11 +54,11 @@ async def test_up_stops_all_nodes_on_signal(tmp_path: Path, number: signal.Signa
     base_port = free_base_port(2)
     async with dynamo("up", "--nodes", 2, "--base-port", base_port, "--data-dir", tmp_path) as up:
         await up.says(READY)
-        pids = pids_in(up.said)
+        pids = pids_in(up.output)
         assert len(pids) == 2
         assert await up.ends(number) == 0
         assert await up.errors() == ""
-    assert f"all stopped; the data stays in {tmp_path}\n" in up.said
+    assert f"all stopped; the data stays in {tmp_path}\n" in up.output
     assert [pid for pid in pids if is_alive(pid)] == []
     assert all(is_port_free(base_port + i) for i in (0, 1, 1000, 1001))
 
@@ -79,7 +79,7 @@ async def test_nodes_exit_when_up_is_killed(tmp_path: Path) -> None:
     options = ("--nodes", 2, "--base-port", free_base_port(2), "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
-        pids = pids_in(up.said)
+        pids = pids_in(up.output)
         await up.ends(signal.SIGKILL)
     await eventually(
         lambda: not any(map(is_alive, pids)), within_s=30, what="the nodes end by themselves"
@@ -120,7 +120,7 @@ async def test_up_reports_dead_node_with_restart_command(
     options = ("--nodes", 3, "--base-port", free_base_port(3), "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
-        os.kill(pids_in(up.said)[1], signal.SIGKILL)
+        os.kill(pids_in(up.output)[1], signal.SIGKILL)
         found = await up.says(
             r"n2 died, ended by SIGKILL; .*\n  start it again with: dynamo (.*)\n"
         )
@@ -130,7 +130,7 @@ async def test_up_reports_dead_node_with_restart_command(
             await up.says(rf"n2 serves again as process {node.process.pid}, started by hand\n")
             await up.says(r"n2 is up\n")
             assert await up.ends(signal.SIGTERM) == 0
-            assert f"n2 still runs as process {node.process.pid}; it was started by" in up.said
+            assert f"n2 still runs as process {node.process.pid}; it was started by" in up.output
             async with dynamo("up", *options) as again:
                 assert await again.ends() == 1
                 assert await again.errors() == (
@@ -144,10 +144,10 @@ async def test_up_exits_when_no_node_is_left(tmp_path: Path) -> None:
     options = ("--nodes", 2, "--base-port", free_base_port(2), "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
-        for pid in pids_in(up.said):
+        for pid in pids_in(up.output):
             os.kill(pid, signal.SIGKILL)
         assert await up.ends() == 1
-        assert "no node is left\n" in up.said
+        assert "no node is left\n" in up.output
 
 
 async def test_up_shows_status_table_on_terminal(tmp_path: Path) -> None:
@@ -194,7 +194,7 @@ async def test_serve_runs_one_node_in_foreground(tmp_path: Path) -> None:
         )
         async with dynamo("status", "--node", f"127.0.0.1:{base_port}", "--json") as status:
             assert await status.ends() == 0
-        assert [member["node"] for member in json.loads(status.said)["members"]] == ["n1"]
+        assert [member["node"] for member in json.loads(status.output)["members"]] == ["n1"]
         assert await node.ends(signal.SIGTERM) == 0
         lines = (await node.errors()).splitlines()
     assert {json.loads(line)["node"] for line in lines} == {"n1"}
@@ -225,7 +225,7 @@ async def test_cli_put_get_locate_and_delete(
 
     async def run(*arguments: object) -> tuple[int, str]:
         async with dynamo(*arguments) as command:
-            return await command.ends(), command.said
+            return await command.ends(), command.output
 
     options = ("--nodes", 2, "--base-port", base_port, "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
@@ -246,8 +246,8 @@ async def test_single_node_up_prints_matching_banner_and_serves(tmp_path: Path) 
     options = ("--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
-        assert "Try, in another terminal, a write and a read:" in up.said
-        assert "another:" not in up.said
+        assert "Try, in another terminal, a write and a read:" in up.output
+        assert "another:" not in up.output
         url = f"http://127.0.0.1:{base_port}/buckets/b/keys/k"
         async with aiohttp.ClientSession() as session:
             assert (await session.put(url, data=b"hello")).status == 204
@@ -289,9 +289,9 @@ async def test_up_grows_cluster_and_restarts_without_departed_node(tmp_path):
             await client.commit_plan((await client.plan_changes({"leave": ["n1"]}))["plan"])
             await up.says("n1 is no member")
             assert await up.ends(signal.SIGTERM) == 0
-            assert "died" not in up.said
+            assert "died" not in up.output
         async with dynamo("up", "--nodes", 1, *options) as up:
             await up.says(READY)
-            assert re.findall(r"(n\d): HTTP", up.said) == ["n2"]
+            assert re.findall(r"(n\d): HTTP", up.output) == ["n2"]
             assert (await client.bucket("b").get("k")).value.body == b"kept"
             assert await up.ends(signal.SIGTERM) == 0

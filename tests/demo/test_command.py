@@ -28,7 +28,7 @@ async def typed(line, status=0):
     async with dynamo(*line.split()) as command:
         ended, errors = await command.ends(), await command.errors()
     assert ended == status, errors
-    return command.said + errors
+    return command.output + errors
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
@@ -85,7 +85,7 @@ async def test_without_toxiproxy_it_splits_through_the_relay(tmp_path, monkeypat
     async with demo() as running:
         await running.says(r"(?s)TOXIPROXY_BIN.*built-in relay.*chaos doctor.*Ctrl-C")
         # Another cluster may be on the default port, or in DYNAMO_NODES.
-        assert not re.findall(r"  dynamo (?!demo|.*--node).*", running.said)
+        assert not re.findall(r"  dynamo (?!demo|.*--node).*", running.output)
         assert "n1 cut off" in await typed("demo split n1")
         await typed("put carts ann milk --node n1", status=1)
         assert await running.ends(signal.SIGKILL) == -signal.SIGKILL

@@ -47,23 +47,23 @@ class Command:
     """A running `dynamo ...`.
 
     Attributes:
-        said: what it wrote to standard output so far, and was read.
+        output: the standard output that has been read so far.
     """
 
     process: asyncio.subprocess.Process
-    said: str = ""
+    output: str = ""
 
     async def says(self, pattern: str, *, within_s: float = START_S_MAX) -> re.Match[str]:
         """Read its output until `pattern` is in it."""
         assert self.process.stdout is not None
         try:
             async with asyncio.timeout(within_s):
-                while (found := re.search(pattern, self.said)) is None:
+                while (found := re.search(pattern, self.output)) is None:
                     more = await self.process.stdout.read(65536)
-                    assert more, f"{pattern!r} was never said: {self.said}{await self.errors()}"
-                    self.said += more.decode()
+                    assert more, f"{pattern!r} was not printed: {self.output}{await self.errors()}"
+                    self.output += more.decode()
         except TimeoutError:
-            raise AssertionError(f"{pattern!r} not within {within_s:g} s: {self.said}") from None
+            raise AssertionError(f"{pattern!r} not within {within_s:g} s: {self.output}") from None
         return found
 
     async def errors(self) -> str:
@@ -77,7 +77,7 @@ class Command:
             os.kill(self.process.pid, number)
         async with asyncio.timeout(START_S_MAX):
             assert self.process.stdout is not None
-            self.said += (await self.process.stdout.read()).decode()
+            self.output += (await self.process.stdout.read()).decode()
             return await self.process.wait()
 
 
