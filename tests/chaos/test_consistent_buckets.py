@@ -1,4 +1,4 @@
-"""Consistent buckets on real nodes behind Toxiproxy, judged by the swarm's rules for them."""
+"""Consistent buckets on real nodes behind Toxiproxy, checked with the swarm's rules."""
 
 import asyncio
 import random
@@ -65,7 +65,7 @@ class RealNodes:
 
 
 @pytest.mark.timeout(900)
-async def test_keys_are_linearizable_amid_splits_cuts_kills_pauses_and_wrong_clocks(cluster):
+async def test_keys_stay_linearizable_under_mixed_faults(cluster):
     mixes = [mix for mix in MIXES if "restore" not in mix]
     rng, keys, flushes, faults_ended = random.Random(0), [], [], asyncio.Event()
 
@@ -110,7 +110,7 @@ async def test_keys_are_linearizable_amid_splits_cuts_kills_pauses_and_wrong_clo
 
 
 @pytest.mark.timeout(600)
-def test_sixteen_clients_that_update_one_key_all_finish(cluster):
+def test_contended_updates_all_complete(cluster):
     updates = sized(15, thorough=50)
 
     def count(number):

@@ -1,4 +1,4 @@
-"""Every command that a page in docs/ marks to be tried in the lab is run here, as it stands."""
+"""Runs every lab command that the manual marks for testing, unchanged."""
 
 import os
 import re
@@ -23,7 +23,7 @@ def blocks(page: Path, mark: str) -> list[str]:
     return re.findall(rf"^<!-- {mark} -->\n```\w+\n(.*?)^```\n", page.read_text(), re.M | re.S)
 
 
-def said_by(commands: str, directory: Path, toxiproxy_bin: Path) -> str:
+def output_of(commands: str, directory: Path, toxiproxy_bin: Path) -> str:
     """What shell commands print when they run in `directory`; they have to succeed."""
     done = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", commands],
@@ -75,31 +75,31 @@ def command_of(block: str) -> str:
     ],
     ids=command_of,
 )
-def test_commands_of_the_lab_do_what_the_pages_say(block, tmp_path, toxiproxy_bin):
-    said_by(block, tmp_path, toxiproxy_bin)
+def test_documented_commands_run_expected_experiments(block, tmp_path, toxiproxy_bin):
+    output_of(block, tmp_path, toxiproxy_bin)
     runs = runs_in(tmp_path)
     assert {read_run(run).experiment for run in runs} == EXPERIMENTS_OF[command_of(block)]
     assert all((run / "report.html").exists() for run in runs)
 
 
-def test_a_set_of_experiments_ends_with_an_overview_and_is_judged_again(tmp_path, toxiproxy_bin):
+def test_experiment_set_prints_overview_and_can_be_rechecked(tmp_path, toxiproxy_bin):
     two = "SETS['quick'] = SETS['quick']._replace(ids=('E12', 'E19'))"
     command = f'python -c "from chaos.cli import SETS, main; {two}; main()" run quick'
-    said = said_by(command, tmp_path, toxiproxy_bin)
-    assert "quick, all together" in said
+    output = output_of(command, tmp_path, toxiproxy_bin)
+    assert "quick, all together" in output
     first, _ = runs_in(tmp_path)
-    assert "PASS" in said_by(f"python -m chaos report {first}", tmp_path, toxiproxy_bin)
+    assert "PASS" in output_of(f"python -m chaos report {first}", tmp_path, toxiproxy_bin)
 
 
 def runs_in(directory: Path) -> list[Path]:
     return sorted(path.parent for path in directory.glob("chaos-runs/**/run.json"))
 
 
-def test_the_pages_show_every_command_that_runs_something():
+def test_docs_cover_every_run_command():
     assert set(map(command_of, COMMANDS)) == set(EXPERIMENTS_OF)
 
 
-def test_the_page_on_experiments_has_them_all() -> None:
+def test_reference_lists_all_experiments() -> None:
     page = (ROOT / "docs" / "reference/experiments.md").read_text()
     rows = re.findall(r"^\| (\w+) \| `([\w-]+)` \|", page, re.M)
     assert sorted(rows) == sorted((one.id, one.name) for one in EXPERIMENTS)

@@ -1,4 +1,4 @@
-"""What the lab says of the machine it is on."""
+"""The lab's checks of the local machine."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from tests.chaos.conftest import NOWHERE
 pytestmark = pytest.mark.chaos
 
 
-async def test_where_all_is_there_everything_is_found_and_tried(
+async def test_all_checks_pass_on_working_machine(
     toxiproxy_bin: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TOXIPROXY_BIN", str(toxiproxy_bin))
@@ -20,11 +20,11 @@ async def test_where_all_is_there_everything_is_found_and_tried(
     assert [f"{probe.name}: {probe.description}" for probe in probes if not probe.passed] == []
     names = [probe.name for probe in probes]
     assert names == ["Python", "dynamo", *EXTRA_MODULES, "ports", "Toxiproxy", *PROBE_NAMES]
-    said = {probe.name: probe.description for probe in probes}
-    assert said["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, named by $TOXIPROXY_BIN"
+    descriptions = {probe.name: probe.description for probe in probes}
+    assert descriptions["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, named by $TOXIPROXY_BIN"
 
 
-async def test_a_server_that_is_none_is_named_with_what_it_said(
+async def test_invalid_toxiproxy_binary_is_reported_with_its_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fake = tmp_path / "fake"

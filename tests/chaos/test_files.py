@@ -1,4 +1,4 @@
-"""A user's experiment file is run, judged, reported and replayed."""
+"""Running, reporting and replaying a user's experiment file."""
 
 import re
 from pathlib import Path
@@ -32,11 +32,11 @@ def typed(line, status):
     return " ".join(done.output.split())
 
 
-def test_only_the_wrong_expectation_fails_and_the_run_outlives_its_file(monkeypatch):
+def test_unmet_expectation_fails_and_run_replays_without_file(monkeypatch):
     Path("quick.toml").write_text(STALE_IN_A_SPLIT)
-    said = typed("run quick.toml --simulated --seed 1", status=1)
-    assert re.findall("✘ (with .*?%)", said) == ["with sloppy 2/2, at most 0 %"]
-    assert "Broken: “with sloppy 2/2, at most 0 % of reads are stale”." in said
+    output = typed("run quick.toml --simulated --seed 1", status=1)
+    assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0 %"]
+    assert "Broken: “with sloppy 2/2, at most 0 % of reads are stale”." in output
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")
@@ -50,7 +50,7 @@ def test_only_the_wrong_expectation_fails_and_the_run_outlives_its_file(monkeypa
 
 @pytest.mark.thorough
 @pytest.mark.chaos
-def test_the_template_and_the_example_of_the_manual_pass_on_real_nodes():
+def test_template_and_manual_example_pass_on_real_nodes():
     typed("new mine.toml", status=0)
     typed("run mine.toml", status=0)
     page = (ROOT / "docs/learn/your-experiments.md").read_text()

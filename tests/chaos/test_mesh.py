@@ -1,4 +1,4 @@
-"""The mesh: what it lets through and what not, faults that stand beside each other, honesty."""
+"""The proxy mesh: routing, overlapping faults, error detection and cleanup."""
 
 import asyncio
 import itertools
@@ -151,7 +151,7 @@ EVERYBODY = {(a, b) for a in NODES for b in NODES if a != b}
 # Wiring
 
 
-async def test_each_link_has_an_address_of_its_own_that_leads_to_its_target(net: Network) -> None:
+async def test_each_link_has_unique_address_routed_to_target(net: Network) -> None:
     addresses = [a for node in NODES for a in net.mesh.peer_addresses(node).values()]
     assert len(set(addresses)) == len(addresses) == 12
     assert all(address.port < 32_768 for address in addresses)
@@ -163,7 +163,7 @@ async def test_each_link_has_an_address_of_its_own_that_leads_to_its_target(net:
         assert net.got[target] == before + 3 * len(ECHO_FRAME)
 
 
-async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
+async def test_client_link_reaches_http_port(net: Network) -> None:
     connection = await ProbeConnection.open(net.mesh.address_of(Link("c1", N2)))
     net.connections.append(connection)
     assert await connection.request_echo() is ProbeAnswer.OK
@@ -174,7 +174,7 @@ async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
 
 
 @pytest.mark.parametrize("kind", CutKind)
-async def test_a_split_separates_its_sides_and_nobody_else(net: Network, kind: CutKind) -> None:
+async def test_split_blocks_only_links_between_sides(net: Network, kind: CutKind) -> None:
     within = {(N1, N2), (N2, N1), (N3, N4), (N4, N3)}
     await net.cut("halves", split(([N1, N2], [N3, N4])), kind)
     assert await net.reached() == within
@@ -184,7 +184,7 @@ async def test_a_split_separates_its_sides_and_nobody_else(net: Network, kind: C
 
 
 @pytest.mark.parametrize("kind", [CutKind.DROP, CutKind.STALL])
-async def test_one_way_stops_requests_of_one_and_replies_of_the_same(
+async def test_one_way_cut_blocks_requests_and_replies_of_source(
     net: Network, kind: CutKind
 ) -> None:
     await net.cut("deaf", one_way([N1], [N2]), kind)
@@ -194,7 +194,7 @@ async def test_one_way_stops_requests_of_one_and_replies_of_the_same(
     assert await net.ask(N1, N3) is ProbeAnswer.OK
 
 
-async def test_requests_and_replies_can_be_lost_apart(net: Network) -> None:
+async def test_requests_and_replies_can_be_dropped_separately(net: Network) -> None:
     await net.cut("asked", requests_only(one_way([N1], [N2])), CutKind.DROP)
     await net.cut("said", replies_only(one_way([N1], [N3])), CutKind.DROP)
     assert await net.ask(N1, N2) is ProbeAnswer.SILENCE
@@ -205,7 +205,7 @@ async def test_requests_and_replies_can_be_lost_apart(net: Network) -> None:
     assert net.got[N1] == before + len(ECHO_FRAME), "it was asked, and only the reply was lost"
 
 
-async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
+async def test_client_cut_does_not_affect_node_links(net: Network) -> None:
     await net.cut("lonely", between("c1", N2), CutKind.REFUSE)
     with pytest.raises(ConnectionRefusedError):
         await ProbeConnection.open(net.mesh.address_of(Link("c1", N2)))
@@ -216,7 +216,7 @@ async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
 
 
 @pytest.mark.parametrize("kind", CutKind)
-async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: CutKind) -> None:
+async def test_latency_survives_cut_and_heal(net: Network, kind: CutKind) -> None:
     slow = latency(UP, 20, 5)
     await toxify(net.mesh, "wan", all_links(NODES), slow)
     before = await net.mesh.read_link_states()
@@ -239,7 +239,7 @@ async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: Cu
         (CutKind.STALL, CutKind.REFUSE),
     ],
 )
-async def test_what_two_cuts_share_is_healed_with_the_last(
+async def test_shared_link_heals_with_last_cut(
     net: Network, first: CutKind, second: CutKind
 ) -> None:
     await net.cut("pair", between(N1, N2), first)
@@ -252,7 +252,7 @@ async def test_what_two_cuts_share_is_healed_with_the_last(
     assert await net.ask(N1, N2) is ProbeAnswer.OK
 
 
-async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network) -> None:
+async def test_concurrent_faults_are_all_applied(net: Network) -> None:
     await asyncio.gather(
         toxify(net.mesh, "wan", all_links(NODES), latency(UP, 1)),
         net.cut("one", between(N1, N2), CutKind.DROP),
@@ -271,7 +271,7 @@ async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network)
     assert await net.broken() == []
 
 
-async def test_a_fault_of_the_same_name_takes_the_place_of_the_other(net: Network) -> None:
+async def test_fault_with_same_name_replaces_previous(net: Network) -> None:
     link = Link(N1, N2)
     await toxify(net.mesh, "wan", [link], latency(UP, 5), latency(DOWN, 5))
     await toxify(net.mesh, "wan", [link], latency(UP, 9))
@@ -283,7 +283,7 @@ async def test_a_fault_of_the_same_name_takes_the_place_of_the_other(net: Networ
 # Stalls: what was seen to block the server for good, or to let bytes slip through
 
 
-async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhile(
+async def test_stall_delivers_all_bytes_despite_other_changes(
     net: Network,
 ) -> None:
     links = [Link(N1, N2)]
@@ -308,7 +308,7 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
     }
 
 
-async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: Network) -> None:
+async def test_stall_heals_promptly_after_clients_disconnect(net: Network) -> None:
     connections = [await net.dial(N1, N2) for _ in range(4)]
     for connection in connections:
         assert await connection.request_echo() is ProbeAnswer.OK
@@ -331,7 +331,7 @@ async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: 
 # Honesty
 
 
-async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_reply(
+async def test_time_bounds_enclose_all_proxy_requests(
     proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ticks = itertools.count()
@@ -350,7 +350,7 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
     assert len(taken) == 8
 
 
-async def test_a_change_that_does_not_come_about_is_an_error(
+async def test_unapplied_change_raises_mesh_error(
     net: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     apply = ToxiproxyClient.apply_proxy_change
@@ -364,7 +364,7 @@ async def test_a_change_that_does_not_come_about_is_an_error(
         await net.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
 
 
-async def test_a_proxy_that_somebody_else_removed_is_an_error(
+async def test_externally_deleted_proxy_raises_mesh_error(
     net: Network, proxy_api: ToxiproxyClient
 ) -> None:
     name = next(name for name in await proxy_api.proxies() if name.endswith("n3~n1"))
@@ -373,7 +373,7 @@ async def test_a_proxy_that_somebody_else_removed_is_an_error(
         await net.cut("pair", between(N1, N2), CutKind.REFUSE)
 
 
-async def test_the_proxies_of_others_are_left_alone(proxy_api: ToxiproxyClient) -> None:
+async def test_unrelated_proxies_are_not_modified(proxy_api: ToxiproxyClient) -> None:
     theirs = ProxySpec("theirs", Address(HOST, *free_ports(1)), Address(HOST, 1))
     slow = AddToxic("slow", latency(UP, 5))
     await proxy_api.create_proxies([theirs])
@@ -385,7 +385,7 @@ async def test_the_proxies_of_others_are_left_alone(proxy_api: ToxiproxyClient) 
     assert await proxy_api.proxies() == before
 
 
-async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: ToxiproxyClient) -> None:
+async def test_proxies_are_removed_when_block_raises(proxy_api: ToxiproxyClient) -> None:
     before = await proxy_api.proxies()
 
     async def fail() -> None:
@@ -398,7 +398,7 @@ async def test_nothing_is_left_of_a_mesh_whose_user_failed(proxy_api: ToxiproxyC
     assert await proxy_api.proxies() == before
 
 
-async def test_a_bypassed_link_ignores_every_fault_and_the_mesh_does_not_notice(
+async def test_bypassed_link_silently_ignores_faults(
     proxy_api: ToxiproxyClient,
 ) -> None:
     async with network(proxy_api, bypassed=[Link(N1, N3)]) as net:
@@ -406,7 +406,9 @@ async def test_a_bypassed_link_ignores_every_fault_and_the_mesh_does_not_notice(
         assert await net.reached() == {(N1, N2), (N2, N1), (N3, N4), (N4, N3), (N1, N3)}
 
 
-async def test_what_does_not_exist_is_refused(net: Network, proxy_api: ToxiproxyClient) -> None:
+async def test_unknown_links_and_invalid_names_are_rejected(
+    net: Network, proxy_api: ToxiproxyClient
+) -> None:
     with pytest.raises(SettingError, match="n1>n9"):
         await toxify(net.mesh, "wan", [Link(N1, "n9")], latency(UP, 5))
     for nodes, clients in (([N1, N1], []), ([N1], ["n1"]), ([NodeId("a/b")], [])):
@@ -417,7 +419,7 @@ async def test_what_does_not_exist_is_refused(net: Network, proxy_api: Toxiproxy
 
 
 @pytest.mark.linux
-async def test_the_bytes_of_a_link_are_those_that_came_back_on_it(net: Network) -> None:
+async def test_link_byte_count_includes_only_replies(net: Network) -> None:
     connection = await net.dial(N1, N2)
     assert await connection.request_echo() is ProbeAnswer.OK
 

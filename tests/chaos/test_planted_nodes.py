@@ -111,10 +111,10 @@ class Nodes:
         await self._cluster.wait_until_settled()
 
     async def until_up(self, at: str, name: str, *, is_up: bool = True) -> None:
-        async def said() -> bool:
+        async def has_status() -> bool:
             return ((await self.member(at, name))[1] == "up") is is_up
 
-        await shows(said, f"{at} finds {name} {'up' if is_up else 'not up'}")
+        await shows(has_status, f"{at} finds {name} {'up' if is_up else 'not up'}")
 
 
 async def shows(holds: Callable[[], Awaitable[bool]], what: str) -> None:
@@ -443,9 +443,7 @@ CHECKS: Final = {
 
 @pytest.mark.parametrize("planted", [True, False], ids=["planted", "sound"])
 @pytest.mark.parametrize("bug", CHECKS)
-async def test_a_bug_shows_where_it_is_planted_and_only_there(
-    tmp_path: Path, bug: str, planted: bool
-) -> None:
+async def test_bug_shows_only_when_planted(tmp_path: Path, bug: str, planted: bool) -> None:
     check = CHECKS[bug]
     pattern = NodeConfig(node_id=NodeId("n1"), data_dir=Path("data"), **(QUICK | check.settings))
     shared = Settings(cluster=ClusterConfig(bucket_defaults={"allow_mult": True}), node=pattern)

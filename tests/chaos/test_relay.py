@@ -1,4 +1,4 @@
-"""What the built-in relay promises beyond Toxiproxy: half-closes, bounds, and no leftovers."""
+"""Guarantees of the built-in relay beyond Toxiproxy's: half-close, backpressure, cleanup."""
 
 import asyncio
 import socket
@@ -34,7 +34,7 @@ async def connected(serve):
             await proxy.disable()
 
 
-async def test_it_starts_although_another_package_chaos_is_on_the_path(tmp_path, monkeypatch):
+async def test_relay_starts_with_other_chaos_package_on_path(tmp_path, monkeypatch):
     (tmp_path / "chaos").mkdir()
     (tmp_path / "chaos" / "__init__.py").touch()
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
@@ -52,7 +52,7 @@ async def until_only_these_tasks_run(tasks):
     await eventually(lambda: asyncio.all_tasks() == tasks, within_s=10, what="all tasks end")
 
 
-async def test_a_client_that_has_closed_its_half_gets_the_whole_reply():
+async def test_half_closed_client_gets_full_reply():
     tasks, content = asyncio.all_tasks(), bytes(range(256)) * 20_000
     async with connected(echo_at_the_end) as (proxy, reader, writer):
         proxy.set_toxic("slow", latency(Stream.UPSTREAM, 50))
@@ -63,7 +63,7 @@ async def test_a_client_that_has_closed_its_half_gets_the_whole_reply():
 
 
 @pytest.mark.parametrize("linger", [b"\0" * 8, b"\1\0\0\0\0\0\0\0"], ids=["close", "reset"])
-async def test_nothing_is_left_of_a_client_that_gives_up_in_a_cut(linger):
+async def test_disconnect_during_cut_leaks_no_tasks(linger):
     tasks = asyncio.all_tasks()
     async with connected(echo_at_the_end) as (proxy, _, writer):
         for stream in Stream:
@@ -75,7 +75,7 @@ async def test_nothing_is_left_of_a_client_that_gives_up_in_a_cut(linger):
         await until_only_these_tasks_run(tasks)
 
 
-async def test_a_stall_makes_the_sender_wait_and_loses_nothing():
+async def test_stall_applies_backpressure_without_data_loss():
     async def count(reader, writer):
         total = 0
         while content := await reader.read(1 << 20):
@@ -97,7 +97,7 @@ async def test_a_stall_makes_the_sender_wait_and_loses_nothing():
         assert int(await reader.read()) == sent_mib << 20
 
 
-async def test_other_sites_and_malformed_requests_change_nothing(tmp_path):
+async def test_cross_site_and_malformed_requests_are_rejected(tmp_path):
     proxy = {"name": "a", "listen": f"{HOST}:70000", "upstream": "", "enabled": True}
     async with make_relay_server(tmp_path) as server:
         url, before = f"http://{server.api.address}/populate", await server.api.proxies()

@@ -16,7 +16,7 @@ from dynamo.core.ids import Address
 pytestmark = pytest.mark.chaos
 
 
-async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxiproxy, tmp_path):
+async def test_isolated_primary_keeps_clients_and_is_replaced(toxiproxy, tmp_path):
     plan = next(
         plan for plan in LeaderComparison().plan_trials(["drop"], 1) if plan.name == "cut-redis"
     )
@@ -41,7 +41,7 @@ async def test_a_primary_that_is_cut_off_keeps_its_clients_and_is_replaced(toxip
         assert await wait_until(lambda: store.has_converged(()), within_s=20)
 
 
-async def test_a_write_whose_wait_is_refused_may_have_had_an_effect():
+async def test_write_with_rejected_wait_has_unknown_outcome():
     async def demoted(reader, writer):
         await reader.readuntil(b"WAIT")
         writer.write(b"+OK\r\n-ERR WAIT cannot be used with replica instances\r\n")

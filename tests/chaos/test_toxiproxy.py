@@ -1,4 +1,4 @@
-"""Toxiproxy and the built-in relay: started, spoken to, and what they do to connections."""
+"""Toxiproxy and the built-in relay: process lifecycle, API and effect on connections."""
 
 import asyncio
 import os
@@ -37,7 +37,7 @@ pytestmark = pytest.mark.chaos
 # What it does to connections
 
 
-async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: ToxiproxyClient) -> None:
+async def test_all_fault_probes_pass(proxy_api: ToxiproxyClient) -> None:
     before = await proxy_api.proxies()
     probes = await run_probes(proxy_api)
     assert [probe.name for probe in probes] == list(PROBE_NAMES)
@@ -45,7 +45,7 @@ async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: Toxip
     assert await proxy_api.proxies() == before
 
 
-async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(
+async def test_no_op_fault_matches_no_primitive(
     proxy_api: ToxiproxyClient,
 ) -> None:
     async with EchoServer().run_server(proxy_api) as echo:
@@ -53,7 +53,7 @@ async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(
     assert not any(primitive.matches(seen) for primitive in PRIMITIVES)
 
 
-async def test_a_primitive_that_is_broken_fails_its_probe(
+async def test_broken_primitive_fails_probe(
     proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def lazy(self: ToxiproxyClient, proxy: str, step: object) -> None:
@@ -64,7 +64,7 @@ async def test_a_primitive_that_is_broken_fails_its_probe(
         await run_probes(proxy_api, ["refuse"])
 
 
-async def test_where_a_port_was_taken_meanwhile_others_are_tried(proxy_api, monkeypatch):
+async def test_probes_retry_when_port_is_taken(proxy_api, monkeypatch):
     (taken,), asked = free_ports(1), []
     monkeypatch.setattr(mesh, "free_ports", lambda count, avoid: asked.append(count) or (taken,))
     async with listening(taken, lambda _r, _w: asyncio.sleep(0)):
@@ -73,7 +73,7 @@ async def test_where_a_port_was_taken_meanwhile_others_are_tried(proxy_api, monk
     assert asked == [1, 1, 1]
 
 
-async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_api):
+async def test_latency_preserves_order_and_throughput(proxy_api):
     content, ports = random.Random(1).randbytes(4 << 20), free_ports(2)
 
     async def send_all(_, writer):
@@ -92,7 +92,7 @@ async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_
                 assert await reader.read() == content
 
 
-async def test_a_connection_to_a_server_that_is_down_is_closed(proxy_api):
+async def test_connection_closes_when_upstream_is_down(proxy_api):
     listen, upstream = (Address(HOST, port) for port in free_ports(2))
     await proxy_api.create_proxies([ProxySpec("a", listen, upstream)])
     reader, writer = await asyncio.open_connection(*listen)
@@ -103,7 +103,7 @@ async def test_a_connection_to_a_server_that_is_down_is_closed(proxy_api):
 # The interface
 
 
-async def test_it_says_what_it_refuses_and_why(proxy_api: ToxiproxyClient) -> None:
+async def test_api_errors_include_cause(proxy_api: ToxiproxyClient) -> None:
     (port,) = free_ports(1)
     spec = ProxySpec("a", Address(HOST, port), Address(HOST, 1))
     slow = AddToxic("slow", latency(Stream.UPSTREAM, 5))
@@ -125,7 +125,7 @@ def replace_name(spec: ProxySpec, name: str) -> ProxySpec:
     return spec._replace(name=name)
 
 
-async def test_of_several_proxies_all_or_none_are_made(proxy_api: ToxiproxyClient) -> None:
+async def test_create_proxies_is_atomic(proxy_api: ToxiproxyClient) -> None:
     free, taken = free_ports(2)
     upstream = Address(HOST, 1)
     before = set(await proxy_api.proxies())
@@ -140,7 +140,7 @@ async def test_of_several_proxies_all_or_none_are_made(proxy_api: ToxiproxyClien
     assert set(await proxy_api.proxies()) == before
 
 
-async def test_the_http_proxy_of_the_environment_is_not_asked_for_the_way_to_this_machine(
+async def test_client_ignores_proxy_environment_variables(
     proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"):
@@ -150,7 +150,7 @@ async def test_the_http_proxy_of_the_environment_is_not_asked_for_the_way_to_thi
     assert await proxy_api.version()
 
 
-async def test_a_server_that_never_answers_is_given_up_in_time() -> None:
+async def test_silent_server_times_out() -> None:
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -164,7 +164,7 @@ async def test_a_server_that_never_answers_is_given_up_in_time() -> None:
             await api.version()
 
 
-async def test_a_server_whose_answer_has_no_end_is_given_up_in_time() -> None:
+async def test_endless_response_times_out() -> None:
     async def trickle(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 10000\r\n\r\n")
         while True:
@@ -181,7 +181,7 @@ async def test_a_server_whose_answer_has_no_end_is_given_up_in_time() -> None:
             await api.version()
 
 
-async def test_somebody_else_s_answer_is_not_taken_for_toxiproxy_s() -> None:
+async def test_non_toxiproxy_response_is_rejected() -> None:
     async def other(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nhello")
@@ -192,7 +192,7 @@ async def test_somebody_else_s_answer_is_not_taken_for_toxiproxy_s() -> None:
             await api.proxies()
 
 
-async def test_where_nobody_listens_it_says_so() -> None:
+async def test_connection_refused_raises_mesh_error() -> None:
     async with ToxiproxyClient(Address(HOST, *free_ports(1))) as api:
         with pytest.raises(MeshError, match="it is not there"):
             await api.version()
@@ -201,7 +201,7 @@ async def test_where_nobody_listens_it_says_so() -> None:
 # The process
 
 
-async def test_two_servers_of_one_process_do_not_mix(toxiproxy_bin: Path, tmp_path: Path) -> None:
+async def test_two_servers_are_independent(toxiproxy_bin: Path, tmp_path: Path) -> None:
     async with (
         ToxiproxyServer(toxiproxy_bin, tmp_path / "a") as a,
         ToxiproxyServer(toxiproxy_bin, tmp_path / "b") as b,
@@ -213,7 +213,7 @@ async def test_two_servers_of_one_process_do_not_mix(toxiproxy_bin: Path, tmp_pa
         assert "only-a" not in await b.api.proxies()
 
 
-async def test_it_is_gone_afterwards(proxy_server: ProxyServer) -> None:
+async def test_server_stops_on_exit(proxy_server: ProxyServer) -> None:
     async with proxy_server as running:
         address = running.api.address
     async with ToxiproxyClient(address) as api:
@@ -221,7 +221,7 @@ async def test_it_is_gone_afterwards(proxy_server: ProxyServer) -> None:
             await api.version()
 
 
-async def test_one_that_was_killed_is_ended_without_a_word(proxy_server: ProxyServer) -> None:
+async def test_stopping_killed_server_does_not_raise(proxy_server: ProxyServer) -> None:
     async with proxy_server as running:
         assert running.pid is not None
         os.kill(running.pid, signal.SIGKILL)
@@ -240,7 +240,7 @@ asyncio.run(main())
 """
 
 
-async def test_it_dies_with_who_started_it(toxiproxy_bin: Path, tmp_path: Path) -> None:
+async def test_server_exits_with_parent_process(toxiproxy_bin: Path, tmp_path: Path) -> None:
     parent = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", STARTS_ONE, str(toxiproxy_bin), str(tmp_path)),
         stdout=asyncio.subprocess.PIPE,
@@ -254,7 +254,7 @@ async def test_it_dies_with_who_started_it(toxiproxy_bin: Path, tmp_path: Path) 
     await eventually(lambda: not is_alive(pid), within_s=5, what="it died with its parent")
 
 
-async def test_another_server_on_its_port_is_not_taken_for_it(
+async def test_startup_fails_if_other_server_owns_port(
     toxiproxy_bin: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "READY_S_MAX", 0.3)

@@ -37,8 +37,8 @@ def without_internet(monkeypatch):
         monkeypatch.delenv(name)
 
 
-def heard(said: list[str]) -> str:
-    return " / ".join(said)
+def heard(messages: list[str]) -> str:
+    return " / ".join(messages)
 
 
 def script(path, body):
@@ -56,7 +56,7 @@ def elsewhere(tmp_path: Path, **names: str) -> dict[str, str]:
     return {"PATH": "", "XDG_CACHE_HOME": str(tmp_path), "TOXIPROXY_URL": closed_url()} | names
 
 
-async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
+async def test_find_checks_environment_path_and_cache(
     toxiproxy_bin: Path, toxiproxy: ToxiproxyClient, tmp_path: Path
 ) -> None:
     assert await find_toxiproxy(print, elsewhere(tmp_path)) is None
@@ -85,60 +85,58 @@ async def test_it_is_found_by_name_in_path_in_the_cache_and_where_it_runs(
     assert found.binary == in_path
 
 
-async def test_each_place_that_fails_is_named_and_the_next_is_tried(toxiproxy_bin, tmp_path):
+async def test_unusable_candidates_are_reported_and_skipped(toxiproxy_bin, tmp_path):
     old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.3.0")
     other = script(tmp_path / "other" / "toxiproxy-server", "echo I am something else")
     cached = install.cached_binary_path(elsewhere(tmp_path))
     cached.parent.mkdir()
     cached.symlink_to(toxiproxy_bin)
-    path, said = f"{old.parent}:{other.parent}", []
+    path, messages = f"{old.parent}:{other.parent}", []
     found = await find_toxiproxy(
-        said.append, elsewhere(tmp_path, TOXIPROXY_BIN="/nowhere/server", PATH=path)
+        messages.append, elsewhere(tmp_path, TOXIPROXY_BIN="/nowhere/server", PATH=path)
     )
     assert found.binary == cached
-    named, too_old, broken = said
+    named, too_old, broken = messages
     assert "$TOXIPROXY_BIN: /nowhere/server" in named
     assert (str(old) in too_old, "2.3.0" in too_old) == (True, True)
     assert (str(other) in broken, "I am something else" in broken) == (True, True)
 
 
-async def test_an_old_server_does_not_hide_a_later_one_in_path(toxiproxy_bin, tmp_path):
+async def test_outdated_binary_does_not_hide_later_one_in_path(toxiproxy_bin, tmp_path):
     old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.6.0")
     (tmp_path / old.name).symlink_to(toxiproxy_bin)
     found = await find_toxiproxy(print, elsewhere(tmp_path, PATH=f"{old.parent}:{tmp_path}"))
     assert found.binary == tmp_path / old.name
 
 
-async def test_a_damaged_cache_and_a_wrong_address_are_named(tmp_path):
-    cached, said = install.cached_binary_path(elsewhere(tmp_path)), []
+async def test_damaged_cache_and_invalid_url_are_reported(tmp_path):
+    cached, messages = install.cached_binary_path(elsewhere(tmp_path)), []
     cached.parent.mkdir()
     cached.touch()
     assert (
-        await find_toxiproxy(said.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port"))
+        await find_toxiproxy(messages.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port"))
         is None
     )
-    assert str(cached) in said[0]
-    assert "$TOXIPROXY_URL" in said[1]
+    assert str(cached) in messages[0]
+    assert "$TOXIPROXY_URL" in messages[1]
 
 
 async def fails(_: Path) -> Path:
     raise InstallFailed("the moon is full")
 
 
-async def test_where_it_cannot_be_had_a_sentence_says_why_and_what_to_do(tmp_path: Path) -> None:
-    said: list[str] = []
+async def test_install_error_lists_causes_and_remedies(tmp_path: Path) -> None:
+    messages: list[str] = []
     routes = [Installer("a long walk", fails), Installer("a short walk", fails)]
     with pytest.raises(ServerMissing) as missing:
-        await find_or_install(said.append, elsewhere(tmp_path), routes)
+        await find_or_install(messages.append, elsewhere(tmp_path), routes)
     assert "install Go 1.23" in str(missing.value)
     assert "$TOXIPROXY_BIN" in str(missing.value)
     assert "a long walk: the moon is full; a short walk: the moon is full" in str(missing.value)
-    assert "trying a short walk" in said
+    assert "trying a short walk" in messages
 
 
-async def test_it_is_got_by_the_first_way_that_leads_to_a_server_that_runs(
-    toxiproxy_bin: Path, tmp_path: Path
-) -> None:
+async def test_install_uses_first_working_installer(toxiproxy_bin: Path, tmp_path: Path) -> None:
     async def no_server(directory: Path) -> Path:
         made = directory / "server"
         made.write_text("#!/bin/sh\necho I am something else\n")
@@ -147,20 +145,18 @@ async def test_it_is_got_by_the_first_way_that_leads_to_a_server_that_runs(
     async def copied(directory: Path) -> Path:
         return Path(shutil.copy(toxiproxy_bin, directory / "server"))
 
-    said: list[str] = []
+    messages: list[str] = []
     routes = [Installer("a fake", no_server), Installer("a copy", copied)]
     environment = elsewhere(tmp_path)
-    found = await find_or_install(said.append, environment, routes)
+    found = await find_or_install(messages.append, environment, routes)
     assert found.binary == install.cached_binary_path(environment)
-    assert "I am something else" in heard(said)
-    again = await find_or_install(said.append, environment, [Installer("never", fails)])
+    assert "I am something else" in heard(messages)
+    again = await find_or_install(messages.append, environment, [Installer("never", fails)])
     assert again.binary == found.binary
     assert [path.name for path in found.binary.parent.iterdir()] == [found.binary.name]
 
 
-async def test_two_that_get_it_at_once_do_not_hurt_each_other(
-    toxiproxy_bin: Path, tmp_path: Path
-) -> None:
+async def test_concurrent_installs_do_not_conflict(toxiproxy_bin: Path, tmp_path: Path) -> None:
     async def copied(directory: Path) -> Path:
         return Path(shutil.copy(toxiproxy_bin, directory / "server"))
 
@@ -170,7 +166,7 @@ async def test_two_that_get_it_at_once_do_not_hurt_each_other(
     assert list(cached.parent.iterdir()) == [cached]
 
 
-async def test_an_old_toolchain_is_passed_over(
+async def test_outdated_go_toolchain_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go = tmp_path / "go"
@@ -182,9 +178,7 @@ async def test_an_old_toolchain_is_passed_over(
         await installed.get(tmp_path)
 
 
-async def test_a_build_that_makes_no_progress_is_given_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_stalled_build_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     go = tmp_path / "go"
     go.write_text('#!/bin/sh\n[ "$1" = env ] && echo go1.30.1 || /bin/sleep 60\n')
     go.chmod(0o755)
@@ -196,7 +190,7 @@ async def test_a_build_that_makes_no_progress_is_given_up(
             await installed.get(tmp_path)
 
 
-async def test_a_build_that_makes_progress_may_take_any_time(tmp_path, monkeypatch):
+async def test_progressing_build_does_not_time_out(tmp_path, monkeypatch):
     build = 'for n in $(/usr/bin/seq 20); do [ "$2" = -v ] && echo $n; /bin/sleep 0.1; done'
     script(tmp_path / "go", f'[ "$1" = env ] && echo go1.30.1 && exit; {build}')
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -205,7 +199,7 @@ async def test_a_build_that_makes_progress_may_take_any_time(tmp_path, monkeypat
     assert await installed.get(tmp_path) == tmp_path / "server"
 
 
-async def test_a_download_that_is_not_what_was_pinned_is_refused(
+async def test_download_with_wrong_hash_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def something(url: str, _: float) -> bytes:
@@ -221,7 +215,7 @@ async def test_a_download_that_is_not_what_was_pinned_is_refused(
     assert os.listdir(tmp_path) == []
 
 
-def test_each_release_is_pinned_by_a_whole_hash() -> None:
+def test_releases_are_pinned_by_sha256() -> None:
     assert RELEASE_URL.endswith("/v2.12.0/")
     for release in installers.RELEASES.values():
         assert len(bytes.fromhex(release.sha256)) == 32
@@ -235,13 +229,13 @@ def test_each_release_is_pinned_by_a_whole_hash() -> None:
 
 async def start(tmp_path, environment):
     """What a start says."""
-    said = []
-    async with asyncio.timeout(30), run_proxy_server(tmp_path, said.append, environment) as api:
+    messages = []
+    async with asyncio.timeout(30), run_proxy_server(tmp_path, messages.append, environment) as api:
         assert await api.proxies()
-    return said
+    return messages
 
 
-async def test_toxiproxy_is_the_first_choice_unless_the_relay_is_asked_for(toxiproxy_bin, tmp_path):
+async def test_toxiproxy_is_default_unless_relay_is_requested(toxiproxy_bin, tmp_path):
     environment = elsewhere(tmp_path, TOXIPROXY_BIN=str(toxiproxy_bin))
     [line] = await start(tmp_path, environment)
     assert "Toxiproxy 2.12.0" in line
@@ -249,14 +243,14 @@ async def test_toxiproxy_is_the_first_choice_unless_the_relay_is_asked_for(toxip
     assert "built-in relay" in line
 
 
-async def test_a_choice_that_cannot_be_met_is_an_error(tmp_path):
+async def test_unavailable_or_unknown_proxy_choice_raises(tmp_path):
     with pytest.raises(ServerMissing, match="dynamo chaos doctor"):
         await start(tmp_path, elsewhere(tmp_path, CHAOS_PROXY="toxiproxy"))
     with pytest.raises(SettingError, match="toxiproxy or relay"):
         await start(tmp_path, elsewhere(tmp_path, CHAOS_PROXY="socat"))
 
 
-async def test_a_release_that_downloads_at_once_is_used(toxiproxy_bin, tmp_path, monkeypatch):
+async def test_downloaded_release_is_used(toxiproxy_bin, tmp_path, monkeypatch):
     content = toxiproxy_bin.read_bytes()
     release = ReleaseAsset("server", hashlib.sha256(content).hexdigest())
     monkeypatch.setattr(installers, "RELEASES", dict.fromkeys(installers.RELEASES, release))
@@ -273,9 +267,7 @@ async def test_a_release_that_downloads_at_once_is_used(toxiproxy_bin, tmp_path,
 @pytest.mark.parametrize(
     "trouble", ["stall", "trickle", "stalled proxy", "dead proxy", "bad proxy"]
 )
-async def test_a_download_that_fails_leads_to_the_relay_and_to_no_build(
-    trouble, tmp_path, monkeypatch
-):
+async def test_failed_download_falls_back_to_relay_without_building(trouble, tmp_path, monkeypatch):
     async def serve(reader, writer):
         if trouble == "trickle":
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9000000\r\n\r\n")
@@ -302,7 +294,7 @@ async def test_a_download_that_fails_leads_to_the_relay_and_to_no_build(
 @pytest.mark.parametrize(
     ("cache", "reason"), [("~nobody-at-all", "no home"), ("file", "Not a dir")]
 )
-async def test_without_a_cache_the_relay_serves(cache, reason, tmp_path, monkeypatch):
+async def test_unusable_cache_falls_back_to_relay(cache, reason, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "file").touch()
     *earlier, last = await start(tmp_path, elsewhere(tmp_path, XDG_CACHE_HOME=cache))

@@ -62,9 +62,7 @@ def run(
     "bug",
     [bug if bug in ALWAYS else pytest.param(bug, marks=pytest.mark.thorough) for bug in FOUND_BY],
 )
-def test_a_broken_store_fails_the_experiment_that_is_made_for_it(
-    bug: str, toxiproxy_bin: Path, tmp_path: Path
-) -> None:
+def test_planted_bug_fails_its_experiment(bug: str, toxiproxy_bin: Path, tmp_path: Path) -> None:
     experiment, rule = FOUND_BY[bug]
     command = shlex.join([sys.executable, "-m", "tests.planted", bug])
     options = ("--cut", "drop", "--node-command", command)
@@ -73,7 +71,7 @@ def test_a_broken_store_fails_the_experiment_that_is_made_for_it(
     assert broken.get(rule) == "fail", broken
 
 
-def test_the_seed_of_the_soak_still_draws_what_its_bugs_need():
+def test_soak_seed_generates_scenario_for_planted_bugs():
     [drawn] = draw_rounds(SOAK_SEED, SOAK_S, [one.name for one in CREW], [CutKind.REFUSE])
     needed = {FEATURES[name][0].mode for name in ("expiry", "loose locks", "rival TTLs")}
     assert needed <= {flow.mode for flow in drawn.load}
@@ -82,7 +80,7 @@ def test_the_seed_of_the_soak_still_draws_what_its_bugs_need():
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("bug", FOUND_BY_SOAK)
-def test_a_broken_store_fails_the_soak(bug, toxiproxy_bin, tmp_path):
+def test_planted_bug_fails_soak(bug, toxiproxy_bin, tmp_path):
     command = shlex.join([sys.executable, "-m", "tests.planted", bug])
     options = ("--duration-s", str(SOAK_S), "--cut", "refuse", "--node-command", command)
     status, broken = run(toxiproxy_bin, tmp_path, *options, verb="soak", seed=SOAK_SEED)
@@ -92,15 +90,11 @@ def test_a_broken_store_fails_the_soak(bug, toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 6))]
 )
-def test_an_ordered_database_is_linearizable_and_a_merging_one_is_not(
-    seed, toxiproxy_bin, tmp_path
-):
+def test_only_ordered_database_is_linearizable(seed, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "linearizable", seed=seed) == (PASS, {})
 
 
-def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
-    toxiproxy_bin: Path, tmp_path: Path
-) -> None:
+def test_bypassed_link_makes_run_invalid(toxiproxy_bin: Path, tmp_path: Path) -> None:
     status, broken = run(
         toxiproxy_bin, tmp_path, "isolate-one", "--cut", "drop", "--bypass", "n1>n2"
     )
@@ -109,7 +103,7 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
 
 
 @pytest.mark.exclusive
-def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
+def test_correct_store_passes_half_split(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
 
@@ -117,7 +111,7 @@ def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
     "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
 )
 @pytest.mark.exclusive
-def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxiproxy_bin, tmp_path):
+def test_correct_store_passes_rebalancing_experiments(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})
 
 
@@ -138,5 +132,5 @@ def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxip
     ],
 )
 @pytest.mark.exclusive
-def test_the_sound_store_passes_where_rare_bugs_are_found(experiment, toxiproxy_bin, tmp_path):
+def test_correct_store_passes_rare_bug_experiments(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "drop") == (PASS, {})

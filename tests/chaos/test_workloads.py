@@ -1,4 +1,4 @@
-"""All workloads on real nodes that nobody breaks: everything is answered, and nothing is lost."""
+"""On real nodes without faults, all workloads succeed and lose no data."""
 
 import asyncio
 from collections import defaultdict
@@ -32,7 +32,7 @@ LWW = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 LOAD_S = 2.0
 
 
-async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_path: Path) -> None:
+async def test_workloads_succeed_without_loss_on_healthy_cluster(tmp_path: Path) -> None:
     shared = Settings(
         cluster=ClusterConfig(bucket_types=BUCKET_TYPES),
         node=NodeConfig(node_id=NodeId("n1"), data_dir=Path("data")),
