@@ -35,7 +35,7 @@ class Tab:
         self.dialog = page.get_by_role("dialog")
         page.set_default_timeout(WAIT_MS)
         self._listeners = {
-            "console": lambda said: said.type == "error" and self.errors.append(said.text),
+            "console": lambda message: message.type == "error" and self.errors.append(message.text),
             "pageerror": lambda error: self.errors.append(error.stack),
             "request": lambda request: self.requests.append(request),
         }

@@ -47,7 +47,7 @@ async def test_every_view_meets_wcag_in_light_and_dark_and_fits_390_px(tab, clie
     await check()
 
 
-async def test_the_keyboard_alone_reads_a_chart_stores_a_key_and_walks_the_ring(tab, client):
+async def test_chart_key_editor_and_ring_work_with_keyboard_only(tab, client):
     page, keyboard = tab.page, tab.page.keyboard
 
     async def reach(role, name, by="Tab"):

@@ -1,4 +1,4 @@
-"""Each card with what is not known, and beside a card that cannot be drawn."""
+"""Console cards with missing data, and isolation of cards that fail to render."""
 
 import re
 from collections.abc import Mapping
@@ -82,7 +82,7 @@ def with_nulls(value, is_chosen):
 
 @pytest.mark.parametrize("view", READS)
 @pytest.mark.parametrize("known", [["NodeHealth.vitals"], []], ids=["figures", "whole nodes"])
-async def test_every_card_is_drawn_with_all_that_may_be_unknown(tab, reports, view, known):
+async def test_cards_render_with_null_fields(tab, reports, view, known):
     await serve(tab, reports)
     for path in READS[view]:
         reports[path] = with_nulls(reports[path], lambda field: field not in known)
@@ -109,7 +109,7 @@ async def test_every_card_is_drawn_with_all_that_may_be_unknown(tab, reports, vi
         ("traffic", "traffic", "hot", ["Hot keys"]),
     ],
 )
-async def test_a_card_that_cannot_be_drawn_says_so_and_stops_no_other(
+async def test_broken_card_shows_error_without_affecting_others(
     tab, reports, view, path, field, titles
 ):
     tab.excused, headings = ["cannot be shown"], tab.page.locator("main section")
@@ -124,11 +124,11 @@ async def test_a_card_that_cannot_be_drawn_says_so_and_stops_no_other(
     assert await headings.count() >= cards
 
 
-async def test_commands_in_any_sentence_of_the_verdict_are_code(tab, reports):
-    said = "It differs: run `dynamo status`."
+async def test_commands_in_health_text_render_as_code(tab, reports):
+    sentence = "It differs: run `dynamo status`."
     texts = ("sentence", "clients", "next_failure", "can_wait", "to_do", "unknown")
-    also = [Finding(Severity.WARN, "A warning", said, said, said)]
-    verdict = replace(reports["health"].verdict, also=also, **dict.fromkeys(texts, said))
+    also = [Finding(Severity.WARN, "A warning", sentence, sentence, sentence)]
+    verdict = replace(reports["health"].verdict, also=also, **dict.fromkeys(texts, sentence))
     reports["health"] = replace(reports["health"], verdict=verdict)
     await serve(tab, reports)
     await tab.open("overview")
@@ -144,7 +144,7 @@ async def test_evicted_keys_are_counted_for_the_cluster_and_for_each_node(tab, r
     await tab.shows("Evicted keys1,234", ".details")
 
 
-async def test_at_390_px_no_list_of_facts_breaks_a_word(tab, reports):
+async def test_fact_lists_fit_390_px_without_breaking_words(tab, reports):
     await serve(tab, reports)
     await tab.page.set_viewport_size({"width": 390, "height": 900})
     await tab.open("overview")
@@ -154,7 +154,7 @@ async def test_at_390_px_no_list_of_facts_breaks_a_word(tab, reports):
     assert await tab.page.evaluate("document.documentElement.scrollWidth") <= 390
 
 
-async def test_the_regions_card_shows_clocks_and_slow_keys_and_a_restored_cluster(tab, reports):
+async def test_regions_card_shows_clocks_slow_keys_and_restore(tab, reports):
     await serve(tab, reports)
     await tab.open("overview")
     for text in ("behind", "in redis/0: on its way", "deletes win"):

@@ -1,4 +1,4 @@
-"""Looking into keys and changing them, by clicks."""
+"""Browsing and editing keys in the console."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ async def bodies(bucket, key):
     return sorted(value.body for value in (await bucket.get(key)).values)
 
 
-async def test_a_conflict_is_made_and_settled_and_the_key_deleted(tab, carts):
+async def test_create_and_resolve_conflict_then_delete_key(tab, carts):
     page = tab.page
     await carts.put("alice", b'["milk"]', content_type=JSON)
     await tab.open("keys/shop/carts/alice")
@@ -50,7 +50,7 @@ async def test_a_conflict_is_made_and_settled_and_the_key_deleted(tab, carts):
     assert await bodies(carts, "alice") == []
 
 
-async def test_a_sibling_that_is_no_text_is_kept_with_its_bytes_and_metadata(tab, carts):
+async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
     url = f"{tab.url}/types/shop/buckets/carts/keys/logo"
     headers = {
         "content-type": "image/png",
@@ -88,7 +88,7 @@ async def test_a_sibling_that_is_no_text_is_kept_with_its_bytes_and_metadata(tab
     await tab.shows("X-Riak-Meta-by", "dialog .warn")
 
 
-async def test_names_and_values_are_text_whatever_they_contain(tab):
+async def test_names_and_values_are_escaped(tab):
     page = tab.page
     keys = {MARKUP: MARKUP.encode(), "a/b+c %41#?}é": "a/b+c %41#?}é".encode(), "raw": b"raw\xff"}
     for text, key in keys.items():
@@ -109,7 +109,7 @@ async def test_names_and_values_are_text_whatever_they_contain(tab):
     await tab.shows("cannot send")
 
 
-async def test_a_name_that_is_shown_can_be_typed(tab, client):
+async def test_displayed_key_name_can_be_looked_up(tab, client):
     buckets = {"shop/lists/bob": client.bucket("lists", bucket_type="shop")}
     buckets["photos/2024/bob"] = client.bucket("photos")
     await tab.open("keys")
@@ -120,7 +120,7 @@ async def test_a_name_that_is_shown_can_be_typed(tab, client):
         await tab.shows(f"{shown} has one value", "h1")
 
 
-async def test_a_type_is_created_and_its_keys_are_listed_by_the_page(tab, client):
+async def test_create_bucket_type_and_page_through_keys(tab, client):
     page = tab.page
     await tab.open("keys")
     await page.get_by_text("Create a bucket type").click()
@@ -138,7 +138,7 @@ async def test_a_type_is_created_and_its_keys_are_listed_by_the_page(tab, client
     await expect(page.get_by_role("link", name="line-")).to_have_count(55)
 
 
-async def test_a_failed_write_says_whether_it_may_have_taken_effect(tab, carts):
+async def test_failed_write_reports_whether_outcome_is_unknown(tab, carts):
     tab.excused = ["412", "ERR_FAILED"]
     await tab.open("keys/shop/carts/late")
 
@@ -161,12 +161,12 @@ async def test_a_failed_write_says_whether_it_may_have_taken_effect(tab, carts):
     assert await bodies(carts, "late") == [b"first"]
 
 
-async def test_a_stored_value_runs_no_script_in_the_origin_of_the_console(tab, client):
+async def test_stored_value_cannot_run_script_in_console_origin(tab, client):
     tab.excused = ["Content Security Policy", "sandboxed", "403", "404"]
     page, site, script = tab.page, client.bucket("site"), b"window.ran = true"
     await site.put("js", script, content_type="text/javascript")
     await tab.open("overview")
-    async with page.expect_console_message(lambda said: "/buckets/site/keys/js" in said.text):
+    async with page.expect_console_message(lambda message: "/buckets/site/keys/js" in message.text):
         await page.evaluate("import('/buckets/site/keys/js').catch(() => {})")
     assert await page.evaluate("window.ran") is None
     assert any("/buckets/site/keys/js" in error for error in tab.errors)
@@ -177,7 +177,7 @@ async def test_a_stored_value_runs_no_script_in_the_origin_of_the_console(tab, c
         assert await page.evaluate("[window.ran, origin]") == [None, "null"]
 
 
-async def test_a_first_value_after_a_delete_replaces_no_unseen_write(tab, client):
+async def test_first_value_after_delete_does_not_replace_unseen_write(tab, client):
     tab.excused = ["412"]
     fruit = client.bucket("fruit")
     await fruit.put("plum", b"old")
@@ -194,7 +194,7 @@ async def test_a_first_value_after_a_delete_replaces_no_unseen_write(tab, client
     assert await bodies(fruit, "plum") == [b""]
 
 
-async def test_text_is_not_stored_as_utf_8_under_another_charset(tab, carts):
+async def test_editor_rejects_non_utf8_charset(tab, carts):
     page = tab.page
     await carts.put("latin", b"cafe", content_type="text/plain; charset=ISO-8859-1")
     await tab.open("keys/shop/carts/latin")
@@ -208,7 +208,7 @@ async def test_text_is_not_stored_as_utf_8_under_another_charset(tab, carts):
     assert await bodies(carts, "latin") == ["café".encode()]
 
 
-async def test_the_dialog_lists_each_whole_value_and_repeated_line_that_is_lost(tab, carts):
+async def test_dialog_lists_every_discarded_value_and_line(tab, carts):
     for body in (b"\0a", b"\0b", b"tea\ntea", b"tea\ntea"):
         await carts.put("twice", body, content_type="text/plain")
     await tab.open("keys/shop/carts/twice")
@@ -219,7 +219,7 @@ async def test_the_dialog_lists_each_whole_value_and_repeated_line_that_is_lost(
     await expect(lost).to_have_count(3)
 
 
-async def test_a_draft_that_is_older_than_its_context_says_so(tab, carts):
+async def test_stale_draft_shows_warning(tab, carts):
     page, warning = tab.page, tab.dialog.locator(".warn")
     await carts.put("stale", b"milk\ntea", content_type="text/plain")
     await tab.open("keys/shop/carts/stale")
@@ -238,7 +238,7 @@ async def test_a_draft_that_is_older_than_its_context_says_so(tab, carts):
     await expect(warning).to_have_count(0)
 
 
-async def test_the_dialog_stays_until_its_write_is_answered(tab):
+async def test_dialog_stays_open_until_write_completes(tab):
     page, held = tab.page, asyncio.Queue()
     await page.route("**/keys/slow?*", lambda route: held.put_nowait(route))
     await tab.open("keys/shop/carts/slow")
@@ -253,13 +253,13 @@ async def test_the_dialog_stays_until_its_write_is_answered(tab):
     await expect(tab.dialog).to_be_hidden()
 
 
-async def test_the_keys_asked_for_most_name_the_silent_nodes(tab):
+async def test_hot_keys_card_lists_unresponsive_nodes(tab):
     await tab.can("/admin/traffic", {"requests_s": 0, "hot": [], "notable": [], "silent": ["n17"]})
     await tab.open("keys")
     await tab.shows("n17")
 
 
-async def test_a_set_is_shown_as_one_value_also_beside_a_delete_and_can_be_deleted(tab, client):
+async def test_set_is_shown_merged_and_can_be_deleted(tab, client):
     await client.create_bucket_type("sets", {"datatype": "set", "w": "all"})
     await client.activate_bucket_type("sets")
     request, bucket = tab.page.request, f"{tab.url}/types/sets/buckets/carts"
@@ -280,7 +280,7 @@ async def test_a_set_is_shown_as_one_value_also_beside_a_delete_and_can_be_delet
     await tab.shows("is deleted", "h1")
 
 
-async def test_the_time_left_is_shown_and_an_edit_keeps_it(tab, carts):
+async def test_ttl_is_shown_and_kept_on_edit(tab, carts):
     await carts.put("timed", b"one", content_type="text/plain", ttl_s=60)
     await carts.touch("timed", ttl_s=7000)
     await tab.open("keys/shop/carts/timed")
@@ -297,7 +297,7 @@ async def test_the_time_left_is_shown_and_an_edit_keeps_it(tab, carts):
     await tab.shows("has expired", "h1")
 
 
-async def test_keys_are_searched_as_one_types_and_a_bare_key_is_one_of_the_bucket(tab, client):
+async def test_search_as_you_type_and_lookup_in_current_bucket(tab, client):
     page, logins = tab.page, client.bucket("logins")
     for key, (user, age) in {"a:1": ("ann", 9), "a:2": (MARKUP, 10), "b:1": ("anna", 30)}.items():
         entries = {"user_bin": user, "age_int": age}
@@ -324,7 +324,7 @@ async def test_keys_are_searched_as_one_types_and_a_bare_key_is_one_of_the_bucke
     await tab.shows("logins/b:1 has one value", "h1")
 
 
-async def test_a_user_without_the_grant_for_queries_searches_by_a_list(tab, client):
+async def test_search_falls_back_to_listing_without_query_grant(tab, client):
     tab.excused = ["403"]
     await client.bucket("herbs").put_many({"mint": b"", "dill": b"", "mace": b""})
     await tab.page.route("**/index/**", lambda route: route.fulfill(status=403))
@@ -334,7 +334,7 @@ async def test_a_user_without_the_grant_for_queries_searches_by_a_list(tab, clie
     await expect(tab.page.locator(".found tbody th")).to_have_text(["mace", "mint"])
 
 
-async def test_a_type_of_maps_is_created_and_a_map_is_changed_by_an_operation(tab, client):
+async def test_create_map_type_and_update_map(tab, client):
     page = tab.page
     await tab.open("keys")
     await page.get_by_text("Create a bucket type").click()
@@ -354,7 +354,7 @@ async def test_a_type_of_maps_is_created_and_a_map_is_changed_by_an_operation(ta
     assert changed == {"city_register": "Oslo", "visits_counter": 2**53 + 1}
 
 
-async def test_a_star_at_the_end_searches_in_either_field(tab, client):
+async def test_trailing_star_searches_by_prefix_in_either_field(tab, client):
     page, found = tab.page, tab.page.locator(".found tbody th")
     for key in ("session:1", "session:12", "session:2", "star*"):
         await client.bucket("starred").put(key, b"x", content_type="text/plain", w="all")

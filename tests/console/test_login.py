@@ -11,7 +11,7 @@ from tests.support.processes import free_base_port
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 
 
-async def test_it_asks_for_a_login_keeps_it_in_memory_and_forgets_it(browser, tmp_path):
+async def test_login_is_kept_in_memory_and_cleared_on_logout(browser, tmp_path):
     async def log_in(password):
         await page.get_by_label("User").fill("ann")
         await page.get_by_label("Password").fill(password)

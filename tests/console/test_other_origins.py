@@ -21,7 +21,7 @@ async def blank(_request):
     return web.Response(text="<!doctype html><link rel=icon href=data:,>", content_type="text/html")
 
 
-async def test_the_example_resolves_a_conflict_from_the_allowed_origin_only(browser, tmp_path):
+async def test_example_resolves_conflict_only_from_allowed_origin(browser, tmp_path):
     blocks, printed = dict(re.findall(r"```(\w+)\n(.*?)```", MANUAL.read_text(), re.DOTALL)), []
 
     def allow(config):
@@ -33,7 +33,7 @@ async def test_the_example_resolves_a_conflict_from_the_allowed_origin_only(brow
         await browser.new_page() as page,
     ):
         example = f"async () => {{ {blocks['js'].replace('http://127.0.0.1:8098', one.urls[0])} }}"
-        page.on("console", lambda said: said.type == "log" and printed.append(said.text))
+        page.on("console", lambda message: message.type == "log" and printed.append(message.text))
         await page.goto(f"http://127.0.0.1:{site.port}")
         with pytest.raises(Error, match="Failed to fetch"):
             await page.evaluate(example)

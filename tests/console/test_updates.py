@@ -21,7 +21,7 @@ async def page(browser):
         yield await context.new_page()
 
 
-async def test_an_update_replaces_no_element_and_leaves_fields_and_dialogs_alone(tab, client):
+async def test_refresh_preserves_elements_fields_and_dialogs(tab, client):
     page, health = tab.page, await client.health()
 
     async def update(name):
@@ -44,7 +44,7 @@ async def test_an_update_replaces_no_element_and_leaves_fields_and_dialogs_alone
     assert await elements.evaluate("all => all.every(element => element.isConnected)")
 
 
-async def test_nothing_is_asked_while_the_page_is_hidden(tab):
+async def test_polling_stops_while_page_is_hidden(tab):
     await tab.open("overview")
     await tab.page.evaluate(SET_HIDDEN, True)
     await tab.page.evaluate("fetch('/ping')")  # what was sent before is noted before this
@@ -56,7 +56,7 @@ async def test_nothing_is_asked_while_the_page_is_hidden(tab):
         await tab.page.evaluate(SET_HIDDEN, False)
 
 
-async def test_the_page_says_when_its_node_is_silent_or_a_proxy_refuses(tab):
+async def test_page_reports_unreachable_node_and_proxy_rejection(tab):
     tab.excused = ["ERR_FAILED", "403"]
     page = tab.page
     await tab.can("/admin/me", {"may_write": False})

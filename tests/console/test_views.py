@@ -1,4 +1,4 @@
-"""The views of a cluster that is well, loses a node, or is large."""
+"""Console views of a healthy, a degraded and a large cluster."""
 
 import asyncio
 import re
@@ -25,7 +25,7 @@ async def key_held_by(bucket, *nodes):
     raise AssertionError(f"{nodes} share no key")
 
 
-async def test_the_root_leads_to_the_overview_and_that_to_other_nodes(tab, cluster):
+async def test_root_opens_overview_with_links_to_other_nodes(tab, cluster):
     await tab.page.goto(tab.url)
     await tab.shows("All data has 3 live replicas", "h1")
     await expect(tab.page.locator("tbody th")).to_have_text(list(cluster.nodes))
@@ -41,9 +41,7 @@ async def test_the_root_leads_to_the_overview_and_that_to_other_nodes(tab, clust
     tab.url = cluster.urls[1]
 
 
-async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
-    tab, cluster, client
-):
+async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client):
     page, bucket = tab.page, client.bucket("outage")
     key, place = await key_held_by(bucket, "n1", "n4")
     elsewhere, _ = await key_held_by(bucket, "n1", "n2", "n3")
@@ -85,7 +83,7 @@ async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
     await tab.shows("All 4 nodes are up")
 
 
-async def test_traffic_names_the_hot_key_and_the_replica_that_was_slow(tab, cluster, client):
+async def test_traffic_shows_hot_key_and_slow_replica(tab, cluster, client):
     bucket = client.bucket("busy")
     key, _ = await key_held_by(bucket, "n1", "n3")
     for _ in range(200):
@@ -101,7 +99,7 @@ async def test_traffic_names_the_hot_key_and_the_replica_that_was_slow(tab, clus
     await expect(tab.page.locator(".request[open] .lane")).to_have_count(3)
 
 
-async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
+async def test_unhealthy_nodes_are_listed_first(tab):
     page, names = tab.page, tab.page.locator("tbody th")
     await thirty_nodes(tab)
     await tab.open("overview")
@@ -128,7 +126,7 @@ async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
     await expect(page.locator(".ring tr:has(path.unreached) th")).to_have_text(["n17 ■ down"])
 
 
-async def test_nodes_stand_below_their_machines_and_a_dead_machine_is_one_row(tab):
+async def test_nodes_are_grouped_by_machine_and_dead_machine_is_one_row(tab):
     names, on_m2 = tab.page.locator("tbody th"), ["n2", "n7", "n12", "n17", "n22", "n27"]
     await thirty_nodes(tab, per_machine=6, down=on_m2)
     await tab.open("overview")
@@ -140,7 +138,7 @@ async def test_nodes_stand_below_their_machines_and_a_dead_machine_is_one_row(ta
     await tab.shows(re.compile("Machine m2n2 .*n27 .*Machine m3"), ".ring")
 
 
-async def test_the_overview_of_a_region_shows_lag_and_shares(tab, client):
+async def test_region_overview_shows_lag_and_replicated_buckets(tab, client):
     health = await client.health()
     health["nodes"][0]["vitals"]["regions"]["name"] = "eu"
     us = RegionStatus(name="us", state="linked", problem="no answer", lag_ms=90, queued_keys=12)
@@ -154,7 +152,7 @@ async def test_the_overview_of_a_region_shows_lag_and_shares(tab, client):
     await tab.shows("carts among eu and us")
 
 
-async def test_the_overview_names_hidden_writes_and_shows_keys_as_text(tab, client):
+async def test_overview_lists_hidden_writes_and_escapes_keys(tab, client):
     health = await client.health()
     health["nodes"][0]["vitals"]["hidden_writes"] = 8
     counts = [

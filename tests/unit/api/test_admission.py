@@ -1,4 +1,4 @@
-"""Which requests are refused, and which are not; a node is simulated as a queue."""
+"""Admission control, with the node simulated as a queue."""
 
 from collections import deque
 from typing import NamedTuple
@@ -82,7 +82,7 @@ def longest_wait_s(answered, *, since_s=0.0):
 
 @pytest.mark.parametrize("is_starved", [False, True])
 @pytest.mark.parametrize("hour", ["first", "later"])
-def test_a_burst_is_let_in_whole(is_starved, hour):
+def test_burst_is_fully_admitted(is_starved, hour):
     node = Node(per_s=200, is_starved=is_starved)
     if hour == "later":
         node.run(60, per_s=1)  # who was asked little has shown little
@@ -93,7 +93,7 @@ def test_a_burst_is_let_in_whole(is_starved, hour):
     assert longest_wait_s(node.answered) < 2
 
 
-def test_a_burst_that_takes_a_while_to_come_is_let_in_whole():
+def test_gradual_burst_is_fully_admitted():
     node = Node(per_s=800, is_starved=True)
     node.run(10, per_s=1)
     node.run(0.5, per_s=2400)
@@ -106,7 +106,7 @@ def test_a_burst_that_takes_a_while_to_come_is_let_in_whole():
 
 @pytest.mark.parametrize("at_once", [1, 60])
 @pytest.mark.parametrize("times", [1.3, 3])
-def test_of_more_than_a_node_carries_it_answers_what_it_can_in_time(times, at_once):
+def test_overloaded_node_keeps_throughput_and_bounds_latency(times, at_once):
     node = Node(per_s=1000, at_once=at_once)
     node.run(30, per_s=times * 1000)
     assert longest_wait_s(node.answered) < 2.5  # of those who came before it was clear
@@ -117,7 +117,7 @@ def test_of_more_than_a_node_carries_it_answers_what_it_can_in_time(times, at_on
 
 
 @pytest.mark.parametrize("times", [3, 10])
-def test_the_beginning_of_an_overload_leaves_no_long_queue_behind(times):
+def test_overload_onset_does_not_build_long_queue(times):
     node = Node(per_s=1000)
     node.run(10, per_s=times * 1000)
     in_time = [one for one in node.answered if one.waited_s < 1]
@@ -125,7 +125,7 @@ def test_the_beginning_of_an_overload_leaves_no_long_queue_behind(times):
     assert len(in_time) > 0.85 * len(node.answered)
 
 
-def test_the_limit_follows_what_the_node_carries():
+def test_limit_tracks_node_capacity():
     node = Node(per_s=4000)
     node.run(20, per_s=8000)
     assert node.admission.limit == pytest.approx(2000, rel=0.05)
@@ -134,7 +134,7 @@ def test_the_limit_follows_what_the_node_carries():
     assert node.admission.limit == pytest.approx(500, rel=0.05)
 
 
-def test_admission_opens_again_soon_after_the_load_has_gone():
+def test_limit_recovers_after_load_ends():
     node = Node(per_s=1000)
     node.run(10, per_s=3000)
     assert node.admission.limit < 1000
@@ -142,7 +142,7 @@ def test_admission_opens_again_soon_after_the_load_has_gone():
     assert node.admission.limit == 4096
 
 
-def test_a_slow_node_still_takes_a_few():
+def test_slow_node_keeps_minimum_limit():
     node = Node(per_s=20)
     node.run(20, per_s=100)
     assert node.admission.limit == IN_FLIGHT_MIN
@@ -151,7 +151,7 @@ def test_a_slow_node_still_takes_a_few():
 # -- what is no queue ----------------------------------------------------------------------------
 
 
-def test_requests_that_wait_for_something_else_are_no_queue():
+def test_waiting_requests_do_not_lower_limit_without_loop_lag():
     # A replica has died: a thousand writes wait two seconds for it, and the node has time.
     admission = AdmissionControl(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
@@ -161,7 +161,7 @@ def test_requests_that_wait_for_something_else_are_no_queue():
     assert admission.limit == 4096
 
 
-def test_a_process_that_stood_still_has_learned_nothing():
+def test_process_pause_does_not_lower_limit():
     admission = AdmissionControl(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
         admission.count_started()
@@ -172,7 +172,7 @@ def test_a_process_that_stood_still_has_learned_nothing():
 # -- bounds --------------------------------------------------------------------------------------
 
 
-def test_nobody_is_refused_at_the_start():
+def test_limit_starts_at_maximum():
     admission = AdmissionControl(in_flight_max=1000, queue_s_max=0.5)
     for _ in range(1000):
         assert not admission.is_at_adaptive_limit
@@ -182,7 +182,7 @@ def test_nobody_is_refused_at_the_start():
 
 
 @given(st.lists(st.tuples(st.integers(0, 500), st.floats(0.001, 10)), max_size=60))
-def test_the_limit_is_always_between_its_bounds(beats):
+def test_limit_stays_within_bounds(beats):
     door = AdmissionControl(in_flight_max=700, queue_s_max=0.05)
     for done, elapsed_s in beats:
         for _ in range(done):
@@ -194,7 +194,7 @@ def test_the_limit_is_always_between_its_bounds(beats):
     assert door.in_flight == 0
 
 
-def test_the_hard_bound_may_be_lower_than_the_few():
+def test_fixed_limit_may_be_below_adaptive_minimum():
     admission = AdmissionControl(in_flight_max=3, queue_s_max=0.5)
     for _ in range(3):
         admission.count_started()

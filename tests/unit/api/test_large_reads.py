@@ -1,4 +1,4 @@
-"""Large values are decoded without copies, and shown in steps."""
+"""Large values are decoded without copies, in steps that yield to the event loop."""
 
 import asyncio
 
@@ -37,7 +37,7 @@ def encoded_state(writes):
     st.lists(st.tuples(st.sampled_from([b"a", b"b"]), values), max_size=4),
     st.sampled_from(Conflicts),
 )
-def test_an_object_shown_in_steps_is_the_same_as_one_shown_at_once(writes, conflicts):
+def test_incremental_view_equals_direct_view(writes, conflicts):
     encoded = encoded_state(writes)
     at_once = object_view_of(decode_siblings(encoded), conflicts, lambda: NOW_MS)
     with pytest.MonkeyPatch.context() as patch:
@@ -50,7 +50,7 @@ def test_an_object_shown_in_steps_is_the_same_as_one_shown_at_once(writes, confl
     assert encode_siblings(viewed) == encoded
 
 
-async def test_others_run_at_least_once_for_each_megabyte_of_a_large_value():
+async def test_decoding_yields_at_least_once_per_megabyte():
     encoded = encoded_state([(b"a", Value(body=bytes(8 * 2**20)))])
     state = decode_siblings(encoded)
     [(_, value)] = state.dots()
