@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from tests.conformance.pairs import Pairs
 from tests.conformance.record import Exchange
-from tests.support.http_client import Told
+from tests.support.http_client import HttpResponse
 
 _CHOSEN: Final = ("etag", "x-riak-vclock")
 _COMPARED: Final = (
@@ -50,7 +50,7 @@ class Part(NamedTuple):
     body: bytes
 
 
-def differences(exchange: Exchange, response: Told, pairs: Pairs) -> list[str]:
+def differences(exchange: Exchange, response: HttpResponse, pairs: Pairs) -> list[str]:
     """The parts of an answer that differ from the recorded one: `status`, header names, `body`."""
     expected = exchange.expected
     assert expected is not None, "nothing to compare with"
@@ -62,7 +62,7 @@ def differences(exchange: Exchange, response: Told, pairs: Pairs) -> list[str]:
     return found
 
 
-def learn(exchange: Exchange, response: Told, pairs: Pairs) -> None:
+def learn(exchange: Exchange, response: HttpResponse, pairs: Pairs) -> None:
     """Pair what Riak chose in its answer with what was chosen here."""
     expected = exchange.expected
     assert expected is not None, "nothing to learn from"
@@ -79,7 +79,7 @@ def learn(exchange: Exchange, response: Told, pairs: Pairs) -> None:
             pairs.learn(part.vtag, here[part[1:]])
 
 
-def outcome(response: Told, differing: list[str]) -> str:
+def outcome(response: HttpResponse, differing: list[str]) -> str:
     """An answer that differs in few words: the status and, of a failure, its first line.
 
     Where that is as recorded, the parts that are not follow.
@@ -95,7 +95,9 @@ def outcome(response: Told, differing: list[str]) -> str:
 # -- headers -------------------------------------------------------------------------------------
 
 
-def _headers_compared(exchange: Exchange, expected: Told, response: Told) -> list[str]:
+def _headers_compared(
+    exchange: Exchange, expected: HttpResponse, response: HttpResponse
+) -> list[str]:
     if expected.status >= 400 and _is_page(expected):
         return ["allow"]
     everywhere = {*expected.headers, *response.headers}
@@ -104,11 +106,11 @@ def _headers_compared(exchange: Exchange, expected: Told, response: Told) -> lis
     return [*_COMPARED, *of_caches, *clients_own]
 
 
-def _is_page(expected: Told) -> bool:
+def _is_page(expected: HttpResponse) -> bool:
     return b"<html" in expected.body.lower()
 
 
-def _same_header(name: str, expected: Told, response: Told, pairs: Pairs) -> bool:
+def _same_header(name: str, expected: HttpResponse, response: HttpResponse, pairs: Pairs) -> bool:
     recorded, here = expected.headers.get(name), response.headers.get(name)
     if recorded is None or here is None:
         return recorded == here
@@ -138,7 +140,7 @@ def _last(location: str) -> str:
 # -- bodies --------------------------------------------------------------------------------------
 
 
-def _same_body(expected: Told, response: Told, pairs: Pairs) -> bool:
+def _same_body(expected: HttpResponse, response: HttpResponse, pairs: Pairs) -> bool:
     if _is_page(expected):
         return True
     kinds = [_kind(expected), _kind(response)]
@@ -163,23 +165,23 @@ def _same_body(expected: Told, response: Told, pairs: Pairs) -> bool:
     return pairs.translated(recorded) == here
 
 
-def _results(response: Told) -> list[str]:
+def _results(response: HttpResponse) -> list[str]:
     """What the parts of a streamed query have found, wherever they are cut."""
     pages = [json.loads(part.body).items() for part in _parts(response)]
     return sorted(f"{name} {one}" for page in pages for name, found in page for one in found)
 
 
-def _context_in(response: Told) -> str:
+def _context_in(response: HttpResponse) -> str:
     """The context in the answer about a set or map; "" in any other."""
     found = re.search(rb'"context":"([\w+/=]+)"', response.body)
     return found[1].decode() if found else ""
 
 
-def _kind(response: Told) -> str:
+def _kind(response: HttpResponse) -> str:
     return response.headers.get("content-type", "").partition(";")[0]
 
 
-def _parts(response: Told) -> list[Part]:
+def _parts(response: HttpResponse) -> list[Part]:
     """The siblings in a multipart answer; none in any other."""
     kind = response.headers.get("content-type", "")
     if not kind.startswith("multipart/mixed"):

@@ -8,7 +8,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.http_client import Told
+from tests.support.http_client import HttpResponse
 
 RECORD = Path(__file__).with_name("riak-3.2.jsonl")
 
@@ -28,7 +28,7 @@ class Exchange(NamedTuple):
     path: str
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes | None = None
-    expected: Told | None = None
+    expected: HttpResponse | None = None
     wait_s: float = 0.0
 
 
@@ -54,7 +54,7 @@ def _exchange(line: str) -> Exchange:
     )
 
 
-def _answer(entry: dict[str, object]) -> Told:
+def _answer(entry: dict[str, object]) -> HttpResponse:
     status, headers, body = entry["status"], entry["headers"], entry["body"]
     assert isinstance(status, int)
     assert isinstance(headers, dict)
@@ -63,7 +63,7 @@ def _answer(entry: dict[str, object]) -> Told:
     decoded_headers = {
         name.lower(): text.encode("latin-1").decode() for name, text in headers.items()
     }
-    return Told(status, decoded_headers, _bytes(body))
+    return HttpResponse(status, decoded_headers, _bytes(body))
 
 
 def _bytes(text: str) -> bytes:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from tests.conformance.comparing import differences, learn, outcome
 from tests.conformance.pairs import Pairs
 from tests.conformance.record import Exchange
-from tests.support.http_client import Talk, Told
+from tests.support.http_client import HttpClient, HttpResponse
 
 ANSWER_S_MAX = 30.0
 
@@ -28,7 +28,7 @@ class Differing(NamedTuple):
     """An answer that is not the recorded one."""
 
     exchange: Exchange
-    response: Told
+    response: HttpResponse
     outcome: str
 
 
@@ -60,7 +60,7 @@ class Replay:
                 found[exchange.name] = Differing(exchange, response, outcome(response, parts))
         return found
 
-    async def _ask(self, exchange: Exchange) -> Told:
+    async def _ask(self, exchange: Exchange) -> HttpResponse:
         translated = self._pairs.translated
         headers = [(name, translated(text)) for name, text in exchange.headers]
         body = exchange.body
@@ -75,13 +75,13 @@ async def ask(
     path: str,
     headers: Iterable[tuple[str, str]] = (),
     body: bytes | None = None,
-) -> Told:
+) -> HttpResponse:
     """One request on a connection of its own."""
     address = urlsplit(url)
     async with asyncio.timeout(ANSWER_S_MAX):
         reader, writer = await asyncio.open_connection(address.hostname, address.port)
         try:
-            return await Talk(reader, writer).ask(method, path, headers, body)
+            return await HttpClient(reader, writer).ask(method, path, headers, body)
         finally:
             writer.close()
 

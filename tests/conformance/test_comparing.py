@@ -7,7 +7,7 @@ import pytest
 from tests.conformance.comparing import differences, learn, outcome
 from tests.conformance.pairs import Pairs
 from tests.conformance.record import Exchange
-from tests.support.http_client import Told
+from tests.support.http_client import HttpResponse
 
 OBJECT = {
     "content-type": "text/plain",
@@ -29,19 +29,19 @@ OURS = OBJECT | {
 }
 
 
-def _response(body: str = "", status: int = 200, headers: Mapping[str, str] = OURS) -> Told:
-    return Told(status, dict(headers), body.encode())
+def _response(body: str = "", status: int = 200, headers: Mapping[str, str] = OURS) -> HttpResponse:
+    return HttpResponse(status, dict(headers), body.encode())
 
 
-def _recorded(expected: Told, method: str = "GET") -> Exchange:
+def _recorded(expected: HttpResponse, method: str = "GET") -> Exchange:
     return Exchange("001-it", "up", method, "/buckets/b/keys/k", expected=expected)
 
 
-def _json(body: str) -> Told:
+def _json(body: str) -> HttpResponse:
     return _response(body, headers={"content-type": "application/json"})
 
 
-def _siblings(boundary: str, *parts: tuple[str, str]) -> Told:
+def _siblings(boundary: str, *parts: tuple[str, str]) -> HttpResponse:
     """A multipart answer; of each part the vtag and the value."""
     texts = [
         f"\r\n--{boundary}\r\nContent-Type: text/plain\r\nEtag: {vtag}\r\n\r\n{value}"

@@ -16,7 +16,7 @@ from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
 from dynamo.http.paths import PathTable
 from dynamo.http.routes.table import ROUTES
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.http.nodes import running
 
 Json = Mapping[str, object]
@@ -57,7 +57,7 @@ async def test_documented_methods_match_handled_methods(
     path: str,
 ) -> None:
     handled = set()
-    async with running() as node, talking(node) as client:
+    async with running() as node, serving_client(node) as client:
         for method in ("get", "head", "put", "post", "delete"):
             response = await client.ask(
                 method.upper(), path.replace("{", "").replace("}", ""), body=b""
@@ -179,7 +179,7 @@ def test_schema_defaults_match_code() -> None:
 
 
 async def test_document_is_served() -> None:
-    async with running() as node, talking(node) as client:
+    async with running() as node, serving_client(node) as client:
         response = await client.get("/openapi.json")
         assert (response.status, response.headers["content-type"]) == (200, "application/json")
         served = json.loads(response.body)
@@ -189,10 +189,10 @@ async def test_document_is_served() -> None:
 
 
 async def test_document_is_served_before_node_joins() -> None:
-    async with running(joins=False) as node, talking(node) as client:
+    async with running(joins=False) as node, serving_client(node) as client:
         assert (await client.get("/openapi.json")).status == 200
 
 
 async def test_document_returns_406_if_json_is_not_accepted() -> None:
-    async with running() as node, talking(node) as client:
+    async with running() as node, serving_client(node) as client:
         assert (await client.get("/openapi.json", Accept="image/png")).status == 406

@@ -24,7 +24,7 @@ async def test_arity_flags_and_key_positions_match_redis(tmp_path):
         async with front_end() as at, connected(port) as real:
             for name in sorted({*NAMES} - NEWER):
                 ours, theirs = [
-                    (await to.ask("COMMAND", "INFO", name))[0] for to in (at.talk, real)
+                    (await to.ask("COMMAND", "INFO", name))[0] for to in (at.client, real)
                 ]
                 assert essence(ours) == essence(theirs)
                 assert len(ours) == len(theirs)
@@ -50,12 +50,12 @@ async def test_subcommand_replies_match_redis(asked, tmp_path):
     with redis_server(tmp_path) as port:
         async with front_end() as at, connected(port) as real:
             words = ("COMMAND", *asked.split())
-            assert await at.talk.ask(*words) == await real.ask(*words)
+            assert await at.client.ask(*words) == await real.ask(*words)
 
 
 async def test_command_lists_each_command_once_with_its_subcommands():
     async with front_end() as at:
-        described, count, names = await at.talk.pipeline(
+        described, count, names = await at.client.pipeline(
             ("COMMAND",), ("COMMAND", "COUNT"), ("COMMAND", "LIST")
         )
         assert len(described) == count

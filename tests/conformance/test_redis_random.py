@@ -212,8 +212,8 @@ async def test_replies_match_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
         async with front_end() as at, connected(port) as redis:
             for subject, forms in FORMS.items():
                 rng = Random(f"{SEARCH.seed}/{subject}/{protocol}")
-                for client in (at.talk, redis):
+                for client in (at.client, redis):
                     await replies(client, [("HELLO", protocol), ("FLUSHDB",)])
                 for _ in range(len(forms) * sized(4, thorough=100)):
                     batch = commands(rng, forms)
-                    assert await replies(at.talk, batch) == await replies(redis, batch), batch
+                    assert await replies(at.client, batch) == await replies(redis, batch), batch

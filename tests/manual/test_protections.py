@@ -14,16 +14,16 @@ _UNPROVEN = [
     (TLS, "a_listener_that_cannot_prove_its_name_is_sent_nothing"),
 ]
 _NO_SECRET_IN_BACKUP = (TRIAL, "secure_up_prints_working_commands_and_leaks_no_secrets")
-_NO_OTHER_LOGIN = (HTTP, "neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in")
+_NO_OTHER_LOGIN = (HTTP, "forwarded_headers_and_stored_hash_do_not_authenticate")
 
 SHOWN_BY = {
     "read, write or list without a grant": [
-        (HTTP, "each_route_takes_exactly_the_grants_that_it_names"),
-        (RESP, "each_command_takes_exactly_the_grants_that_it_names"),
+        (HTTP, "each_route_requires_exactly_its_declared_grants"),
+        (RESP, "each_command_requires_exactly_its_declared_grants"),
     ],
     "read a password": [
-        (HTTP, "other_machines_need_tls"),
-        (HTTP, "no_secret_is_logged_or_shown_again"),
+        (HTTP, "remote_clients_need_tls"),
+        (HTTP, "secrets_are_never_logged_or_listed"),
         ("unit/client/test_credentials.py", "a_mistake_is_named_before_anything_is_sent"),
     ],
     "lock out a generated password": [(HTTP, "guesses_do_not_lock_out_a_generated_password")],

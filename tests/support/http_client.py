@@ -11,7 +11,7 @@ from dynamo.http.server.server import HttpServer
 PLAIN = {"Content-Type": "text/plain"}
 
 
-class Told(NamedTuple):
+class HttpResponse(NamedTuple):
     """An answer; header names in lower case."""
 
     status: int
@@ -23,7 +23,7 @@ class Told(NamedTuple):
         return self.body.decode()
 
 
-class Talk:
+class HttpClient:
     """One connection to a server."""
 
     def __init__(self, reader, writer):
@@ -55,10 +55,12 @@ class Talk:
             assert name.lower() not in headers, f"{name} is sent twice"
             headers[name.lower()] = text
         if bodiless or status in (100, 204, 304):
-            return Told(status, headers, b"")
+            return HttpResponse(status, headers, b"")
         if headers.get("transfer-encoding") == "chunked":
-            return Told(status, headers, await self._chunks())
-        return Told(status, headers, await self.reader.readexactly(int(headers["content-length"])))
+            return HttpResponse(status, headers, await self._chunks())
+        return HttpResponse(
+            status, headers, await self.reader.readexactly(int(headers["content-length"]))
+        )
 
     async def _chunks(self):
         pieces = []
@@ -84,7 +86,7 @@ async def connected(server):
     """A connection to `server`."""
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=2**20)
     try:
-        yield Talk(reader, writer)
+        yield HttpClient(reader, writer)
     finally:
         writer.close()
 
@@ -105,7 +107,7 @@ async def serving(node, local_password="", certificates=None, **how):
 
 
 @asynccontextmanager
-async def talking(node):
+async def serving_client(node):
     """The HTTP interface of `node`, and a connection to it."""
     async with serving(node) as server, connected(server) as client:
         yield client

@@ -29,7 +29,7 @@ def encoded(*words):
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p) for p in parts)
 
 
-class Talk:
+class RespClient:
     """A connection in RESP2. A status is a `str`, a string is `bytes`."""
 
     timeout_s = 20
@@ -69,7 +69,7 @@ class Talk:
 async def connected(port):
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
-        yield Talk(reader, writer)
+        yield RespClient(reader, writer)
     finally:
         writer.transport.abort()
         with suppress(ConnectionError):
@@ -82,7 +82,7 @@ class RespFrontEnd:
     api: Api
     server: RespServer
     clients: ClientConnections
-    talk: Talk
+    client: RespClient
 
     def another(self):
         return connected(self.server.port)
@@ -101,8 +101,8 @@ async def front_end(*, connections_max=100, **settings):
         server = RespServer(api, clients, backlog=16)
         await server.start()
         try:
-            async with connected(server.port) as talk:
-                yield RespFrontEnd(node, api, server, clients, talk)
+            async with connected(server.port) as client:
+                yield RespFrontEnd(node, api, server, clients, client)
         finally:
             await server.stop()
             await clients.drain()

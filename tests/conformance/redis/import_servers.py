@@ -18,7 +18,7 @@ async def both(tmp_path, *options, **settings):
             connected(port) as old,
         ):
             at = SimpleNamespace(url=f"http://127.0.0.1:{server.port}")
-            at.old, at.new, at.node = old, new.talk, new.node
+            at.old, at.new, at.node = old, new.client, new.node
 
             def imports(*words, login="", path=""):
                 return run(at, "import", "--from", f"redis://{login}127.0.0.1:{port}{path}", *words)

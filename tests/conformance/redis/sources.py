@@ -11,7 +11,7 @@ from redis.crc import key_slot
 from chaos.clusters.local.ports import free_ports
 from tests.conformance.redis.real_server import redis_server
 from tests.support.http_client import serving
-from tests.support.redis_client import CLOSED, Error, Talk, connected, front_end
+from tests.support.redis_client import CLOSED, Error, RespClient, connected, front_end
 from tests.unit.commands.running import run
 
 
@@ -28,7 +28,7 @@ async def lab(folder):
     async with AsyncExitStack() as stack:
         new = await stack.enter_async_context(front_end())
         server = await stack.enter_async_context(serving(new.node))
-        yield Lab(stack, folder, new.talk, f"http://127.0.0.1:{server.port}")
+        yield Lab(stack, folder, new.client, f"http://127.0.0.1:{server.port}")
 
 
 class Lab:
@@ -78,7 +78,7 @@ class Lab:
         """A server that is like `real`, except where `answer(*words)` is not None."""
 
         async def serve(reader, writer):
-            client = Talk(reader, writer)
+            client = RespClient(reader, writer)
             async with connected(real.port) as server:
                 while (words := await client.read()) != CLOSED:
                     reply = answer(*words)

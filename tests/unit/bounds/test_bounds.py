@@ -77,16 +77,16 @@ async def redis_costs(commands, size_bytes, settings, only=None):
     async with front_end(**settings) as at:
         for command in commands:
             for database, fill in enumerate(contents):  # the first of a kind that it takes
-                await at.talk.pipeline(("SELECT", database), ("DEL", 1), fill)
+                await at.client.pipeline(("SELECT", database), ("DEL", 1), fill)
                 if not command.needs or "subscribe" in command.name:
                     break
-                reply = await at.talk.ask(*redis_requests.example(command))
+                reply = await at.client.ask(*redis_requests.example(command))
                 if getattr(reply, "code", None) != "WRONGTYPE":
                     break
             for name, request in redis_requests.requests(command, size_bytes).items():
                 if only and (command.name, name) not in only:
                     continue
-                await at.talk.pipeline(("DEL", 1), fill)
+                await at.client.pipeline(("DEL", 1), fill)
                 sent = redis_requests.in_database(database, request)
                 end = None if command.name == "quit" else redis_requests.END
                 if command.name == "quit":

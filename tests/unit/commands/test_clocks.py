@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.core.ids import Bucket
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.commands.reporting import run, words
 from tests.unit.http.nodes import running
 
@@ -22,7 +22,7 @@ CLOCKS = f"/admin/clocks/types/default{K}"
     ],
 )
 async def test_each_sibling_is_shown_with_its_dot(node, keeps_siblings, writes, status, rows):
-    async with running() as real, talking(real) as talk:
+    async with running() as real, serving_client(real) as talk:
         await real.bucket_properties.change(
             Bucket(b"default", b"b"), {"allow_mult": keeps_siblings}
         )

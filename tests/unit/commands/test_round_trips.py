@@ -28,7 +28,7 @@ from dynamo.node.extensions.chunks import dumps as chunk_dumps
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
 from dynamo.settings.schema import ClusterConfig
 from tests.support.http_client import serving
-from tests.support.redis_client import Error, Talk, front_end
+from tests.support.redis_client import Error, RespClient, front_end
 
 OVERHEAD_BYTES = 200
 """More than the headers add to a value. Some thresholds count them, and others do not."""
@@ -235,7 +235,7 @@ def long_deadlines(monkeypatch):
         "commands.transfer.commands._REQUEST_S",
     ):
         monkeypatch.setattr(f"dynamo.{name}", TIMEOUT_S)
-    monkeypatch.setattr(Talk, "timeout_s", TIMEOUT_S)
+    monkeypatch.setattr(RespClient, "timeout_s", TIMEOUT_S)
     cluster = partial(ClusterConfig, stragglers_s_max=TIMEOUT_S)
     monkeypatch.setattr("tests.unit.http.nodes.ClusterConfig", cluster)
 
@@ -249,7 +249,7 @@ async def empty_store(kind):
             await redis.node.bucket_types.activate(b"t")
         url = f"http://127.0.0.1:{http.port}"
         async with Client([url], timeout_s=TIMEOUT_S) as client:
-            yield Store(url, client, redis.talk)
+            yield Store(url, client, redis.client)
 
 
 @pytest.mark.parametrize(

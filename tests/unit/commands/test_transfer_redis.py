@@ -6,7 +6,7 @@ import pytest
 
 from dynamo import Client, Value
 from dynamo.commands.transfer.requests import TransferClient
-from tests.support.http_client import serving, talking
+from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
 
@@ -14,7 +14,7 @@ from tests.unit.commands.running import run
 @pytest.fixture
 async def at():
     async with front_end() as redis, serving(redis.node) as server:
-        yield SimpleNamespace(url=f"http://127.0.0.1:{server.port}", ask=redis.talk.ask)
+        yield SimpleNamespace(url=f"http://127.0.0.1:{server.port}", ask=redis.client.ask)
 
 
 async def imported(at, tmp_path, text, *words):
@@ -91,8 +91,8 @@ async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp
 
 
 async def test_the_console_changes_one_part_of_a_key_and_keeps_its_expiry():
-    async with front_end() as redis, talking(redis.node) as talk:
-        ask = redis.talk.ask
+    async with front_end() as redis, serving_client(redis.node) as talk:
+        ask = redis.client.ask
 
         async def edit(key, body):
             return (await talk.ask("POST", f"/types/redis/buckets/0/redis/{key}", (), body)).status

@@ -16,18 +16,18 @@ ADMIN = basic("local-admin", "of this start")
 
 
 class HttpFrontEnd:
-    def __init__(self, server, talk):
-        self.server, self.talk, self._made = server, talk, 0
+    def __init__(self, server, client):
+        self.server, self.client, self._made = server, client, 0
 
     async def status(self, method, path, login):
-        async with connected(self.server) as talk:
-            return (await talk.ask(method, path, {**PLAIN, **login}, b"")).status
+        async with connected(self.server) as client:
+            return (await client.ask(method, path, {**PLAIN, **login}, b"")).status
 
     async def change(self, method, name, **change):
         body = json.dumps(change).encode()
-        told = await self.talk.ask(method, f"/admin/users/{name}", ADMIN, body)
-        assert told.status == 200, told.body
-        return json.loads(told.body)
+        response = await self.client.ask(method, f"/admin/users/{name}", ADMIN, body)
+        assert response.status == 200, response.body
+        return json.loads(response.body)
 
     async def user(self, *grants, name=None, **change):
         """The login of a new user; a grant is a permission and the names of its scope."""
@@ -45,6 +45,6 @@ async def front_end(logins="required"):
     async with (
         running(logins=logins) as node,
         serving(node, local_password="of this start") as server,
-        connected(server) as talk,
+        connected(server) as client,
     ):
-        yield HttpFrontEnd(server, talk)
+        yield HttpFrontEnd(server, client)

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.http.nodes import running
 
 
@@ -12,7 +12,7 @@ async def node():
 
 
 @pytest.fixture
-async def talk(node):
+async def client(node):
     """A connection to the HTTP interface of `node`."""
-    async with talking(node) as talk:
-        yield talk
+    async with serving_client(node) as client:
+        yield client

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.support.metrics import values_by_name
 from dynamo.http.openapi.parameters import PARAMETERS
-from tests.support.http_client import connected, serving, talking
+from tests.support.http_client import connected, serving, serving_client
 from tests.unit.http.nodes import running
 
 K = "/buckets/b/keys/k"
@@ -36,15 +36,15 @@ _PIECES = [
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(pieces=st.lists(st.sampled_from(_PIECES) | st.binary(max_size=4), max_size=14))
-def test_no_bytes_make_the_server_fail(pieces):
+def test_arbitrary_bytes_never_cause_500(pieces):
     async def send():
         async with running() as node, serving(node) as server:
-            async with connected(server) as talk:
-                talk.writer.write(b"".join(pieces))
-                talk.writer.write_eof()
-                assert b" 500 " not in await talk.reader.read(2**20)
-            async with connected(server) as talk:
-                assert (await talk.get("/ping")).status == 200
+            async with connected(server) as client:
+                client.writer.write(b"".join(pieces))
+                client.writer.write_eof()
+                assert b" 500 " not in await client.reader.read(2**20)
+            async with connected(server) as client:
+                assert (await client.get("/ping")).status == 200
             assert values_by_name(server.metrics)["http_failures_total"] == 0
 
     asyncio.run(send())
@@ -131,22 +131,24 @@ _HEADERS = st.lists(
         max_size=4,
     )
 )
-def test_no_request_makes_the_server_fail(
+def test_arbitrary_requests_never_cause_500(
     requests,
 ):
     async def send():
-        async with running() as node, talking(node) as talk:
+        async with running() as node, serving_client(node) as client:
             for method, path, query, headers, body in requests:
-                told = await talk.ask(method, f"{path}?{query}", headers, body)
-                assert told.status != 500, told
+                response = await client.ask(method, f"{path}?{query}", headers, body)
+                assert response.status != 500, response
 
     asyncio.run(send())
 
 
-@pytest.mark.parametrize("name", [n for n, said in PARAMETERS.items() if said["in"] == "query"])
+@pytest.mark.parametrize(
+    "name", [n for n, parameter in PARAMETERS.items() if parameter["in"] == "query"]
+)
 @pytest.mark.parametrize("path", [K, "/buckets/b/keys?keys=true", "/admin/divergence", "/riak/b"])
-async def test_no_number_is_too_long(talk, path, name):
+async def test_very_long_numbers_never_cause_500(client, path, name):
     for method in ("GET", "PUT", "POST", "DELETE"):
         query = f"{'&' if '?' in path else '?'}{name}={'1' * 999}"
-        told = await talk.ask(method, path + query, {"Content-Type": "text/plain"}, b"x")
-        assert told.status != 500, told
+        response = await client.ask(method, path + query, {"Content-Type": "text/plain"}, b"x")
+        assert response.status != 500, response

@@ -1,4 +1,4 @@
-"""What browsers may ask, and who made them; and that programs notice nothing of it."""
+"""Cross-site and unknown-host requests are rejected; other clients are unaffected."""
 
 from pathlib import Path
 
@@ -71,7 +71,7 @@ def config(http_host="127.0.0.1", **settings):
         ({"Host": "[FE80::1]"}, True),
     ],
 )
-def test_a_node_on_loopback_answers_programs_and_its_own_pages(headers, answered):
+def test_loopback_node_allows_programs_and_same_origin(headers, answered):
     assert (refusal_reason(headers, allowed_hosts_of(config())) is None) == answered
 
 
@@ -88,29 +88,29 @@ def test_a_node_on_loopback_answers_programs_and_its_own_pages(headers, answered
         ({"http_host": "0.0.0.0", "advertise_host": "10.0.0.7"}, "db1.example", True),
     ],
 )
-def test_on_loopback_a_node_is_asked_by_the_names_it_knows(settings, host, answered):
+def test_loopback_node_allows_only_known_hosts(settings, host, answered):
     assert (
         refusal_reason({"Host": host}, allowed_hosts_of(config(**settings))) is None
     ) == answered
 
 
 @pytest.mark.parametrize("header", [("Origin", "https://other.example"), ("Host", "other.example")])
-async def test_no_route_and_no_method_answers_a_page_of_another_site(header):
+async def test_cross_site_requests_are_rejected_on_every_route(header):
     name, text = header
     # Who may not ask is not told either whether the node has joined.
     async with (
         running(joins=False) as node,
         serving(node) as server,
-        connected(server) as talk,
+        connected(server) as client,
     ):
         for path in sorted(
             {route.path for route in ROUTES if not route.path.startswith("/console")}
         ):
             statuses = set()
             for method in ("GET", "HEAD", "PUT", "POST", "DELETE"):
-                told = await talk.ask(
+                response = await client.ask(
                     method, path.replace("{", "").replace("}", ""), {**PLAIN, name: text}, b"{}"
                 )
-                assert "access-control-allow-origin" not in told.headers
-                statuses.add(told.status)
+                assert "access-control-allow-origin" not in response.headers
+                statuses.add(response.status)
             assert 403 in statuses <= {403, 405}, path

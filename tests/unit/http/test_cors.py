@@ -1,4 +1,4 @@
-"""What the pages of allowed origins may ask, and what all others still may not."""
+"""CORS for allowed origins, and rejection of all other origins."""
 
 import aiohttp
 import pytest
@@ -7,7 +7,7 @@ from dynamo.http.paths import DATA_PATHS
 from dynamo.http.routes.route import ADMIN
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.shedding import method_of_simple_request
-from tests.support.http_client import connected, serving, talking
+from tests.support.http_client import connected, serving, serving_client
 from tests.unit.http.nodes import running
 
 SHOP, K = "https://shop.example", "/buckets/b/keys/k"
@@ -40,22 +40,24 @@ async def asked(method, path, headers, origins=(SHOP,), **settings):
         ("OPTIONS", K, {"Origin": "null"}, 405, None),
     ],
 )
-async def test_only_data_is_open_and_only_to_that_origin(method, path, headers, status, allowed):
+async def test_cors_allows_only_data_routes_for_listed_origin(
+    method, path, headers, status, allowed
+):
     answer = await asked(method, path, headers)
     assert (answer.status, answer.headers.get(ALLOW)) == (status, allowed)
     assert "Origin" in answer.headers.getall("Vary")
 
 
-def test_no_route_for_operators_has_a_data_path():
+def test_admin_routes_are_outside_data_paths():
     assert not [one.path for one in ROUTES if one.tag == ADMIN and one.path.startswith(DATA_PATHS)]
 
 
-async def test_no_origin_is_allowed_without_the_setting():
+async def test_no_origin_is_allowed_by_default():
     answer = await asked("GET", K, {}, origins=())
     assert (answer.status, answer.headers.get(ALLOW)) == (403, None)
 
 
-async def test_a_preflight_needs_no_login_but_the_request_does():
+async def test_preflight_skips_authentication_but_request_does_not():
     answer = await asked("OPTIONS", K, {"Access-Control-Request-Method": "PUT"}, logins="required")
     assert (answer.status, answer.headers[ALLOW]) == (204, SHOP)
     assert "PUT" in answer.headers["Access-Control-Allow-Methods"]
@@ -65,7 +67,7 @@ async def test_a_preflight_needs_no_login_but_the_request_does():
     assert "Access-Control-Allow-Credentials" not in answer.headers
 
 
-def test_an_overloaded_node_parses_the_request_of_a_page_so_that_it_can_read_the_refusal():
+def test_cross_origin_request_bypasses_fast_rejection():
     assert (
         method_of_simple_request(f"GET {K} HTTP/1.1\r\nOrigin: {SHOP}\r\n\r\n".encode(), 0) is None
     )
@@ -85,36 +87,41 @@ LONG = "a" * 70_000
         pytest.param("PUT", K, {"Transfer-Encoding": "chunked"}, b"zz\r\n", 400, id="chunk"),
     ],
 )
-async def test_an_allowed_page_can_read_why_its_request_is_unreadable(
+async def test_parse_errors_have_cors_headers_for_allowed_origin(
     method, path, headers, body, status, origin
 ):
     lines = {"Origin": origin, "Host": "localhost", **headers}
     head = "".join(f"{name}: {text}\r\n" for name, text in lines.items())
-    async with running(http_origins=(SHOP,)) as node, talking(node) as talk:
-        talk.writer.write(f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode() + body)
-        told = await talk.hear()
-    assert (told.status, told.headers.get(ALLOW.lower())) == (
+    async with running(http_origins=(SHOP,)) as node, serving_client(node) as client:
+        client.writer.write(f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode() + body)
+        response = await client.hear()
+    assert (response.status, response.headers.get(ALLOW.lower())) == (
         status,
         SHOP if origin == SHOP else None,
     )
 
 
 @pytest.mark.parametrize(("origins", "allowed"), [((SHOP,), "*"), ((), None)])
-async def test_a_path_that_leaves_no_room_for_the_origin_is_refused_readably(origins, allowed):
-    async with running(http_origins=origins) as node, talking(node) as talk:
-        told = await talk.get(K + LONG * 4, Origin=SHOP)
-    assert (told.status, told.headers.get(ALLOW.lower())) == (414, allowed)
+async def test_overlong_path_returns_414_with_cors_header(origins, allowed):
+    async with running(http_origins=origins) as node, serving_client(node) as client:
+        response = await client.get(K + LONG * 4, Origin=SHOP)
+    assert (response.status, response.headers.get(ALLOW.lower())) == (414, allowed)
 
 
-async def test_a_preflight_succeeds_although_its_request_will_be_refused():
+async def test_preflight_succeeds_even_if_request_will_be_rejected():
     async with running(http_origins=(SHOP,)) as node, serving(node) as server:
-        async with connected(server) as talk:
-            assert (await talk.ask("OPTIONS", K + LONG, {"Origin": SHOP})).status == 204
+        async with connected(server) as client:
+            assert (await client.ask("OPTIONS", K + LONG, {"Origin": SHOP})).status == 204
         admission = server.dispatcher.admission
         while not admission.is_at_fixed_limit:
             admission.count_started()
-        async with connected(server) as talk:
-            told = [await talk.ask(one, K, {"Origin": SHOP}) for one in ("OPTIONS", "DELETE")]
+        async with connected(server) as client:
+            responses = [
+                await client.ask(one, K, {"Origin": SHOP}) for one in ("OPTIONS", "DELETE")
+            ]
         while admission.in_flight:
             admission.count_ended()
-    assert [(one.status, one.headers[ALLOW.lower()]) for one in told] == [(204, SHOP), (503, SHOP)]
+    assert [(one.status, one.headers[ALLOW.lower()]) for one in responses] == [
+        (204, SHOP),
+        (503, SHOP),
+    ]

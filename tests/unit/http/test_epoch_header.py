@@ -1,4 +1,4 @@
-"""A client that names an old placement is told the epoch of the new one."""
+"""Responses include the current placement epoch if the client's epoch is outdated."""
 
 import pytest
 
@@ -17,22 +17,22 @@ K = "/buckets/b/keys/k"
         ("PUT", f"/types/two{K}?pw=2", 503),
     ],
 )
-async def test_every_answer_about_an_object_names_a_newer_epoch(node, talk, method, path, status):
-    told = await talk.ask(method, path, {**PLAIN, "x-dynamo-epoch": "0"}, b"x")
-    assert (told.status, told.headers["x-dynamo-epoch"]) == (status, str(node.ring.epoch))
+async def test_object_responses_include_newer_epoch(node, client, method, path, status):
+    response = await client.ask(method, path, {**PLAIN, "x-dynamo-epoch": "0"}, b"x")
+    assert (response.status, response.headers["x-dynamo-epoch"]) == (status, str(node.ring.epoch))
 
 
-async def test_a_refusal_names_it_only_to_those_who_ask(node):
-    async with serving(node) as server, connected(server) as talk:
+async def test_rejection_includes_epoch_only_if_requested(node):
+    async with serving(node) as server, connected(server) as client:
         server.dispatcher.admission.in_flight = node.config.requests_in_flight_max
-        told = await talk.get(K, X_Dynamo_Epoch="0")
-        assert (told.status, told.headers["x-dynamo-epoch"]) == (503, str(node.ring.epoch))
-        assert "x-dynamo-epoch" not in (await talk.get(K)).headers
+        response = await client.get(K, X_Dynamo_Epoch="0")
+        assert (response.status, response.headers["x-dynamo-epoch"]) == (503, str(node.ring.epoch))
+        assert "x-dynamo-epoch" not in (await client.get(K)).headers
 
 
-async def test_nothing_is_added_otherwise(node, talk):
+async def test_epoch_header_is_omitted_unless_client_is_stale(node, client):
     for known in (node.ring.epoch, node.ring.epoch + 1, "", "-1", "x", "²", "9" * 5000):
-        told = await talk.get(K, X_Dynamo_Epoch=known)
-        assert (told.status, told.headers.get("x-dynamo-epoch")) == (404, None)
-    assert "x-dynamo-epoch" not in (await talk.get(K)).headers
-    assert "x-dynamo-epoch" not in (await talk.get("/buckets/b/props", X_Dynamo_Epoch=0)).headers
+        response = await client.get(K, X_Dynamo_Epoch=known)
+        assert (response.status, response.headers.get("x-dynamo-epoch")) == (404, None)
+    assert "x-dynamo-epoch" not in (await client.get(K)).headers
+    assert "x-dynamo-epoch" not in (await client.get("/buckets/b/props", X_Dynamo_Epoch=0)).headers

@@ -1,4 +1,4 @@
-"""What an error becomes for a client: status, text and headers."""
+"""The status, text and headers of error responses."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def in_doubt(error):
         (CommitFailed("disk full"), 500, 0, "false"),
     ],
 )
-def test_a_failed_write_says_how_far_it_came(error, status, acks, definite):
+def test_write_error_includes_acks_and_definite_headers(error, status, acks, definite):
     reply = reply_for_error(error, "PUT")
     assert reply.status == status
     assert str(error) in reply.body.decode()
@@ -44,7 +44,7 @@ def test_a_failed_write_says_how_far_it_came(error, status, acks, definite):
         assert ("Retry-After: 1\r\n" in head) == (status == 503)
 
 
-def test_a_wrong_request_that_had_no_effect_is_a_bad_request():
+def test_bad_request_error_returns_400():
     reply = reply_for_error(BadRequest("the key has 100 siblings"), "PUT")
     assert (reply.status, reply.body) == (400, b"the key has 100 siblings\n")
 
@@ -53,12 +53,12 @@ def test_a_wrong_request_that_had_no_effect_is_a_bad_request():
     ("what", "method", "media_type"),
     [("PW", "DELETE", "text/html"), ("W", "DELETE", "text/plain"), ("PW", "PUT", "text/plain")],
 )
-def test_a_delete_that_misses_its_primaries_is_typed_as_riak_does(what, method, media_type):
+def test_quorum_error_content_type_matches_riak(what, method, media_type):
     reply = reply_for_error(QuorumError(what, needed=3, got=2, definite=True), method)
     assert reply.head.startswith(f"Content-Type: {media_type}\r\n")
 
 
-def test_the_reason_stands_below_the_text_that_clients_match_on():
+def test_reason_follows_riak_error_text():
     error = QuorumError("W", needed=2, got=1, definite=True)
     error.reason = "n1 has no room"
     reply = reply_for_error(error, "PUT")

@@ -27,24 +27,26 @@ JSON = {"Content-Type": "application/json"}
         pytest.param("&".join(f"x{n}{'y' * 50}" for n in range(100)), "x0", id="many"),
     ],
 )
-async def test_the_request_is_served_with_a_short_warning(talk, query, named):
-    told = await talk.put(f"{K}?{query}")
-    assert told.status == 204
-    assert named in told.headers["x-dynamo-warning"]
-    assert len(told.headers["x-dynamo-warning"]) < 1000
-    assert "x-dynamo-warning" not in (await talk.put(f"{K}?w=1&dw=1&")).headers
+async def test_unknown_parameter_is_served_with_short_warning(client, query, named):
+    response = await client.put(f"{K}?{query}")
+    assert response.status == 204
+    assert named in response.headers["x-dynamo-warning"]
+    assert len(response.headers["x-dynamo-warning"]) < 1000
+    assert "x-dynamo-warning" not in (await client.put(f"{K}?w=1&dw=1&")).headers
 
 
-async def test_each_route_suggests_its_own_parameters(talk):
-    assert "mean keys?" in (await talk.get("/buckets/b/keys?key=true")).headers["x-dynamo-warning"]
+async def test_each_route_suggests_its_own_parameters(client):
+    assert (
+        "mean keys?" in (await client.get("/buckets/b/keys?key=true")).headers["x-dynamo-warning"]
+    )
 
 
-async def test_a_write_that_lowers_only_w_is_told_of_dw(talk):
+async def test_lowering_only_w_suggests_dw(client):
     path = "/types/two/buckets/b/keys/k"
-    told = await talk.put(f"{path}?w=1&DW=1")
-    assert (told.status, "w=1&dw=1" in told.text) == (503, True)
-    assert "mean dw?" in told.headers["x-dynamo-warning"]
-    assert (await talk.put(f"{path}?w=1&dw=1")).status == 204
+    response = await client.put(f"{path}?w=1&DW=1")
+    assert (response.status, "w=1&dw=1" in response.text) == (503, True)
+    assert "mean dw?" in response.headers["x-dynamo-warning"]
+    assert (await client.put(f"{path}?w=1&dw=1")).status == 204
 
 
 @pytest.mark.parametrize(
@@ -60,13 +62,13 @@ async def test_a_write_that_lowers_only_w_is_told_of_dw(talk):
         ("GET", "/types/counters/buckets/b/datatypes/k?member=x", {}, "on a counter"),
     ],
 )
-async def test_unusable_input_gets_a_warning_with_the_cause(talk, method, path, headers, named):
-    response = await talk.ask(method, path, {**PLAIN, **headers}, b"")
+async def test_unusable_input_gets_a_warning_with_the_cause(client, method, path, headers, named):
+    response = await client.ask(method, path, {**PLAIN, **headers}, b"")
     assert named in response.headers["x-dynamo-warning"]
 
 
-async def test_headers_that_clients_and_proxies_always_send_get_no_warning(talk):
-    response = await talk.get("/ping", X_Riak_ClientId="a", X_Request_Id="b", X_Forwarded_For="c")
+async def test_headers_that_clients_and_proxies_always_send_get_no_warning(client):
+    response = await client.get("/ping", X_Riak_ClientId="a", X_Request_Id="b", X_Forwarded_For="c")
     assert "x-dynamo-warning" not in response.headers
 
 
@@ -80,29 +82,29 @@ async def test_headers_that_clients_and_proxies_always_send_get_no_warning(talk)
         ("PUT", "", {"If-None-Match": "{tag}"}, 412),
     ],
 )
-async def test_restricted_write_leaves_the_value_unchanged(talk, method, query, headers, status):
-    stale = (await talk.put(f"{K}?returnbody=true", b"old")).headers["x-riak-vclock"]
-    tag = (await talk.put(f"{K}?returnbody=true", b"new", X_Riak_Vclock=stale)).headers["etag"]
+async def test_restricted_write_leaves_the_value_unchanged(client, method, query, headers, status):
+    stale = (await client.put(f"{K}?returnbody=true", b"old")).headers["x-riak-vclock"]
+    tag = (await client.put(f"{K}?returnbody=true", b"new", X_Riak_Vclock=stale)).headers["etag"]
     headers = {name: text.format(stale=stale, tag=tag[1:-1]) for name, text in headers.items()}
-    assert (await talk.ask(method, K + query, {**PLAIN, **headers}, b"")).status == status
-    assert (await talk.get(K)).body == b"new"
+    assert (await client.ask(method, K + query, {**PLAIN, **headers}, b"")).status == status
+    assert (await client.get(K)).body == b"new"
 
 
-async def test_if_match_accepts_an_unquoted_etag(talk):
-    tag = (await talk.put(f"{K}?returnbody=true")).headers["etag"].strip('"')
-    assert [(await talk.put(K, If_Match=tag)).status for _ in range(2)] == [204, 412]
+async def test_if_match_accepts_an_unquoted_etag(client):
+    tag = (await client.put(f"{K}?returnbody=true")).headers["etag"].strip('"')
+    assert [(await client.put(K, If_Match=tag)).status for _ in range(2)] == [204, 412]
 
 
-async def test_return_terms_gets_a_warning_only_if_terms_are_missing(talk):
+async def test_return_terms_gets_a_warning_only_if_terms_are_missing(client):
     for path, warns in (("$key/a/b", False), ("f_bin/a/a", False), ("f_bin/a", True)):
-        response = await talk.get(f"/buckets/b/index/{path}?return_terms=true")
+        response = await client.get(f"/buckets/b/index/{path}?return_terms=true")
         assert ("x-dynamo-warning" in response.headers) == warns, path
 
 
-async def test_prefix_lists_keys_without_the_keys_parameter(talk):
+async def test_prefix_lists_keys_without_the_keys_parameter(client):
     for key in ("ab", "cd"):
-        await talk.put(f"/buckets/b/keys/{key}")
-    assert json.loads((await talk.get("/buckets/b/keys?prefix=a")).body) == {"keys": ["ab"]}
+        await client.put(f"/buckets/b/keys/{key}")
+    assert json.loads((await client.get("/buckets/b/keys?prefix=a")).body) == {"keys": ["ab"]}
 
 
 # -- properties ----------------------------------------------------------------------------------
@@ -115,19 +117,19 @@ async def put_json(client, path, document):
 
 
 @pytest.mark.parametrize("path", PROPERTY_PATHS)
-async def test_properties_are_accepted_with_zero_one_or_two_wrappers(talk, path):
+async def test_properties_are_accepted_with_zero_one_or_two_wrappers(client, path):
     for r, document in enumerate(
         [{"r": 1}, {"props": {"r": 2}}, {"props": {"props": {"r": 3}}}], 1
     ):
-        response = await put_json(talk, path, document)
+        response = await put_json(client, path, document)
         assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
-        assert json.loads((await talk.get(path)).body)["props"]["r"] == r
+        assert json.loads((await client.get(path)).body)["props"]["r"] == r
 
 
 @pytest.mark.parametrize("path", PROPERTY_PATHS)
-async def test_each_ignored_property_gets_a_warning(talk, path):
+async def test_each_ignored_property_gets_a_warning(client, path):
     ignored = {"n_vla": 1, "owner\r\n": "me", "precommit": [{}], "hll_precision": 8, "name": "c"}
-    response = await put_json(talk, path, {"props": {"r": 1, **ignored}, "w": 1})
+    response = await put_json(client, path, {"props": {"r": 1, **ignored}, "w": 1})
     assert response.status == 204
     warnings = response.headers["x-dynamo-warning"].split("; ")
     names = ["w", "n_vla", "owner%0D%0A", "precommit", "hll_precision", "name"]
@@ -138,21 +140,21 @@ async def test_each_ignored_property_gets_a_warning(talk, path):
 @pytest.mark.parametrize(
     "properties", [{"datatype": "set"}, {"allow_mult": True, "last_write_wins": True}]
 )
-async def test_property_that_does_not_apply_to_the_bucket_gets_a_warning(talk, properties):
-    response = await put_json(talk, "/buckets/b/props", {"props": properties})
+async def test_property_that_does_not_apply_to_the_bucket_gets_a_warning(client, properties):
+    response = await put_json(client, "/buckets/b/props", {"props": properties})
     assert response.headers["x-dynamo-warning"].split()[1] == next(iter(properties))
 
 
 @pytest.mark.parametrize("path", ["/buckets/b/props", "/types/lww/buckets/b/props"])
-async def test_writing_back_all_properties_gets_no_warning(talk, path):
-    await put_json(talk, path, {"props": {"owner": "me"}})
-    document = json.loads((await talk.get(path)).body)
+async def test_writing_back_all_properties_gets_no_warning(client, path):
+    await put_json(client, path, {"props": {"owner": "me"}})
+    document = json.loads((await client.get(path)).body)
     document["props"].pop("claimant", None)  # as in Riak, it cannot be written
-    response = await put_json(talk, path, document)
+    response = await put_json(client, path, document)
     assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
 
 
-async def test_property_warnings_are_bounded(talk):
+async def test_property_warnings_are_bounded(client):
     properties = {f"{number}{'x' * 100}": 1 for number in range(30)}
-    response = await put_json(talk, "/buckets/b/props", {"props": properties})
+    response = await put_json(client, "/buckets/b/props", {"props": properties})
     assert len(response.headers["x-dynamo-warning"]) < 2000

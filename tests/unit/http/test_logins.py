@@ -1,4 +1,4 @@
-"""Whatever is not granted is refused, at every route and however its path is spelt."""
+"""Authentication and grants on every route, for every spelling of its path."""
 
 import asyncio
 import base64
@@ -69,7 +69,7 @@ def test_only_routes_without_data_are_public():
     }
 
 
-async def test_each_route_takes_exactly_the_grants_that_it_names():
+async def test_each_route_requires_exactly_its_declared_grants():
     async with front_end() as at:
         logins = {}
 
@@ -112,7 +112,7 @@ async def test_each_route_takes_exactly_the_grants_that_it_names():
         ("POST", "/riak/w?r%65turnbody=TRUE"),
     ],
 )
-async def test_no_spelling_reaches_what_is_not_granted(method, path):
+async def test_path_spelling_cannot_bypass_grants(method, path):
     async with front_end() as at:
         login = await at.user(
             (Permission.GET, "default", "b"),
@@ -123,31 +123,36 @@ async def test_no_spelling_reaches_what_is_not_granted(method, path):
         assert await at.status(method, path, login) == 403
 
 
-async def test_refusals_are_riaks():
+async def test_auth_errors_match_riak():
     async with front_end() as at:
-        told = await at.talk.ask("GET", OBJECT, {})
-        assert (told.status, told.headers["www-authenticate"]) == (401, 'Basic realm="Riak"')
-        told = await at.talk.ask("PUT", OBJECT, {**PLAIN, **await at.user(name="u")}, b"x")
-        assert told.body == b"Permission denied: User 'u' does not have 'riak_kv.put' on default/b"
-        assert told.headers["x-dynamo-definite"] == "true"
+        response = await at.client.ask("GET", OBJECT, {})
+        assert (response.status, response.headers["www-authenticate"]) == (
+            401,
+            'Basic realm="Riak"',
+        )
+        response = await at.client.ask("PUT", OBJECT, {**PLAIN, **await at.user(name="u")}, b"x")
+        assert (
+            response.body == b"Permission denied: User 'u' does not have 'riak_kv.put' on default/b"
+        )
+        assert response.headers["x-dynamo-definite"] == "true"
 
 
 @pytest.mark.parametrize(
     "header", ["", "Basic", "Basic !", "Basic dXNlcg==", "Bearer x", "Basic é"]
 )
-async def test_a_malformed_login_is_none(header):
+async def test_malformed_credentials_return_401(header):
     async with front_end() as at:
         assert await at.status("GET", OBJECT, {"Authorization": header}) == 401
 
 
-async def test_a_public_route_needs_no_login_but_checks_one_that_is_sent():
+async def test_public_route_validates_optional_credentials():
     async with front_end() as at:
         assert await at.status("GET", "/ping", {}) == 200
         assert await at.status("GET", "/ping", basic("app", "wrong")) == 401
 
 
 @pytest.mark.parametrize(("is_encrypted", "statuses"), [(False, [426, 426]), (True, [404, 401])])
-async def test_other_machines_need_tls_and_are_never_the_local_administrator(
+async def test_remote_clients_need_tls_and_cannot_be_local_admin(
     monkeypatch, is_encrypted, statuses
 ):
     async with front_end() as at:
@@ -159,19 +164,19 @@ async def test_other_machines_need_tls_and_are_never_the_local_administrator(
 
 
 @pytest.mark.parametrize("logins", ["off", "trial"])
-async def test_without_required_logins_only_users_are_locked(logins, caplog):
+async def test_only_user_admin_is_protected_without_required_logins(logins, caplog):
     async with front_end(logins) as at:
         nobody = await at.user()
         for login in ({}, nobody, basic("app", "wrong")):
             assert await at.status("GET", OBJECT, login) == 404
-        stats = json.loads((await at.talk.ask("GET", "/stats", ADMIN)).body)
+        stats = json.loads((await at.client.ask("GET", "/stats", ADMIN)).body)
         counted = [stats["logins_refused_total"], stats["permissions_denied_total"]]
         assert counted == ([2, 1] if logins == "trial" else [0, 0])
         assert ("would be refused" in caplog.text) == (logins == "trial")
         assert [await at.status("PUT", "/admin/users/x", who) for who in ({}, nobody)] == [401, 403]
 
 
-async def test_a_chosen_password_is_hashed_once_and_ends_when_it_is_changed(quick_scrypt):
+async def test_password_is_hashed_once_and_invalid_after_change(quick_scrypt):
     async with front_end() as at:
         old = await at.user((Permission.GET,), name="app", password="with:a colon")
         statuses = await asyncio.gather(*(at.status("GET", OBJECT, old) for _ in range(20)))
@@ -182,7 +187,7 @@ async def test_a_chosen_password_is_hashed_once_and_ends_when_it_is_changed(quic
         assert await at.status("GET", OBJECT, basic("app", "the next one")) == 401
 
 
-async def test_guesses_are_slowed_down_and_lock_out_no_working_login(quick_scrypt):
+async def test_guesses_are_throttled_without_locking_out_active_login(quick_scrypt):
     async with front_end() as at:
         working = await at.user((Permission.GET,), name="app", password="a chosen one")
         assert await at.status("GET", OBJECT, working) == 404
@@ -195,7 +200,7 @@ async def test_guesses_are_slowed_down_and_lock_out_no_working_login(quick_scryp
         assert await at.status("GET", OBJECT, working) == 404
 
 
-async def test_a_worker_with_the_old_password_does_not_lock_out_the_new_one(quick_scrypt):
+async def test_old_password_attempts_do_not_lock_out_new_password(quick_scrypt):
     async with front_end() as at:
         old = await at.user((Permission.GET,), name="app", password="the old password")
         await at.change("POST", "app", password="the new password")
@@ -207,14 +212,14 @@ async def test_a_worker_with_the_old_password_does_not_lock_out_the_new_one(quic
 
 
 @pytest.mark.parametrize("ahead", [None, generate_password(bytes(range(200, 232)))])
-async def test_guesses_do_not_lock_out_a_generated_password_that_was_never_used(ahead):
+async def test_guesses_do_not_lock_out_a_generated_password(ahead):
     async with front_end() as at:
         login = await at.user((Permission.GET,), name="app", password=ahead)
         assert [await at.status("GET", OBJECT, basic("app", n)) for n in range(6)][-1] == 429
         assert await at.status("GET", OBJECT, login) == 404
 
 
-async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
+async def test_forwarded_headers_and_stored_hash_do_not_authenticate():
     async with front_end() as at:
         password = (await at.change("PUT", "app"))["password"]
         stored = b"app:" + hash_generated_password(password.encode())
@@ -227,7 +232,7 @@ async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
         assert await at.status("GET", "/admin/me", basic("app", password)) == 200
 
 
-async def test_batches_serve_what_users_really_send():
+async def test_realistic_requests_use_batched_path():
     """The project's client with its timeouts, a login with a rate limit, TTLs and request ids."""
     async with front_end() as at:
         grants = (Permission.GET,), (Permission.PUT,)
@@ -238,23 +243,25 @@ async def test_batches_serve_what_users_really_send():
             await bucket.put("k", b"one", ttl_s=60)
             assert (await bucket.get("k")).value.body == b"one"
         assert await at.status("GET", OBJECT, {**login, "X-Request-Id": "of a proxy"}) == 200
-        stats = json.loads((await at.talk.ask("GET", "/stats", ADMIN)).body)
+        stats = json.loads((await at.client.ask("GET", "/stats", ADMIN)).body)
         assert stats["keys_paged_total"] == 3
         assert {count for name, count in stats.items() if "keys_declined" in name} == {0}
 
 
-async def test_a_user_above_its_rate_is_told_when_to_come_back_and_others_go_on():
+async def test_rate_limited_user_gets_429_without_affecting_others():
     async with front_end() as at:
         greedy = await at.user((Permission.GET,), requests_per_s=1)
         other = await at.user((Permission.GET,))
-        answers = [await at.talk.ask("GET", OBJECT, greedy) for _ in range(20)]
+        answers = [await at.client.ask("GET", OBJECT, greedy) for _ in range(20)]
         assert answers[0].status == 404
-        assert {told.headers["retry-after"] for told in answers if told.status == 429} == {"1"}
+        assert {
+            response.headers["retry-after"] for response in answers if response.status == 429
+        } == {"1"}
         assert await at.status("GET", OBJECT, other) == 404
 
 
 @pytest.mark.slow
-async def test_no_secret_is_logged_or_shown_again(caplog):
+async def test_secrets_are_never_logged_or_listed(caplog):
     caplog.set_level(logging.DEBUG)
     async with front_end() as at:
         login = await at.user((Permission.GET,), name="app", password="secret-one")
@@ -262,7 +269,7 @@ async def test_no_secret_is_logged_or_shown_again(caplog):
         for wrong in (basic("app", "secret-two"), basic("secret-three", "app")):
             assert await at.status("GET", OBJECT, wrong) == 401
         assert await at.status("GET", OBJECT, login) == 404
-        listed = await at.talk.ask("GET", "/admin/users", ADMIN)
-    said = f"{listed.body}{[vars(record) for record in caplog.records]}"
-    assert "secret-" not in said
-    assert generated not in said
+        listed = await at.client.ask("GET", "/admin/users", ADMIN)
+    output = f"{listed.body}{[vars(record) for record in caplog.records]}"
+    assert "secret-" not in output
+    assert generated not in output

@@ -50,7 +50,7 @@ TEXT, PARTS, JSON = "text/plain", "multipart/mixed", "application/json"
         ("gzip" + ", deflate" * 100, True),
     ],
 )
-def test_gzip_is_taken_where_it_ranks_as_high_as_identity(accept_encoding, taken):
+def test_gzip_is_used_when_ranked_at_least_as_high_as_identity(accept_encoding, taken):
     assert accepts_gzip(accept_encoding) is taken
 
 
@@ -71,12 +71,12 @@ def test_gzip_is_taken_where_it_ranks_as_high_as_identity(accept_encoding, taken
         ("identity, *;q=0", False),
     ],
 )
-def test_who_refuses_every_encoding_there_is_gets_no_answer(accept_encoding, refused):
+def test_rejects_every_encoding(accept_encoding, refused):
     assert rejects_every_encoding(accept_encoding) is refused
 
 
 @given(accept_encoding=st.text(max_size=300))
-def test_any_accept_encoding_is_an_answer(accept_encoding):
+def test_accept_encoding_predicates_are_mutually_exclusive(accept_encoding):
     assert not (accepts_gzip(accept_encoding) and rejects_every_encoding(accept_encoding))
 
 
@@ -106,12 +106,12 @@ def test_any_accept_encoding_is_an_answer(accept_encoding):
         (f"{TEXT}," * 100, (TEXT,), TEXT),
     ],
 )
-def test_the_offer_that_suits_best_is_chosen(accept, offers, chosen):
+def test_best_matching_media_type_is_chosen(accept, offers, chosen):
     assert choose_media_type(accept, offers) == chosen
 
 
 @given(accept=st.text(alphabet="texplain/*;q=0.15, ", max_size=40))
-def test_any_accept_chooses_an_offer_or_none(accept):
+def test_arbitrary_accept_selects_offer_or_none(accept):
     assert choose_media_type(accept, (TEXT, PARTS)) in (TEXT, PARTS, None)
 
 
@@ -126,7 +126,7 @@ def test_any_accept_chooses_an_offer_or_none(accept):
         ("iso-8859-1, *;q=0.1", "text/plain; charset=utf-8", True),
     ],
 )
-def test_a_stored_charset_must_be_admitted(accepted, content_type, admitted):
+def test_accepts_charset(accepted, content_type, admitted):
     assert accepts_charset(accepted, content_type) is admitted
 
 
@@ -172,7 +172,7 @@ def _date(minutes):
         ({"If-Match": '"other"', "If-None-Match": '"tag"'}, FAILED, FAILED),
     ],
 )
-def test_conditions_on_what_is_there(headers, read, write):
+def test_preconditions_on_existing_object(headers, read, write):
     given_headers = CIMultiDict(headers)
     assert precondition_status(given_headers, THERE, now_ms=NOW_MS) == read
     assert _write_status(given_headers, THERE) == write
@@ -191,7 +191,7 @@ def test_conditions_on_what_is_there(headers, read, write):
         ({"If-Unmodified-Since": _date(-600)}, None),
     ],
 )
-def test_conditions_on_what_is_not_there(headers, failed):
+def test_preconditions_on_missing_object(headers, failed):
     assert _write_status(CIMultiDict(headers), GONE) == failed
 
 
@@ -209,12 +209,12 @@ def test_conditions_on_what_is_not_there(headers, failed):
         ("Mon, 01 Jan 99999999999 00:00:00 GMT", None),
     ],
 )
-def test_dates_are_seconds(date, seconds):
+def test_parse_http_date(date, seconds):
     assert parse_http_date_s(date) == seconds
 
 
 @given(date=st.text(max_size=40))
-def test_any_text_is_a_date_or_none(date):
+def test_parse_http_date_never_raises(date):
     assert isinstance(parse_http_date_s(date), int | None)
 
 
@@ -241,10 +241,10 @@ def test_any_text_is_a_date_or_none(date):
         ("bytes=" + "9" * 100 + "-", None),
     ],
 )
-def test_one_part_of_a_body_can_be_asked_for(wanted, part):
+def test_byte_range(wanted, part):
     assert byte_range(wanted, 10) == part
 
 
-def test_an_empty_body_has_no_parts():
+def test_byte_range_is_none_for_empty_body():
     assert byte_range("bytes=0-", 0) is None
     assert byte_range("bytes=-5", 0) is None

@@ -86,7 +86,7 @@ def test_every_known_input_has_a_probe():
 @pytest.fixture
 async def admin_client():
     async with front_end() as front:
-        yield front.talk
+        yield front.client
 
 
 async def test_undeclared_input_is_named_in_an_error_or_a_warning(admin_client):
@@ -192,8 +192,8 @@ def observable_inputs(route):
 @pytest.mark.parametrize(
     "route", [*filter(observable_inputs, ROUTES)], ids=lambda route: route.name
 )
-async def test_declared_input_changes_the_outcome(talk, route, monkeypatch):
-    scenario, ignored = Scenario(talk, route, monkeypatch), []
+async def test_declared_input_changes_the_outcome(client, route, monkeypatch):
+    scenario, ignored = Scenario(client, route, monkeypatch), []
     for name in observable_inputs(route):
         without = await scenario.outcome({name: "0" if name == "ttl_s" else None})
         assert without[0] < 300, name
@@ -203,8 +203,8 @@ async def test_declared_input_changes_the_outcome(talk, route, monkeypatch):
     assert ignored == []
 
 
-async def test_every_read_forbids_reuse_without_revalidation(talk):
+async def test_every_read_forbids_reuse_without_revalidation(client):
     for route in ROUTES:
         if route.method == "GET":
-            response = await talk.ask("HEAD", route.path.replace("{", "").replace("}", ""))
+            response = await client.ask("HEAD", route.path.replace("{", "").replace("}", ""))
             assert response.headers["cache-control"] in ("no-cache", "no-store"), route.name

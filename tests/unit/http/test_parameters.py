@@ -19,13 +19,13 @@ A_FLAG = " query parameter must be true or false"
 # -- parameters ----------------------------------------------------------------------------------
 
 
-def test_no_query_asks_for_nothing():
+def test_empty_query_returns_shared_defaults():
     assert parse_parameters("") is NO_PARAMETERS
     assert parse_parameters("").asked is NO_OPTIONS
 
 
 @pytest.mark.parametrize("query", ["nosuch=1", "returnbody=yes", "r=default&pw=default", "&&;;="])
-def test_a_query_without_counts_gets_the_quorum_that_is_kept_ready(query):
+def test_query_without_quorum_options_returns_shared_defaults(query):
     assert parse_parameters(query).asked is NO_OPTIONS
 
 
@@ -63,7 +63,7 @@ def test_a_query_without_counts_gets_the_quorum_that_is_kept_ready(query):
         ("x=" + "y" * 500, NO_PARAMETERS),
     ],
 )
-def test_parameters_are_read(query, wanted):
+def test_parse_parameters(query, wanted):
     assert parse_parameters(query) == wanted
 
 
@@ -91,14 +91,14 @@ def test_parameters_are_read(query, wanted):
         ),
     ],
 )
-def test_wrong_parameters_have_riaks_texts(query, text):
+def test_parameter_errors_match_riak(query, text):
     with pytest.raises(BadRequest) as caught:
         parse_parameters(query)
     assert str(caught.value) == text
 
 
 @given(query=st.text(max_size=60))
-def test_any_query_is_read_or_refused(query):
+def test_arbitrary_query_is_parsed_or_rejected(query):
     query = query.encode("utf-8", "replace").decode()
     parse_query(query)
     with contextlib.suppress(BadRequest):
@@ -106,7 +106,7 @@ def test_any_query_is_read_or_refused(query):
 
 
 @given(number=st.integers(1, 1200))
-def test_numbers_of_any_length_are_read_or_refused(number):
+def test_long_numbers_are_parsed_or_rejected(number):
     try:
         parse_parameters("r=" + "9" * number)
     except BadRequest:

@@ -28,7 +28,7 @@ HERE = PathNames(bucket=b"b", key=b"k")
 AT_MS = 1_795_000_000_999
 
 
-def test_a_vtag_names_its_dot_and_fits_into_a_url():
+def test_vtags_are_unique_and_url_safe():
     assert etag_of_dot(A) == etag_of_dot(Dot(Actor(b"actor__a"), 1))
     tags = {
         etag_of_dot(Dot(actor, counter))
@@ -39,13 +39,13 @@ def test_a_vtag_names_its_dot_and_fits_into_a_url():
     assert all(re.fullmatch("[0-9a-f]{16}", tag) for tag in tags)
 
 
-def test_the_tag_of_all_siblings_is_never_the_tag_of_one():
+def test_siblings_etag_differs_from_single_etag():
     name = A.actor + (1).to_bytes(8, "big")
     assert etag_of_siblings(name) != etag_of_dot(A)
 
 
 @given(number=st.integers(0, 2**161 - 1))
-def test_names_are_of_one_length_and_letters(number):
+def test_base62_has_fixed_length(number):
     assert re.fullmatch("[0-9A-Za-z]{27}", base62(number, 27))
 
 
@@ -57,11 +57,11 @@ def test_names_are_of_one_length_and_letters(number):
         (10**30, "Thu, 01 Jan 1970 00:00:00 GMT"),
     ],
 )
-def test_dates_are_in_whole_seconds(at_ms, date):
+def test_http_date_uses_whole_seconds(at_ms, date):
     assert http_date(at_ms) == date
 
 
-def test_links_are_one_line_in_the_style_of_the_path():
+def test_link_header_follows_path_style():
     links = ((b"b", b"k 1", b"t"), (b"x,y", b"\xff", b"u/v"))
     assert link_line(HERE, links) == (
         'Link: </buckets/b>; rel="up", </buckets/b/keys/k+1>; riaktag="t",'
@@ -73,7 +73,7 @@ def test_links_are_one_line_in_the_style_of_the_path():
     assert link_line(typed, links) == link_line(HERE, links)
 
 
-def test_a_value_says_what_it_is():
+def test_value_and_index_header_lines():
     value = Value(
         body=b"x",
         content_type="text/plain;  charset=X",
@@ -88,11 +88,11 @@ def test_a_value_says_what_it_is():
     assert index_header_lines(value) == "x-riak-index-a_int: 1, 2\r\nx-riak-index-b_bin: x\r\n"
 
 
-def test_siblings_in_plain_text_are_their_tags():
+def test_siblings_text_lists_vtags():
     assert siblings_text([A, B]) == f"Siblings:\n{etag_of_dot(A)}\n{etag_of_dot(B)}\n".encode()
 
 
-def test_siblings_in_parts_begin_and_end_to_the_byte():
+def test_siblings_multipart_exact_format():
     siblings = [
         (A, Value(body=b"one", content_type="text/plain", modified_at_ms=AT_MS)),
         (B, Value(body=b"", modified_at_ms=AT_MS, deleted=True)),
@@ -124,7 +124,7 @@ _VALUES = st.builds(
 
 @settings(max_examples=30)
 @given(values=st.lists(_VALUES, min_size=2, max_size=4))
-def test_parts_are_taken_apart_to_what_they_were(values):
+def test_siblings_multipart_round_trip(values):
     siblings = [(Dot(A.actor, i + 1), value) for i, value in enumerate(values)]
     body = siblings_multipart(siblings, HERE, "boundary0boundary")
     parts = split_parts(body, "boundary0boundary")
@@ -133,5 +133,5 @@ def test_parts_are_taken_apart_to_what_they_were(values):
 
 
 @given(st.integers(0, 253_402_300_799_999))
-def test_dates_are_those_of_the_standard_library(at_ms):
+def test_http_date_matches_standard_library(at_ms):
     assert http_date(at_ms) == formatdate(at_ms // 1000, usegmt=True)

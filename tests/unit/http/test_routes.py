@@ -80,7 +80,7 @@ resolve = PathTable(
         ),
     ],
 )
-def test_a_path_names_a_resource(path, resource, target):
+def test_path_resolves_to_resource(path, resource, target):
     assert resolve(path) == (resource, target)
 
 
@@ -111,7 +111,7 @@ def test_a_path_names_a_resource(path, resource, target):
         "ftp://host/ping",
     ],
 )
-def test_other_paths_name_nothing(path):
+def test_unknown_path_resolves_to_none(path):
     assert resolve(path) is None
 
 
@@ -120,7 +120,7 @@ _NAMES = st.binary(min_size=1, max_size=12)
 
 @given(bucket_type=_NAMES, bucket=_NAMES, key=_NAMES, style=st.sampled_from(PathStyle))
 @example(bucket_type=b"t", bucket=b"/", key=b"+%2F ", style=TYPES)
-def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
+def test_object_path_round_trip(bucket_type, bucket, key, style):
     if style is not TYPES:
         bucket_type = b"default"
     target = PathNames(style, bucket_type, bucket, key)
@@ -128,14 +128,14 @@ def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
 
 
 @given(name=st.binary(max_size=30))
-def test_every_way_of_quoting_a_name_is_understood(name):
+def test_decode_path_part_accepts_all_quoting_styles(name):
     assert decode_path_part(quote(name, safe="")) == name
     assert decode_path_part(quote_plus(name)) == name
     assert decode_path_part("".join(f"%{byte:02x}" for byte in name)) == name
 
 
 @given(path=st.text(max_size=40))
-def test_any_path_is_resolved_or_not(path):
+def test_resolve_never_raises(path):
     try:
         path.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:

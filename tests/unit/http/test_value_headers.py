@@ -29,7 +29,7 @@ A_FLAG = " query parameter must be true or false"
 # -- contexts ------------------------------------------------------------------------------------
 
 
-def test_a_context_comes_back_as_it_went():
+def test_context_header_round_trip():
     context = {Actor(b"actor__a"): 3}
     text = base64.b64encode(encode_context(context)).decode()
     assert context_of(CIMultiDict({"x-riak-vclock": text})) == context
@@ -37,7 +37,7 @@ def test_a_context_comes_back_as_it_went():
 
 
 @pytest.mark.parametrize("text", ["", "not!base64", "AAAA", "é", "QUJD\udcff", "A"])
-def test_what_is_no_context_is_refused(text):
+def test_invalid_context_is_rejected(text):
     with pytest.raises(BadRequest):
         context_of(CIMultiDict({"X-Riak-Vclock": text}))
 
@@ -45,7 +45,7 @@ def test_what_is_no_context_is_refused(text):
 # -- values --------------------------------------------------------------------------------------
 
 
-def test_headers_describe_a_value():
+def test_value_is_built_from_headers():
     headers = CIMultiDict(
         [
             ("Content-Type", "ignored here"),
@@ -93,13 +93,13 @@ def test_headers_describe_a_value():
         ),
     ],
 )
-def test_wrong_index_entries_have_riaks_texts(lines, text):
+def test_index_errors_match_riak(lines, text):
     with pytest.raises(BadRequest) as caught:
         indexes_of(lines)
     assert str(caught.value) == text
 
 
-def test_numbers_are_indexed_in_one_form_and_in_order():
+def test_integer_terms_are_normalized_and_sorted():
     assert [term for _, term in indexes_of({"f_int": "10, 9, +9, 009, -3"})] == ["-3", "9", "10"]
 
 
@@ -117,7 +117,7 @@ def test_numbers_are_indexed_in_one_form_and_in_order():
         '</buckets/b/keys/k>; riaktag="t" x',
     ],
 )
-def test_other_links_are_refused_in_the_style_of_the_path(line):
+def test_invalid_link_error_follows_path_style(line):
     with pytest.raises(BadRequest) as caught:
         links_of([line], HERE)
     assert str(caught.value) == (
@@ -127,7 +127,7 @@ def test_other_links_are_refused_in_the_style_of_the_path(line):
         links_of([line], replace(HERE, style=PathStyle.OLD))
 
 
-def test_no_links_are_links_too():
+def test_empty_link_headers_are_accepted():
     assert links_of(["", " , "], HERE) == ()
 
 
@@ -138,28 +138,28 @@ def test_three_hundred_links_fit_into_a_line():
 
 
 @given(line=st.text(alphabet='</>;"= abrkeysuctiglp%,', max_size=60))
-def test_any_link_line_is_read_or_refused(line):
+def test_arbitrary_link_header_is_parsed_or_rejected(line):
     with contextlib.suppress(BadRequest):
         links_of([line], HERE)
 
 
 @pytest.mark.parametrize("text", ["a/b", "text/plain; charset=x", "a/b;c/d", "Text/X-y+z ;q"])
-def test_media_types_have_two_names(text):
+def test_valid_media_types(text):
     assert is_media_type(text)
 
 
 @pytest.mark.parametrize("text", ["", "text", "text/", "/plain", "a/b/c", ";a/b", "text; a/b"])
-def test_other_texts_are_no_media_types(text):
+def test_invalid_media_types(text):
     assert not is_media_type(text)
 
 
-def test_the_error_for_many_wrong_terms_does_not_repeat_a_long_field_for_each():
+def test_error_for_many_invalid_terms_is_bounded():
     with pytest.raises(BadRequest) as refused:
         indexes_of({"a" * 1000 + "_int": "a, " * 1000})
     assert len(str(refused.value)) < 20_000
 
 
-def test_a_long_field_counts_for_each_of_its_terms():
+def test_long_field_name_counts_once_per_term():
     terms = ", ".join(map(str, range(4096)))
     assert len(indexes_of({"a" * 252 + "_bin": terms})) == 4096
     with pytest.raises(BadRequest, match="shorter"):

@@ -1,4 +1,4 @@
-"""A key that would fit its value answers as if it were there, although it is in chunks."""
+"""A key that is stored in chunks behaves like a key that is stored whole."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.node.extensions.collections import member_reads
-from tests.support.http_client import serving, talking
+from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
 
@@ -36,10 +36,10 @@ def stored(at):
     return at.node.stores.objects.get(encode_key(KEY))
 
 
-async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
+async def test_bulk_read_returns_members_and_counts_their_size(monkeypatch):
     monkeypatch.setattr(bulk, "BYTES_MAX", 3000)
     async with front_end() as at, serving(at.node) as server:
-        await at.talk.ask("SADD", "k", *NAMES)
+        await at.client.ask("SADD", "k", *NAMES)
         async with Client([f"http://127.0.0.1:{server.port}"], direct=False) as client:
             [found] = await client.bucket("0", bucket_type="redis").get_many(["k"])
         assert json.loads(found.siblings[0].body) == NAMES
@@ -47,64 +47,64 @@ async def test_a_bulk_read_shows_the_members_and_counts_their_size(monkeypatch):
         assert isinstance(views[-1], ObjectTooLarge)
 
 
-async def test_it_is_exported_as_one_record_which_an_import_finds_equal(tmp_path):
+async def test_export_writes_one_record_that_imports_unchanged(tmp_path):
     async with front_end() as at, serving(at.node) as server:
         at.url, file = f"http://127.0.0.1:{server.port}", tmp_path / "k.jsonl"
-        assert await at.talk.ask("SADD", "k", *range(1100)) == 1100
+        assert await at.client.ask("SADD", "k", *range(1100)) == 1100
         await run(at, "export", "0", str(file), "--type", "redis")
         assert len(file.read_text().splitlines()) == 1
         again = await run(at, "import", "0", str(file), "--type", "redis")
         assert (again.exit_code, "--replace" in again.output) == (0, False)
 
 
-async def test_a_request_names_any_number_of_members_that_it_lacks(monkeypatch):
+async def test_absent_members_do_not_count_toward_limit(monkeypatch):
     monkeypatch.setattr(chunked, "NAMED_MAX", 300)
     monkeypatch.setattr(chunked, "SELECTED_MAX", 100)
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *NAMES)
-        assert await at.talk.ask("SMISMEMBER", "k", *range(400), "m1") == [0] * 400 + [1]
+        await at.client.ask("SADD", "k", *NAMES)
+        assert await at.client.ask("SMISMEMBER", "k", *range(400), "m1") == [0] * 400 + [1]
         changes = ("SREM", "k", "m0"), ("SREM", "k", *range(400), "m0", "m1"), ("SADD", "k", 1)
-        replies = await at.talk.pipeline(("MULTI",), *changes, ("SMEMBERS", "k"), ("EXEC",))
+        replies = await at.client.pipeline(("MULTI",), *changes, ("SMEMBERS", "k"), ("EXEC",))
         assert replies[-1] == [1, 1, 1, [b"1", *map(str.encode, NAMES[2:])]]
-        assert "at most 300" in await at.talk.ask("SADD", "k", *range(400))
-        await at.talk.ask("SADD", "k", *range(100))
-        assert "at most 300" in await at.talk.ask("SMISMEMBER", "k", *range(400))
+        assert "at most 300" in await at.client.ask("SADD", "k", *range(400))
+        await at.client.ask("SADD", "k", *range(100))
+        assert "at most 300" in await at.client.ask("SMISMEMBER", "k", *range(400))
 
 
-async def test_siblings_that_have_emptied_each_other_are_no_key():
-    async with front_end() as at, talking(at.node) as talk:
+async def test_key_emptied_by_merged_siblings_does_not_exist():
+    async with front_end() as at, serving_client(at.node) as http:
         await at.node.bucket_properties.change(DATABASES[0], {"r": 1, "w": 1})
-        await at.talk.ask("SADD", "k", *NAMES)
+        await at.client.ask("SADD", "k", *NAMES)
         seen, its = (
             decode_siblings(stored(at)).version_vector(),
             at.node.properties.properties_of(DATABASES[0]),
         )
-        await at.talk.ask("SREM", "k", "m1")
+        await at.client.ask("SREM", "k", "m1")
         tombstone = encode_version(DatatypeVersion(seen), 1)
         await at.node.coordinator.put(
             KEY, tombstone, seen, its.write_quorum(), its.conflicts, timeout_s=5
         )
         assert root_chunk_ids_in_encoded(stored(at))
         asked = ("EXISTS", "k"), ("DBSIZE",), ("KEYS", "*"), ("KEYS", "k*")
-        replies = await at.talk.pipeline(*asked)
-        listed = json.loads((await talk.get(f"{BUCKET}/index/$bucket/_")).body)["keys"]
+        replies = await at.client.pipeline(*asked)
+        listed = json.loads((await http.get(f"{BUCKET}/index/$bucket/_")).body)["keys"]
         if_new = {"Content-Type": "text/plain", "If-None-Match": "*"}
-        put = await talk.ask("PUT", f"{BUCKET}/keys/k", if_new, b"new")
+        put = await http.ask("PUT", f"{BUCKET}/keys/k", if_new, b"new")
         assert (replies, listed, put.status) == ([0, 0, [], []], [], 204)
 
 
-async def test_it_is_deleted_over_http_only_with_its_current_etag():
-    async with front_end() as at, talking(at.node) as talk:
-        await at.talk.ask("SADD", "k", *NAMES)
-        stale = (await talk.get(f"{BUCKET}/keys/k")).headers["etag"]
-        await at.talk.ask("SADD", "k", "more")
-        current = (await talk.get(f"{BUCKET}/keys/k")).headers["etag"]
+async def test_http_delete_honors_if_match():
+    async with front_end() as at, serving_client(at.node) as http:
+        await at.client.ask("SADD", "k", *NAMES)
+        stale = (await http.get(f"{BUCKET}/keys/k")).headers["etag"]
+        await at.client.ask("SADD", "k", "more")
+        current = (await http.get(f"{BUCKET}/keys/k")).headers["etag"]
         for tag, status, count in ((stale, 412, 1), (current, 204, 0)):
-            deleted = await talk.ask("DELETE", f"{BUCKET}/keys/k", {"If-Match": tag})
-            assert (deleted.status, await at.talk.ask("EXISTS", "k")) == (status, count)
+            deleted = await http.ask("DELETE", f"{BUCKET}/keys/k", {"If-Match": tag})
+            assert (deleted.status, await at.client.ask("EXISTS", "k")) == (status, count)
 
 
-async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
+async def test_concurrent_large_reads_are_limited(monkeypatch):
     growing, counts, advance = set(), [], selecting.MemberSelector.advance
 
     def watched(selector, **options):
@@ -118,6 +118,6 @@ async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
     monkeypatch.setattr(member_reads, "LARGE_BYTES", 500)
     monkeypatch.setattr(selecting.MemberSelector, "advance", watched)
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *NAMES)
+        await at.client.ask("SADD", "k", *NAMES)
         views = await asyncio.gather(*(at.api.objects.get(KEY, NO_OPTIONS, 5) for _ in range(6)))
         assert ({len(view.content.value) for view in views}, max(counts)) == ({100}, 2)

@@ -1,4 +1,4 @@
-"""What commands answer, and what their errors say about their effect."""
+"""Command replies, and whether errors report a possible effect."""
 
 import asyncio
 import logging
@@ -36,13 +36,13 @@ def fail_updates(at, errors):
     held._slow_path = failing
 
 
-async def test_edge_values_options_and_wrong_types_are_answered_as_by_redis():
+async def test_edge_case_replies_match_redis():
     async with front_end() as at:
         address = ("127.0.0.1", at.server.port)
         assert await asyncio.to_thread(list, differences(address, EDGES)) == []
 
 
-async def test_damaged_input_never_fails_inside(caplog):
+async def test_fuzzed_input_causes_no_internal_errors(caplog):
     rng = Random(SEARCH.seed)
     words = ["k", "", "0", "-1", 2**63, "EX", "GET", "MATCH", "[", "TYPE", "AUTH", b"\xff\r\n"]
     async with front_end() as at:
@@ -51,55 +51,55 @@ async def test_damaged_input_never_fails_inside(caplog):
             commands = [encoded(*name, *rng.choices(words, k=rng.randrange(4))) for name in names]
             data = bytearray(b"".join(commands))
             data[rng.randrange(len(data))] = rng.choice(b"*$\r\n-9\xff")
-            async with at.another() as talk:
-                talk.writer.write(data)
-                talk.writer.write_eof()
-                assert b"internal error" not in await talk.reader.read()
+            async with at.another() as client:
+                client.writer.write(data)
+                client.writer.write_eof()
+                assert b"internal error" not in await client.reader.read()
         await until(lambda: at.server.totals.open_count == 1)
         assert at.api.admission.in_flight == at.server.totals.input_bytes == 0
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
 @pytest.mark.parametrize("name", ["FCALL", "XADD", "SUNIONSTORE", "SPUBLISH", "WAIT"])
-async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
+async def test_unsupported_commands_are_rejected_with_reason(name):
     async with front_end() as at:
-        assert (await at.talk.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")
+        assert (await at.client.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")
 
 
-async def test_a_refusal_begins_with_err_only_where_redis_refuses_too():
+async def test_err_code_is_used_only_where_redis_also_fails():
     only_here = [("SETBIT", "k", 1, 1), ("CONFIG", "SET", "save", ""), ("SET", "", 1)]
     in_redis_too = [("CLUSTER", "INFO"), ("CLIENT", "MAINT_NOTIFICATIONS"), ("RENAME", "a", "b")]
     async with front_end() as at:
-        assert {reply.code for reply in await at.talk.pipeline(*only_here)} == {"UNSUPPORTED"}
-        assert {reply.code for reply in await at.talk.pipeline(*in_redis_too)} == {"ERR"}
+        assert {reply.code for reply in await at.client.pipeline(*only_here)} == {"UNSUPPORTED"}
+        assert {reply.code for reply in await at.client.pipeline(*in_redis_too)} == {"ERR"}
         at.node.view.level = 1
-        assert (await at.talk.ask("SET", "a", 1)).code == "UNSUPPORTED"
+        assert (await at.client.ask("SET", "a", 1)).code == "UNSUPPORTED"
 
 
-async def test_reset_makes_a_connection_as_new():
+async def test_reset_clears_connection_state():
     async with front_end() as at:
-        await at.talk.pipeline(("SELECT", 1), ("SET", "a", 1), ("CLIENT", "SETNAME", "x"))
-        *_, reset = await at.talk.pipeline(("MULTI",), ("SET", "a", 2), ("RESET",))
+        await at.client.pipeline(("SELECT", 1), ("SET", "a", 1), ("CLIENT", "SETNAME", "x"))
+        *_, reset = await at.client.pipeline(("MULTI",), ("SET", "a", 2), ("RESET",))
         assert reset == "RESET"
-        await at.talk.pipeline(("SUBSCRIBE", "+sdown"), ("RESET",))
-        assert await at.talk.pipeline(("GET", "a"), ("CLIENT", "GETNAME")) == [None, None]
+        await at.client.pipeline(("SUBSCRIBE", "+sdown"), ("RESET",))
+        assert await at.client.pipeline(("GET", "a"), ("CLIENT", "GETNAME")) == [None, None]
     async with front_end(logins="required") as at:
         login = ("AUTH", "local-admin", "of this start")
-        assert (await at.talk.pipeline(login, ("RESET",), ("PING",)))[-1].code == "NOAUTH"
+        assert (await at.client.pipeline(login, ("RESET",), ("PING",)))[-1].code == "NOAUTH"
 
 
 async def test_memory_usage_grows_with_the_value():
     async with front_end() as at:
-        await at.talk.ask("MSET", "a", "v", "b", "v" * 1001)
-        small = await at.talk.ask("MEMORY", "USAGE", "a")
-        assert 1000 <= await at.talk.ask("MEMORY", "USAGE", "b", "SAMPLES", 0) - small < 1010
-        assert await at.talk.ask("MEMORY", "USAGE", "missing") is None
+        await at.client.ask("MSET", "a", "v", "b", "v" * 1001)
+        small = await at.client.ask("MEMORY", "USAGE", "a")
+        assert 1000 <= await at.client.ask("MEMORY", "USAGE", "b", "SAMPLES", 0) - small < 1010
+        assert await at.client.ask("MEMORY", "USAGE", "missing") is None
 
 
 async def test_info_counts_connections_and_commands():
     async with front_end() as at, at.another() as other:
         await other.pipeline(("PING",), ("GET", "a"), ("PING",))
-        lines = (await at.talk.ask("INFO", "clients", "STATS")).split()
+        lines = (await at.client.ask("INFO", "clients", "STATS")).split()
         assert {b"connected_clients:2", b"total_commands_processed:3"} <= {*lines}
         assert b"Memory" not in lines
 
@@ -108,20 +108,20 @@ async def test_info_counts_connections_and_commands():
     ("assign", "add"),
     [(("SET", "a"), ("INCRBY", "a")), (("HSET", "a", "f"), ("HINCRBY", "a", "f"))],
 )
-async def test_the_increments_of_a_multi_may_exceed_64_bits_while_the_counter_does_not(assign, add):
+async def test_multi_increments_may_sum_beyond_64_bits(assign, add):
     most = 2**63 - 1
     async with front_end() as at:
-        await at.talk.ask(*assign, -most)
-        *_, replies = await at.talk.pipeline(("MULTI",), (*add, 1), (*add, most), ("EXEC",))
+        await at.client.ask(*assign, -most)
+        *_, replies = await at.client.pipeline(("MULTI",), (*add, 1), (*add, most), ("EXEC",))
         assert replies == [1 - most, 1]
-        assert await at.talk.ask(*add, 1) == 2
+        assert await at.client.ask(*add, 1) == 2
 
 
-async def test_an_exec_with_an_argument_ends_its_multi():
+async def test_exec_with_argument_aborts_multi():
     async with front_end() as at:
-        *_, refused = await at.talk.pipeline(("MULTI",), ("SET", "a", 1), ("EXEC", "now"))
+        *_, refused = await at.client.pipeline(("MULTI",), ("SET", "a", 1), ("EXEC", "now"))
         assert refused.code == "EXECABORT"
-        assert await at.talk.ask("GET", "a") is None
+        assert await at.client.ask("GET", "a") is None
 
 
 @pytest.mark.parametrize(
@@ -137,80 +137,84 @@ async def test_an_exec_with_an_argument_ends_its_multi():
         ({b"old": DEFINITE}, [("RENAME", "old", "a")], "TRYAGAIN"),
     ],
 )
-async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, commands, begins):
+async def test_tryagain_is_returned_only_without_side_effects(errors, commands, begins):
     async with front_end() as at:
-        await at.talk.ask("SET", "old", 1)
+        await at.client.ask("SET", "old", 1)
         fail_updates(at, errors)
-        *_, last = await at.talk.pipeline(*commands)
+        *_, last = await at.client.pipeline(*commands)
         assert last.startswith(begins)
         if begins == "TRYAGAIN":
-            assert await at.talk.ask("KEYS", "*") == [b"old"]
+            assert await at.client.ask("KEYS", "*") == [b"old"]
 
 
-async def test_below_level_4_a_flush_goes_key_by_key_and_says_if_some_remain():
+async def test_flush_below_level_4_deletes_per_key_and_reports_failures():
     async with front_end() as at:
         at.node.view.level = 3
-        assert await at.talk.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == ["OK", "OK", 0]
-        await at.talk.ask("MSET", "old", 1, "a", 1)
+        assert await at.client.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == [
+            "OK",
+            "OK",
+            0,
+        ]
+        await at.client.ask("MSET", "old", 1, "a", 1)
         fail_updates(at, {b"old": DEFINITE})
-        assert (await at.talk.ask("FLUSHDB")).startswith("ERR outcome unknown")
+        assert (await at.client.ask("FLUSHDB")).startswith("ERR outcome unknown")
         assert not at.node.view.generations.known
 
 
-async def test_no_client_can_name_a_key_of_another_generation():
+async def test_generation_prefix_is_reserved():
     async with front_end() as at:
-        assert "reserved" in await at.talk.ask("MSET", "a", 1, generation_tag(1) + b"b", 2)
-        assert await at.talk.ask("SET", b"b" + generation_tag(1), 2) == "OK"
-        assert await at.talk.ask("KEYS", "*") == [b"b" + generation_tag(1)]
+        assert "reserved" in await at.client.ask("MSET", "a", 1, generation_tag(1) + b"b", 2)
+        assert await at.client.ask("SET", b"b" + generation_tag(1), 2) == "OK"
+        assert await at.client.ask("KEYS", "*") == [b"b" + generation_tag(1)]
 
 
-async def test_a_bad_key_refuses_a_whole_command():
+async def test_invalid_key_rejects_whole_command():
     async with front_end() as at:
-        assert "8192 bytes" in await at.talk.ask("MSET", "a", 1, "k" * 8193, 2)
-        assert await at.talk.ask("DBSIZE") == 0
+        assert "8192 bytes" in await at.client.ask("MSET", "a", 1, "k" * 8193, 2)
+        assert await at.client.ask("DBSIZE") == 0
 
 
-async def test_a_pipeline_runs_keys_side_by_side_and_each_key_in_order():
+async def test_pipeline_runs_keys_concurrently_and_each_key_in_order():
     async with front_end() as at:
         held = HeldUpdates(at)
-        at.talk.send(*[("INCR", f"k{number % 10}") for number in range(30)])
+        at.client.send(*[("INCR", f"k{number % 10}") for number in range(30)])
         await until(lambda: len(set(held.keys)) == 10)
         assert len(held.keys) == 10
         held.let_go.set()
-        assert [await at.talk.read() for _ in range(30)] == [1] * 10 + [2] * 10 + [3] * 10
+        assert [await at.client.read() for _ in range(30)] == [1] * 10 + [2] * 10 + [3] * 10
 
 
-async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them():
+async def test_multi_key_command_has_bounded_concurrency():
     async with front_end() as at:
         held = HeldReads(at.node)
-        at.talk.send(("EXISTS", *range(200)))
+        at.client.send(("EXISTS", *range(200)))
         await until(lambda: held.waiting == keys.AT_ONCE_MAX)
         assert at.api.admission.in_flight == keys.AT_ONCE_MAX
         held.let_go.set()
-        assert await at.talk.read() == 0
+        assert await at.client.read() == 0
         assert held.waiting_max == keys.AT_ONCE_MAX
 
 
-async def test_reads_of_a_pipeline_share_batches_and_still_follow_the_writes_of_their_keys():
+async def test_pipelined_reads_are_batched_and_see_earlier_writes():
     async with front_end() as at:
-        await at.talk.ask("MSET", "a", 1, "b", 2, "c", 3)
-        replies = await at.talk.pipeline(
+        await at.client.ask("MSET", "a", 1, "b", 2, "c", 3)
+        replies = await at.client.pipeline(
             ("MGET", "a", "b", "c", "d"), ("SET", "c", 4), ("GET", "c")
         )
         assert replies[::2] == [[b"1", b"2", b"3", None], b"4"]
         assert values_by_name(at.node.metrics)["keys_paged_total"] == 3 + 4 + 2
 
 
-async def test_an_overloaded_node_refuses_commands_with_keys():
+async def test_overloaded_node_rejects_key_commands():
     async with front_end(requests_in_flight_max=1) as at:
         at.api.admission.count_started()
-        refused, pong = await at.talk.pipeline(("SET", "a", 1), ("PING",))
+        refused, pong = await at.client.pipeline(("SET", "a", 1), ("PING",))
         assert (refused.code, pong) == ("TRYAGAIN", "PONG")
         at.api.admission.count_ended()
-        assert await at.talk.ask("MGET", "a", "b") == [None, None]
+        assert await at.client.ask("MGET", "a", "b") == [None, None]
 
 
-async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
+async def test_commands_not_started_before_timeout_are_rejected(monkeypatch):
     monkeypatch.setattr(plans, "TIMEOUT_S", 0.05)
     async with front_end() as at:
 
@@ -221,29 +225,29 @@ async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
         held = HeldUpdates(at)
         held._slow_path = hang
         held.let_go.set()
-        replies = await at.talk.pipeline(*[("SET", "a", 1)] * 3)  # these share no write
+        replies = await at.client.pipeline(*[("SET", "a", 1)] * 3)  # these share no write
         assert [reply.code for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]
 
 
-async def test_a_scan_can_go_on_from_any_connection_and_finds_each_key_once():
+async def test_scan_resumes_on_any_connection_without_duplicates():
     async with front_end() as at:
-        await at.talk.ask("MSET", *(word for number in range(60) for word in (number, "v")))
+        await at.client.ask("MSET", *(word for number in range(60) for word in (number, "v")))
         cursor, pages = None, []
         while cursor != b"0":
-            async with at.another() as talk:
-                cursor, page = await talk.ask("SCAN", cursor or 0, "COUNT", 1)
+            async with at.another() as client:
+                cursor, page = await client.ask("SCAN", cursor or 0, "COUNT", 1)
             pages.append(page)
         assert len(pages) > 4
         assert sorted(int(name) for page in pages for name in page) == list(range(60))
 
 
-async def test_flushall_empties_the_databases_and_no_other_bucket():
+async def test_flushall_empties_only_redis_databases():
     async with front_end() as at:
         others = [Key(b"redis", b"16", b"k"), Key(b"default", b"0", b"k")]
         for key in [*others, Key(b"redis", b"0", b"plain")]:
             await at.api.objects.put(key, Value(body=b"v", content_type="a/b"), None, NO_OPTIONS, 5)
-        assert (await at.talk.ask("GET", "plain")).code == "WRONGTYPE"
-        replies = await at.talk.pipeline(
+        assert (await at.client.ask("GET", "plain")).code == "WRONGTYPE"
+        replies = await at.client.pipeline(
             ("SELECT", 15), ("SET", "k", 1), ("FLUSHALL",), ("DBSIZE",), ("SELECT", 0), ("DBSIZE",)
         )
         assert replies == ["OK", "OK", "OK", 0, "OK", 0]
@@ -251,32 +255,32 @@ async def test_flushall_empties_the_databases_and_no_other_bucket():
             assert (await at.api.objects.get(key, NO_OPTIONS, 5)).exists
 
 
-async def test_at_level_1_commands_with_keys_are_refused():
+async def test_key_commands_are_rejected_at_level_1():
     async with front_end() as at:
         at.node.view.level = 1
-        assert "dynamo cluster upgrade" in await at.talk.ask("SET", "a", 1)
-        assert await at.talk.ask("PING") == "PONG"
+        assert "dynamo cluster upgrade" in await at.client.ask("SET", "a", 1)
+        assert await at.client.ask("PING") == "PONG"
 
 
-async def test_at_level_2_sorted_sets_and_pops_are_refused():
+async def test_sorted_sets_and_pops_are_rejected_at_level_2():
     async with front_end() as at:
         at.node.view.level = 2
         writes = ("ZADD", "a", 1, "m"), ("ZREM", "a", "m"), ("ZPOPMIN", "a"), ("SPOP", "a")
-        assert all("needs level 3" in reply for reply in await at.talk.pipeline(*writes))
-        assert await at.talk.ask("EXISTS", "a") == 0
+        assert all("needs level 3" in reply for reply in await at.client.pipeline(*writes))
+        assert await at.client.ask("EXISTS", "a") == 0
 
 
-async def test_a_node_that_has_not_joined_says_so():
+async def test_node_reports_loading_before_join():
     async with front_end(joins=False) as at:
-        assert (await at.talk.ask("GET", "a")).code == "TRYAGAIN"
-        assert b"loading:1" in await at.talk.ask("INFO")
+        assert (await at.client.ask("GET", "a")).code == "TRYAGAIN"
+        assert b"loading:1" in await at.client.ask("INFO")
 
 
-async def test_a_type_redis_of_the_cluster_is_used_only_once_it_is_strict(monkeypatch):
+async def test_existing_redis_type_is_used_only_if_strict(monkeypatch):
     monkeypatch.setitem(BUCKET_TYPES, "redis", {})
     async with front_end() as at:
-        assert "of its own" in await at.talk.ask("FLUSHALL")
+        assert "of its own" in await at.client.ask("FLUSHALL")
         assert not await at.api.buckets.change_properties(
             Bucket(b"redis", b""), {"sloppy_quorum": False}
         )
-        assert await at.talk.ask("SET", "a", 1) == "OK"
+        assert await at.client.ask("SET", "a", 1) == "OK"

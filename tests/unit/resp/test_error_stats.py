@@ -1,4 +1,4 @@
-"""No refusal is invisible: errors are counted, and refusals are logged and reported."""
+"""Errors are counted, and rejected commands are logged and reported."""
 
 from dynamo.core.reports.health_summary import Severity
 from dynamo.resp.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
@@ -11,7 +11,7 @@ def refusals(caplog):
     return [record for record in caplog.records if record.name.endswith("error_stats")]
 
 
-async def test_errors_are_counted_by_code_also_in_transactions_and_scripts():
+async def test_errors_are_counted_by_code_including_multi_and_scripts():
     async with front_end() as at:
         for command in [
             *[("SET", "k", "-ERR " * 100), ("GET", "k"), ("MGET", "k", "k"), ("LPOP", "k")],
@@ -19,8 +19,8 @@ async def test_errors_are_counted_by_code_also_in_transactions_and_scripts():
             ("EVAL", "return redis.pcall('get', 'other')", 1, "k"),
             ("XADD", "events"),
         ]:
-            await at.talk.ask(*command)
-        assert sorted((await at.talk.ask("INFO", "errorstats")).split()[2:]) == [
+            await at.client.ask(*command)
+        assert sorted((await at.client.ask("INFO", "errorstats")).split()[2:]) == [
             b"errorstat_ERR:count=1",
             b"errorstat_UNSUPPORTED:count=3",
             b"errorstat_WRONGTYPE:count=1",
@@ -29,28 +29,28 @@ async def test_errors_are_counted_by_code_also_in_transactions_and_scripts():
         assert (stats["redis_errors_total"], stats["redis_errors_unsupported_total"]) == (5, 3)
 
 
-async def test_the_first_refusal_of_each_command_is_logged_without_its_arguments(caplog):
+async def test_first_rejection_per_command_is_logged_without_arguments(caplog):
     async with front_end() as at:
         commands = 2 * [("PING",), ("FROB", "secret"), TWO_KEYS, ("WATCH", "a", "b"), ("GET",)]
-        at.talk.send(*commands)
+        at.client.send(*commands)
         for _ in commands:
-            await at.talk.read()
+            await at.client.read()
     assert [one.command for one in refusals(caplog)] == ["frob", "eval", "watch"]
     assert all(
         "127.0.0.1:" in one.client and "secret" not in one.reason for one in refusals(caplog)
     )
 
 
-async def test_the_verdict_tells_of_refusals_without_holding_up_a_rolling_restart():
+async def test_rejections_add_warning_without_changing_health_status():
     async with front_end() as at:
         before = (await at.node.reports.health()).verdict
-        await at.talk.ask(*TWO_KEYS)
+        await at.client.ask(*TWO_KEYS)
         after = (await at.node.reports.health()).verdict
         assert (after.tone, after.also[:-1]) == (before.tone, before.also)
         assert after.also[-1].tone is Severity.WARN
 
 
-def test_invented_codes_and_commands_fill_neither_memory_nor_log(caplog):
+def test_error_codes_and_logged_rejections_are_bounded(caplog):
     stats = ErrorStats()
     for number in range(300):
         stats.count(b"-%c%c x\r\n" % (65 + number // 26, 65 + number % 26))

@@ -16,7 +16,7 @@ from dynamo.core.datatypes.members import order, selector
 from dynamo.core.ids import Key
 from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
-from tests.support.http_client import serving, talking
+from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
 
@@ -31,112 +31,112 @@ def small(monkeypatch):
     monkeypatch.setattr(updates, "MEMBERS_MAX", 100)
 
 
-async def test_a_scan_shows_each_lasting_member_once_while_others_come_and_go():
+async def test_scan_returns_stable_members_once_during_changes():
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *NAMES)
+        await at.client.ask("SADD", "k", *NAMES)
         cursor, shown, pages = 0, [], 0
         while cursor != b"0":
-            cursor, page = await at.talk.ask("SSCAN", "k", cursor, "COUNT", 10, "MATCH", "m*")
+            cursor, page = await at.client.ask("SSCAN", "k", cursor, "COUNT", 10, "MATCH", "m*")
             shown, pages = shown + page, pages + 1
-            await at.talk.pipeline(("SADD", "k", pages, -pages), ("SREM", "k", pages - 1))
+            await at.client.pipeline(("SADD", "k", pages, -pages), ("SREM", "k", pages - 1))
         assert (sorted(map(bytes.decode, shown)), pages >= 10) == (sorted(NAMES), True)
 
 
-async def test_all_members_are_refused_past_the_limit_and_come_in_slices_below_it():
+async def test_whole_set_commands_are_rejected_only_above_limit():
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *NAMES)
+        await at.client.ask("SADD", "k", *NAMES)
         for words in ("SMEMBERS", "k"), ("SUNION", "k"), ("SRANDMEMBER", "k", -81):
-            assert (await at.talk.ask(*words)).code == "UNSUPPORTED"
-        assert "RENAME" in await at.talk.ask("RENAME", "k", "new")
-        await at.talk.pipeline(("SREM", "k", *NAMES[80:]), ("RENAME", "k", "new"))
-        assert await at.talk.ask("SMEMBERS", "new") == sorted(map(str.encode, NAMES[:80]))
+            assert (await at.client.ask(*words)).code == "UNSUPPORTED"
+        assert "RENAME" in await at.client.ask("RENAME", "k", "new")
+        await at.client.pipeline(("SREM", "k", *NAMES[80:]), ("RENAME", "k", "new"))
+        assert await at.client.ask("SMEMBERS", "new") == sorted(map(str.encode, NAMES[:80]))
 
 
-async def test_a_small_set_is_compared_with_a_large_one():
+async def test_sinter_and_sdiff_of_small_and_large_set():
     async with front_end() as at:
-        await at.talk.pipeline(("SADD", "online", *NAMES), ("SADD", "friends", "m1", "away"))
-        assert await at.talk.ask("SINTER", "online", "friends") == [b"m1"]
-        assert await at.talk.ask("SDIFF", "friends", "online") == [b"away"]
-        assert (await at.talk.ask("SDIFF", "online", "friends")).code == "UNSUPPORTED"
+        await at.client.pipeline(("SADD", "online", *NAMES), ("SADD", "friends", "m1", "away"))
+        assert await at.client.ask("SINTER", "online", "friends") == [b"m1"]
+        assert await at.client.ask("SDIFF", "friends", "online") == [b"away"]
+        assert (await at.client.ask("SDIFF", "online", "friends")).code == "UNSUPPORTED"
 
 
-async def test_each_read_of_a_pipeline_gets_its_own_answer():
+async def test_pipelined_reads_get_separate_results():
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *NAMES)
+        await at.client.ask("SADD", "k", *NAMES)
         reads = [("SISMEMBER", "k", "m1"), ("SISMEMBER", "k", "new"), ("SCARD", "k")]
-        replies = await at.talk.pipeline(*reads, ("SADD", "k", "new"), *reads)
+        replies = await at.client.pipeline(*reads, ("SADD", "k", "new"), *reads)
         assert replies == [1, 0, 100, 1, 1, 1, 101]
 
 
-async def test_more_updates_than_one_turn_takes_are_each_applied_once():
+async def test_updates_spanning_batches_are_applied_once():
     async with front_end() as at:
         for names in NAMES[:20], NAMES[20:23]:
-            added = await at.talk.pipeline(*[("SADD", key, *names) for key in range(20)])
+            added = await at.client.pipeline(*[("SADD", key, *names) for key in range(20)])
             assert added == [len(names)] * 20
 
 
-async def test_the_console_gets_the_first_members_and_their_number(monkeypatch):
+async def test_console_report_has_first_members_and_count(monkeypatch):
     monkeypatch.setattr(key_copies, "EXCERPT_BYTES_MAX", 1000)
-    async with front_end() as at, talking(at.node) as talk:
-        await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
-        told = await talk.get(key_report_path("copies", Key(*DATABASES[0], b"k")))
-        [sibling] = json.loads(told.body)["siblings"]
+    async with front_end() as at, serving_client(at.node) as http:
+        await at.client.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
+        response = await http.get(key_report_path("copies", Key(*DATABASES[0], b"k")))
+        [sibling] = json.loads(response.body)["siblings"]
         assert (sibling["members"], sibling["is_whole"]) == (100, False)
         assert b64decode(sibling["body_base64"]).startswith(b'{"m0":0,"m1":1')
 
 
-async def test_draws_are_distinct_or_even_and_pops_take_each_member_once():
+async def test_srandmember_is_uniform_and_spop_takes_each_member_once():
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *NAMES[:20])
-        drawn = await at.talk.pipeline(*[("SRANDMEMBER", "k", 10)] * 100)
+        await at.client.ask("SADD", "k", *NAMES[:20])
+        drawn = await at.client.pipeline(*[("SRANDMEMBER", "k", 10)] * 100)
         assert {len(set(some)) for some in drawn} == {10}
         times = Counter(name for some in drawn for name in some)
         assert (len(times), min(times.values()) > 20) == (20, True)
-        await at.talk.ask("SADD", "k", *NAMES)
-        popped = await at.talk.pipeline(*[("SPOP", "k", count) for count in (1, 40, 3, 99)])
+        await at.client.ask("SADD", "k", *NAMES)
+        popped = await at.client.pipeline(*[("SPOP", "k", count) for count in (1, 40, 3, 99)])
         assert sorted(name.decode() for some in popped for name in some) == sorted(NAMES)
 
 
-async def test_commands_that_are_split_by_member_keep_their_replies(monkeypatch):
+async def test_commands_split_by_member_return_same_replies(monkeypatch):
     monkeypatch.setattr(bulk, "PLAIN_AT_ONCE_MAX", 10)
     async with front_end() as at:
         pushes = ("RPUSH", "l", *NAMES[:30]), ("LPUSH", "l", *NAMES[:30]), ("LRANGE", "l", 28, 31)
-        assert await at.talk.pipeline(*pushes) == [30, 60, [b"m1", b"m0", b"m0", b"m1"]]
-        await at.talk.pipeline(("EXPIRE", "l", 99), ("SET", "new", 1), ("RENAME", "l", "new"))
+        assert await at.client.pipeline(*pushes) == [30, 60, [b"m1", b"m0", b"m0", b"m1"]]
+        await at.client.pipeline(("EXPIRE", "l", 99), ("SET", "new", 1), ("RENAME", "l", "new"))
         moved = ("LLEN", "new"), ("LINDEX", "new", 28), ("PERSIST", "new")
-        assert await at.talk.pipeline(*moved) == [60, b"m1", 1]
-        assert await at.talk.ask("SADD", "k", *NAMES, "m1") == 100
+        assert await at.client.pipeline(*moved) == [60, b"m1", 1]
+        assert await at.client.ask("SADD", "k", *NAMES, "m1") == 100
         anew = ("EXPIRE", "k", 99), ("SREM", "k", *NAMES, "m1"), ("SADD", "k", *NAMES), ("TTL", "k")
-        assert await at.talk.pipeline(*anew) == [1, 100, 100, -1]
+        assert await at.client.pipeline(*anew) == [1, 100, 100, -1]
 
 
-async def test_a_long_trim_in_a_script_takes_effect_once():
+async def test_large_trim_in_script_is_applied_once():
     script = (
         "redis.call('ZINCRBY', KEYS[1], 1000, 'm0')"
         " return redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, 45)"
     )
     async with front_end() as at:
-        await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
-        assert await at.talk.ask("EVAL", script, 1, "k") == 45
-        assert await at.talk.pipeline(("ZSCORE", "k", "m0"), ("ZCARD", "k")) == [b"1000", 55]
+        await at.client.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
+        assert await at.client.ask("EVAL", script, 1, "k") == 45
+        assert await at.client.pipeline(("ZSCORE", "k", "m0"), ("ZCARD", "k")) == [b"1000", 55]
 
 
-async def test_a_sloppy_database_keeps_its_large_keys_and_says_why_they_cannot_grow():
+async def test_large_keys_cannot_grow_in_sloppy_database():
     async with front_end() as at:
-        await at.talk.pipeline(("SADD", "k", *NAMES), ("SADD", "k", "a", "b"))
+        await at.client.pipeline(("SADD", "k", *NAMES), ("SADD", "k", "a", "b"))
         await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
-        assert "sloppy_quorum" in await at.talk.ask("SADD", "k", "c")
-        assert await at.talk.pipeline(("SREM", "k", "a"), ("SCARD", "k")) == [1, 101]
+        assert "sloppy_quorum" in await at.client.ask("SADD", "k", "c")
+        assert await at.client.pipeline(("SREM", "k", "a"), ("SCARD", "k")) == [1, 101]
 
 
-async def test_below_level_4_the_refusal_names_the_upgrade():
+async def test_error_below_level_4_suggests_upgrade():
     async with front_end() as at:
         at.node.view.level = 3
-        assert "cluster upgrade" in await at.talk.ask("SADD", "k", *NAMES, "more")
+        assert "cluster upgrade" in await at.client.ask("SADD", "k", *NAMES, "more")
 
 
-async def test_sets_and_maps_are_read_in_parts_over_http(tmp_path):
-    async with front_end() as at, serving(at.node) as server, talking(at.node) as talk:
+async def test_sets_and_maps_are_paginated_over_http(tmp_path):
+    async with front_end() as at, serving(at.node) as server, serving_client(at.node) as http:
         at.url = f"http://127.0.0.1:{server.port}"
         for kind in "set", "map":
             properties = json.dumps({"datatype": kind, "sloppy_quorum": False})
@@ -161,21 +161,21 @@ async def test_sets_and_maps_are_read_in_parts_over_http(tmp_path):
             assert (await visits.fields("m1", "m2")).value == {"m2": 3}
 
         path, as_json = "/types/set/buckets/b/datatypes/k", {"Content-Type": "application/json"}
-        told = await talk.ask("POST", f"{path}?returnbody=true", as_json, b'{"add":"new"}')
-        assert (told.status, json.loads(told.body)["count"]) == (200, 102)
+        response = await http.ask("POST", f"{path}?returnbody=true", as_json, b'{"add":"new"}')
+        assert (response.status, json.loads(response.body)["count"]) == (200, 102)
         for wrong in "max_results=0", "continuation=x", "member=a&max_results=1":
-            assert (await talk.get(f"{path}?{wrong}")).status == 400
+            assert (await http.get(f"{path}?{wrong}")).status == 400
         await run(at, "export", "b", str(file := tmp_path / "k.jsonl"), "--type", "set")
         assert all(name in file.read_text() for name in NAMES)
-        assert (await talk.ask("DELETE", "/types/set/buckets/b/keys/k", {})).status == 204
-        assert (await talk.get(path)).status == 404
+        assert (await http.ask("DELETE", "/types/set/buckets/b/keys/k", {})).status == 204
+        assert (await http.get(path)).status == 404
 
 
-async def test_a_page_is_limited_by_the_size_of_its_own_members(monkeypatch):
+async def test_page_is_limited_by_member_size(monkeypatch):
     monkeypatch.setattr(order, "PAGE_BYTES", 5000)
     async with front_end() as at:
-        await at.talk.ask("HSET", "k", *(word for name in NAMES for word in (name, "")))
-        _, first = await at.talk.ask("HSCAN", "k", 0, "COUNT", 10)
-        await at.talk.ask("HSET", "k", *(word or "v" * 3000 for word in first))
-        _, page = await at.talk.ask("HSCAN", "k", 0, "COUNT", 10)
+        await at.client.ask("HSET", "k", *(word for name in NAMES for word in (name, "")))
+        _, first = await at.client.ask("HSCAN", "k", 0, "COUNT", 10)
+        await at.client.ask("HSET", "k", *(word or "v" * 3000 for word in first))
+        _, page = await at.client.ask("HSCAN", "k", 0, "COUNT", 10)
         assert len(page[::2]) == 2

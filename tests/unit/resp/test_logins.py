@@ -1,4 +1,4 @@
-"""Whatever is not granted is refused, for every row of the table of commands."""
+"""Authentication and grants for every command in the command table."""
 
 import pytest
 
@@ -25,26 +25,26 @@ def code(reply):
     return getattr(reply, "code", None)
 
 
-async def test_before_a_login_only_the_login_is_answered():
+async def test_commands_require_auth():
     async with front_end(logins="required") as at:
         for command in COMMANDS:
             if command.name not in ("auth", "quit", "reset"):
-                assert code(await at.talk.ask(*example(command))) == "NOAUTH", command.name
-        assert await at.talk.ask("QUIT") == "OK"
+                assert code(await at.client.ask(*example(command))) == "NOAUTH", command.name
+        assert await at.client.ask("QUIT") == "OK"
 
 
 @pytest.mark.parametrize("in_multi", [False, True])
-async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
+async def test_each_command_requires_exactly_its_declared_grants(in_multi):
     async with front_end(logins="required") as at:
         logins = {}
 
         async def refusal(command, permissions, bucket):
             if (which := (frozenset(permissions), bucket)) not in logins:
                 logins[which] = await user(at, f"user{len(logins)}", *which)
-            assert await at.talk.ask("AUTH", *logins[which]) == "OK"
+            assert await at.client.ask("AUTH", *logins[which]) == "OK"
             if not in_multi:
-                return code(await at.talk.ask(*example(command)))
-            _, queued, done = await at.talk.pipeline(("MULTI",), example(command), ("EXEC",))
+                return code(await at.client.ask(*example(command)))
+            _, queued, done = await at.client.pipeline(("MULTI",), example(command), ("EXEC",))
             # As in Redis, a misplaced WATCH is an error that leaves the transaction alone.
             is_misplaced = command.name == "watch" and code(queued) == "ERR"
             assert code(done) == ("EXECABORT" if code(queued) and not is_misplaced else None)
@@ -60,7 +60,7 @@ async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
                 assert await refusal(command, others, "") == "NOPERM", command.name
 
 
-async def test_without_get_no_command_shows_a_value_and_with_only_get_none_changes_one():
+async def test_get_grant_is_required_to_read_and_does_not_allow_writes():
     with_keys = [command for command in COMMANDS if command.needs]
     tries = [(one.name, "1", *example(one)[2:]) for one in with_keys] + [("set", 1, 1, "get")]
     async with front_end(logins="required") as at, at.another() as owner:
@@ -69,76 +69,76 @@ async def test_without_get_no_command_shows_a_value_and_with_only_get_none_chang
         reader = await user(at, "reader", [GET, Permission.LIST_KEYS], "")
         for fill in (("SET", 1, SECRET), ("HSET", 1, 1, SECRET), ("SADD", 1, 1, SECRET)):
             look = {"SET": "GET", "HSET": "HGETALL", "SADD": "SMEMBERS"}[fill[0]]
-            await at.talk.ask("AUTH", *blind)
+            await at.client.ask("AUTH", *blind)
             for words in tries:
                 *_, before = await owner.pipeline(("DEL", 1), fill, (look, 1))
-                assert SECRET[:-2].decode() not in str(await at.talk.ask(*words)), words
+                assert SECRET[:-2].decode() not in str(await at.client.ask(*words)), words
             await owner.pipeline(("DEL", 1), fill)
-            await at.talk.pipeline(("AUTH", *reader), *tries)
+            await at.client.pipeline(("AUTH", *reader), *tries)
             assert await owner.pipeline((look, 1), ("TTL", 1)) == [before, -1]
 
 
-async def test_a_revocation_holds_for_an_open_connection_and_a_queued_multi():
+async def test_revocation_applies_to_open_connection_and_queued_multi():
     async with front_end(logins="required") as at:
         login = await user(at, "web", [GET, PUT])
-        await at.talk.pipeline(("AUTH", *login), ("MULTI",), ("SET", "k", 1))
+        await at.client.pipeline(("AUTH", *login), ("MULTI",), ("SET", "k", 1))
         await at.api.users.change("web", UserChange(revoke=[Grant(PUT, "redis", "0")]))
-        assert code(await at.talk.ask("EXEC")) == "NOPERM"
-        assert await at.talk.ask("GET", "k") is None
+        assert code(await at.client.ask("EXEC")) == "NOPERM"
+        assert await at.client.ask("GET", "k") is None
         await at.api.users.remove("web")
-        assert code(await at.talk.ask("GET", "k")) == "NOAUTH"
+        assert code(await at.client.ask("GET", "k")) == "NOAUTH"
 
 
-async def test_a_lone_password_is_that_of_default_and_a_wrong_one_changes_nothing():
+async def test_auth_defaults_to_default_user_and_failure_keeps_session():
     async with front_end(logins="required") as at:
         _, password = await user(at, "default", [GET])
-        assert code(await at.talk.ask("HELLO", 3, "AUTH", "default", "wrong")) == "WRONGPASS"
-        assert await at.talk.ask("AUTH", password) == "OK"
-        assert code(await at.talk.ask("AUTH", b"\xff", password)) == "WRONGPASS"
-        assert await at.talk.ask("GET", "k") is None
-        await at.talk.ask("SELECT", 1)
-        assert code(await at.talk.ask("GET", "k")) == "NOPERM"
+        assert code(await at.client.ask("HELLO", 3, "AUTH", "default", "wrong")) == "WRONGPASS"
+        assert await at.client.ask("AUTH", password) == "OK"
+        assert code(await at.client.ask("AUTH", b"\xff", password)) == "WRONGPASS"
+        assert await at.client.ask("GET", "k") is None
+        await at.client.ask("SELECT", 1)
+        assert code(await at.client.ask("GET", "k")) == "NOPERM"
 
 
-async def test_input_is_bounded_tightly_until_the_login_before_it_has_succeeded():
+async def test_input_limit_is_small_until_auth_succeeds():
     async with front_end(logins="required") as at, at.another() as stranger:
         large = ("SET", "k", bytes(200_000))
         hello = ("HELLO", 2, "AUTH", *await user(at, "web", [PUT]))
-        assert (await at.talk.pipeline(hello, large))[1] == "OK"
+        assert (await at.client.pipeline(hello, large))[1] == "OK"
         wrong, refused = await stranger.pipeline(("AUTH", "web", "wrong"), large)
         assert code(wrong) == "WRONGPASS"
         assert "Protocol error" in refused
         assert await stranger.read() == CLOSED
 
 
-async def test_a_connection_that_never_logs_in_is_closed(monkeypatch):
+async def test_unauthenticated_connection_times_out(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.05)
     async with front_end(logins="required") as at:
-        while (reply := await at.talk.ask("PING")) != CLOSED:
+        while (reply := await at.client.ask("PING")) != CLOSED:
             assert code(reply) == "NOAUTH"
 
 
-async def test_a_password_from_another_machine_needs_tls(monkeypatch):
+async def test_remote_auth_requires_tls(monkeypatch):
     monkeypatch.setattr(
         connection, "origin_of", lambda _: ConnectionOrigin("192.0.2.1", False, False)
     )
     async with front_end(logins="required") as at:
-        assert "TLS" in await at.talk.ask("AUTH", *await user(at, "web", [GET]))
-        assert code(await at.talk.ask("GET", "k")) == "NOAUTH"
+        assert "TLS" in await at.client.ask("AUTH", *await user(at, "web", [GET]))
+        assert code(await at.client.ask("GET", "k")) == "NOAUTH"
 
 
-async def test_a_trial_serves_what_it_would_refuse():
+async def test_trial_mode_serves_unauthenticated_commands():
     async with front_end(logins="trial") as at:
-        assert await at.talk.pipeline(("AUTH", "wrong"), ("SET", "k", 1)) == ["OK", "OK"]
+        assert await at.client.pipeline(("AUTH", "wrong"), ("SET", "k", 1)) == ["OK", "OK"]
 
 
-async def test_a_user_above_its_rate_can_still_change_what_later_commands_mean():
+async def test_rate_limit_exempts_connection_state_commands():
     async with front_end(logins="required") as at:
         login = await user(at, "web", [GET, PUT], "", requests_per_s=1)
-        await at.talk.pipeline(("AUTH", *login), ("MGET", *range(100)))
-        assert code(await at.talk.ask("GET", "k")) == "TRYAGAIN"
+        await at.client.pipeline(("AUTH", *login), ("MGET", *range(100)))
+        assert code(await at.client.ask("GET", "k")) == "TRYAGAIN"
         changes = [("AUTH", *login), ("HELLO", 2), ("SELECT", 3), ("MULTI",), ("SET", "k", 1)]
-        assert not any(map(code, await at.talk.pipeline(*changes, ("DISCARD",))))
+        assert not any(map(code, await at.client.pipeline(*changes, ("DISCARD",))))
 
 
 @pytest.mark.parametrize(
@@ -152,40 +152,40 @@ async def test_a_user_above_its_rate_can_still_change_what_later_commands_mean()
     ],
     ids=lambda many: many[0][0],
 )
-async def test_each_key_counts_for_the_rate_limit_and_a_command_is_refused_whole(many):
+async def test_rate_limit_counts_keys_and_rejects_whole_command(many):
     async with front_end(logins="required") as at, at.another() as owner:
         await owner.ask("AUTH", "local-admin", "of this start")
-        await at.talk.ask("AUTH", *await user(at, "web", [GET, PUT, DELETE], requests_per_s=3))
-        assert not any(map(code, await at.talk.pipeline(*many)))
+        await at.client.ask("AUTH", *await user(at, "web", [GET, PUT, DELETE], requests_per_s=3))
+        assert not any(map(code, await at.client.pipeline(*many)))
         await owner.ask("FLUSHDB")
-        *queued, last = await at.talk.pipeline(*many)
+        *queued, last = await at.client.pipeline(*many)
         assert (any(map(code, queued)), code(last)) == (False, "TRYAGAIN")
         assert await owner.ask("DBSIZE") == 0
 
 
 @pytest.mark.parametrize("around", [False, True])
-async def test_a_script_without_a_key_counts_for_the_rate_limit(around):
+async def test_keyless_script_counts_toward_rate_limit(around):
     async with front_end(logins="required") as at:
-        await at.talk.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
+        await at.client.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
         script = ("EVAL", "return 1", 0)
         commands = [("MULTI",), script, ("EXEC",)] if around else [script]
-        replies = await at.talk.pipeline(*commands * 20)
+        replies = await at.client.pipeline(*commands * 20)
         assert (code(replies[len(commands) - 1]), code(replies[-1])) == (None, "TRYAGAIN")
 
 
-async def test_the_search_for_an_unknown_script_counts_for_the_rate_limit():
+async def test_unknown_script_lookup_counts_toward_rate_limit():
     async with front_end(logins="required") as at:
-        await at.talk.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
-        replies = await at.talk.pipeline(*[("EVALSHA", "0" * 40, 0)] * 20)
+        await at.client.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
+        replies = await at.client.pipeline(*[("EVALSHA", "0" * 40, 0)] * 20)
         assert (code(replies[0]), code(replies[-1])) == ("NOSCRIPT", "TRYAGAIN")
 
 
-async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch):
+async def test_auth_rejected_by_overload_closes_connection(monkeypatch):
     async def overloaded(*_):
         raise Overloaded("too many passwords are being checked")
 
     async with front_end(logins="required") as at:
-        await at.talk.ask("AUTH", *await user(at, "first", [PUT]))
+        await at.client.ask("AUTH", *await user(at, "first", [PUT]))
         monkeypatch.setattr(PasswordChecker, "verify", overloaded)
-        refused, written = await at.talk.pipeline(("AUTH", "second", "secret"), ("SET", "k", 1))
+        refused, written = await at.client.pipeline(("AUTH", "second", "secret"), ("SET", "k", 1))
         assert (code(refused), written) == ("TRYAGAIN", CLOSED)

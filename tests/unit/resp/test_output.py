@@ -7,51 +7,51 @@ from tests.support.redis_client import front_end
 MIB = 2**20
 
 
-async def test_a_key_counts_as_often_as_a_reply_has_it():
+async def test_repeated_key_counts_toward_reply_size_each_time():
     async with front_end(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
-        await at.talk.ask("SADD", "k", *(b"%0200d" % number for number in range(1000)))
-        *_, few = await at.talk.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 2, ("EXEC",))
-        *_, many = await at.talk.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 100, ("EXEC",))
-        *_, sizes = await at.talk.pipeline(("MULTI",), *[("SCARD", "k")] * 100, ("EXEC",))
+        await at.client.ask("SADD", "k", *(b"%0200d" % number for number in range(1000)))
+        *_, few = await at.client.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 2, ("EXEC",))
+        *_, many = await at.client.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 100, ("EXEC",))
+        *_, sizes = await at.client.pipeline(("MULTI",), *[("SCARD", "k")] * 100, ("EXEC",))
         assert ([len(members) for members in few], sizes) == ([1000] * 2, [1000] * 100)
         assert many.startswith("UNSUPPORTED the answers would exceed")
         assert at.api.large_answers.reserved_bytes == 0
 
 
-async def test_a_small_reply_of_too_much_work_is_refused_and_says_if_it_wrote(monkeypatch):
+async def test_expensive_reply_is_rejected_and_reports_possible_write(monkeypatch):
     monkeypatch.setattr(output, "REPLY_STEPS_MAX", 10_000)
     scans = [("SSCAN", "k", 0, "MATCH", "none")] * 100
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", *range(1000))
-        *_, read = await at.talk.pipeline(("MULTI",), *scans, ("EXEC",))
-        *_, written = await at.talk.pipeline(("MULTI",), ("INCR", "n"), *scans, ("EXEC",))
+        await at.client.ask("SADD", "k", *range(1000))
+        *_, read = await at.client.pipeline(("MULTI",), *scans, ("EXEC",))
+        *_, written = await at.client.pipeline(("MULTI",), ("INCR", "n"), *scans, ("EXEC",))
         assert read.startswith("UNSUPPORTED the reply takes too much work")
         assert written.startswith("ERR outcome unknown")
-        assert [page for _, page in await at.talk.pipeline(*scans)] == [[]] * 100
+        assert [page for _, page in await at.client.pipeline(*scans)] == [[]] * 100
 
 
-async def test_only_a_costly_pattern_is_refused_for_a_large_member():
+async def test_only_expensive_patterns_are_rejected_for_large_member():
     async with front_end() as at:
-        await at.talk.ask("SADD", "k", b"a" * MIB)
+        await at.client.ask("SADD", "k", b"a" * MIB)
         for cheap in ("a?" * 500 + "*b", "*" + "a?" * 500 + "b", "*" + "a" * 1000 + "b*"):
-            assert await at.talk.ask("SSCAN", "k", 0, "MATCH", cheap) == [b"0", []]
+            assert await at.client.ask("SSCAN", "k", 0, "MATCH", cheap) == [b"0", []]
         assert (
-            await at.talk.ask("SSCAN", "k", 0, "MATCH", "*" + "a?" * 500 + "b*")
+            await at.client.ask("SSCAN", "k", 0, "MATCH", "*" + "a?" * 500 + "b*")
         ).code == "UNSUPPORTED"
 
 
-async def test_pipelined_reads_of_a_key_hold_it_once_and_see_the_writes_between_them():
+async def test_pipelined_reads_share_value_and_see_intervening_writes():
     looks = [("SISMEMBER", "k", "new")] * 30
     async with front_end(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
-        await at.talk.ask("SADD", "k", *range(1000))
-        replies = await at.talk.pipeline(*looks, ("SADD", "k", "new"), *looks)
+        await at.client.ask("SADD", "k", *range(1000))
+        replies = await at.client.pipeline(*looks, ("SADD", "k", "new"), *looks)
         assert replies == [0] * 30 + [1] * 31
 
 
-async def test_many_appends_to_a_long_string_are_refused_without_effect(monkeypatch):
+async def test_excessive_appends_are_rejected_without_effect(monkeypatch):
     monkeypatch.setattr(updates, "APPENDED_BYTES_MAX", 100 * MIB)
     async with front_end() as at:
-        await at.talk.ask("SET", "k", bytes(MIB))
-        *_, done = await at.talk.pipeline(("MULTI",), *[("APPEND", "k", "a")] * 200, ("EXEC",))
+        await at.client.ask("SET", "k", bytes(MIB))
+        *_, done = await at.client.pipeline(("MULTI",), *[("APPEND", "k", "a")] * 200, ("EXEC",))
         assert done.startswith("UNSUPPORTED too many appends")
-        assert await at.talk.ask("STRLEN", "k") == MIB
+        assert await at.client.ask("STRLEN", "k") == MIB

@@ -1,4 +1,4 @@
-"""Any bytes become commands or one error, however they are cut."""
+"""The RESP parser turns any input into commands or one error, however it is split."""
 
 from itertools import pairwise
 
@@ -49,12 +49,12 @@ def parsed(*chunks):
 
 
 @given(st.lists(COMMANDS))
-def test_commands_come_out_as_they_went_in(commands):
+def test_commands_round_trip(commands):
     assert parsed(b"".join(encoded(*words) for words in commands)) == commands
 
 
 @given(ANYTHING, st.lists(st.integers(0, 200)))
-def test_any_split_parses_alike(data, cuts):
+def test_parsing_is_independent_of_read_boundaries(data, cuts):
     edges = [0, *sorted(cuts), None]
     pieces = [data[start:end] for start, end in pairwise(edges)]
     assert parsed(*pieces) == parsed(data) == parsed(*(bytes([byte]) for byte in data))
@@ -71,12 +71,12 @@ def test_any_split_parses_alike(data, cuts):
         (b"\r\n", []),
     ],
 )
-def test_inline_commands_have_quotes_and_escapes(line, words):
+def test_inline_commands_support_quotes_and_escapes(line, words):
     assert parsed(line) == [words]
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "message"),
     [
         (b"*6\r\n", "multibulk length"),
         (b"*x\r\n", "multibulk length"),
@@ -91,12 +91,12 @@ def test_inline_commands_have_quotes_and_escapes(line, words):
         (b"'a\n", "unbalanced"),
     ],
 )
-def test_an_error_comes_as_soon_as_it_shows(data, said):
+def test_protocol_errors_are_raised_early(data, message):
     (error,) = parsed(data)
-    assert said in error
+    assert message in error
 
 
-def test_the_hello_of_a_node_is_refused_at_once():
+def test_rpc_handshake_is_rejected_immediately():
     parser = Parser()
     parser.feed(encode_frame(b"hello"))
     with pytest.raises(MalformedCommand):

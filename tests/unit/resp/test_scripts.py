@@ -24,29 +24,29 @@ def restart(at):
     at.api.scripts = scripts.ScriptStore(at.node, at.api.databases)
 
 
-async def test_a_loaded_script_is_found_in_the_cluster_until_it_is_flushed():
+async def test_loaded_script_persists_in_cluster_until_flushed():
     run = ("EVALSHA", sha(COUNT).upper(), 1, "k", 2)
     async with front_end() as at:
-        assert (await at.talk.ask(*run)).code == "NOSCRIPT"
-        assert await at.talk.ask("SCRIPT", "LOAD", COUNT) == sha(COUNT).encode()
+        assert (await at.client.ask(*run)).code == "NOSCRIPT"
+        assert await at.client.ask("SCRIPT", "LOAD", COUNT) == sha(COUNT).encode()
         restart(at)
-        assert await at.talk.pipeline(("SET", "k", 5), run, ("GET", "k")) == ["OK", 7, b"7"]
+        assert await at.client.pipeline(("SET", "k", 5), run, ("GET", "k")) == ["OK", 7, b"7"]
         restart(at)
-        assert (await at.talk.pipeline(("MULTI",), run, ("EXEC",)))[-1] == [9]
+        assert (await at.client.pipeline(("MULTI",), run, ("EXEC",)))[-1] == [9]
         restart(at)
-        assert await at.talk.ask("SCRIPT", "EXISTS", sha(COUNT), sha(""), "x") == [1, 0, 0]
-        assert await at.talk.pipeline(("DBSIZE",), ("SCRIPT", "FLUSH")) == [1, "OK"]
-        assert (await at.talk.ask(*run)).code == "NOSCRIPT"
+        assert await at.client.ask("SCRIPT", "EXISTS", sha(COUNT), sha(""), "x") == [1, 0, 0]
+        assert await at.client.pipeline(("DBSIZE",), ("SCRIPT", "FLUSH")) == [1, "OK"]
+        assert (await at.client.ask(*run)).code == "NOSCRIPT"
 
 
-async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(monkeypatch):
+async def test_oldest_scripts_are_evicted_from_cluster_and_cache(monkeypatch):
     monkeypatch.setattr(scripts, "HASHES", 1)
     monkeypatch.setattr(scripts, "CACHE_BYTES_MAX", scripts.HASH_BYTES_MAX)
     sources = [f"return {number}".ljust(30_000) for number in range(6)]
     async with front_end() as at:
         for source in sources:
-            await at.talk.ask("SCRIPT", "LOAD", source)
-        assert await at.talk.ask("SCRIPT", "EXISTS", *map(sha, sources)) == [0, 0, 1, 1, 1, 1]
+            await at.client.ask("SCRIPT", "LOAD", source)
+        assert await at.client.ask("SCRIPT", "EXISTS", *map(sha, sources)) == [0, 0, 1, 1, 1, 1]
 
 
 @pytest.mark.parametrize(
@@ -64,94 +64,94 @@ async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(mon
     ids=lambda text: text[:30],
 )
 @pytest.mark.script_limit
-async def test_a_script_that_fails_has_no_effect_but_the_rest_of_its_multi_has(rest, code):
+async def test_failed_script_is_rolled_back_but_multi_continues(rest, code):
     source = f"redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 99) {rest}"
     commands = [("SET", "k", 1), ("EVAL", source, 1, "k"), ("INCR", "k")]
     async with front_end() as at:
-        *_, (_, failed, number) = await at.talk.pipeline(("MULTI",), *commands, ("EXEC",))
+        *_, (_, failed, number) = await at.client.pipeline(("MULTI",), *commands, ("EXEC",))
         assert (failed.code, number) == (code, 2)
-        assert await at.talk.pipeline(("TTL", "k"), ("EXISTS", "other")) == [-1, 0]
+        assert await at.client.pipeline(("TTL", "k"), ("EXISTS", "other")) == [-1, 0]
 
 
-async def test_a_script_has_one_key_or_none():
+async def test_script_accepts_at_most_one_key():
     async with front_end() as at:
-        assert await at.talk.ask("EVAL", COUNT, 2, "k", "k", 1) == 1
-        assert await at.talk.ask("EVAL", "return #redis.call('time')", 0) == 2
-        refused = await at.talk.pipeline(
+        assert await at.client.ask("EVAL", COUNT, 2, "k", "k", 1) == 1
+        assert await at.client.ask("EVAL", "return #redis.call('time')", 0) == 2
+        refused = await at.client.pipeline(
             ("EVAL", COUNT, 2, "k", "other", 1),
             ("EVAL", "return redis.call('incr', 'k')", 0),
             ("EVAL", COUNT.ljust(2**15 + 1), 1, "k", 1),
             ("SCRIPT", "LOAD", COUNT.ljust(2**15 + 1)),
         )
         assert {reply.code for reply in refused} == {"UNSUPPORTED"}
-        assert await at.talk.ask("GET", "k") == b"1"
-        assert "only one key" in await at.talk.ask("EVAL", COUNT, 2, "", "k", 1)
-        assert "KEYS is empty" in await at.talk.ask("EVAL", COUNT, 2, "", "", 1)
+        assert await at.client.ask("GET", "k") == b"1"
+        assert "only one key" in await at.client.ask("EVAL", COUNT, 2, "", "k", 1)
+        assert "KEYS is empty" in await at.client.ask("EVAL", COUNT, 2, "", "", 1)
 
 
-async def test_a_script_may_do_only_what_its_user_may():
+async def test_script_is_limited_by_user_grants():
     async with front_end(logins="required") as at:
         grants = [Grant(one, "redis", "0") for one in (Permission.SCRIPT, Permission.PUT)]
         grants.append(Grant(Permission.GET, "redis", "1"))
         made = await at.api.users.create("web", UserChange(grant=grants))
-        await at.talk.ask("AUTH", "web", made.password)
+        await at.client.ask("AUTH", "web", made.password)
 
         def call(*words, name="EVAL"):
-            return at.talk.ask(name, "return redis.pcall(unpack(ARGV))", 1, "k", *words)
+            return at.client.ask(name, "return redis.pcall(unpack(ARGV))", 1, "k", *words)
 
         assert await call("set", "k", 1) == "OK"
         for words in (("get", "k"), ("set", "k", 2, "get"), ("incr", "k"), ("del", "k")):
             assert (await call(*words)).code == "NOPERM"
         assert "read-only" in await call("set", "k", 3, name="EVAL_RO")
-        await at.talk.ask("AUTH", "local-admin", "of this start")
+        await at.client.ask("AUTH", "local-admin", "of this start")
         assert await call("get", "k", name="EVAL_RO") == b"1"
 
 
-async def test_at_level_2_scripts_and_their_grant_are_refused():
+async def test_scripts_and_script_grant_are_rejected_at_level_2():
     async with front_end() as at:
         at.node.view.level = 2
         for words in (("EVAL", COUNT, 0), ("EVALSHA", sha(COUNT), 0), ("SCRIPT", "LOAD", COUNT)):
-            assert "UNSUPPORTED a script needs level 3" in await at.talk.ask(*words)
+            assert "UNSUPPORTED a script needs level 3" in await at.client.ask(*words)
         with pytest.raises(LevelTooLow):
             await at.api.users.create("web", UserChange(grant=[Grant(Permission.SCRIPT)]))
 
 
 @pytest.mark.script_limit
 @pytest.mark.slow
-async def test_many_long_scripts_at_once_do_not_hold_the_node():
+async def test_many_long_scripts_do_not_block_node():
     async with front_end() as at:
-        replies = await at.talk.pipeline(*[("EVAL", ENDLESS, 1, key) for key in range(40)])
+        replies = await at.client.pipeline(*[("EVAL", ENDLESS, 1, key) for key in range(40)])
         assert {reply.code for reply in replies} == {"UNSUPPORTED", "TRYAGAIN"}
         assert sum(reply.code == "UNSUPPORTED" for reply in replies) < 10
-        assert await at.talk.ask("EVAL", COUNT, 1, "k", 1) == 1
+        assert await at.client.ask("EVAL", COUNT, 1, "k", 1) == 1
 
 
-async def test_a_multi_cannot_multiply_a_long_script():
+async def test_multi_limits_total_script_size():
     source = COUNT.ljust(30_000)
     async with front_end() as at:
-        await at.talk.ask("SCRIPT", "LOAD", source)
+        await at.client.ask("SCRIPT", "LOAD", source)
         runs = [("EVALSHA", sha(source), 1, "k", 1)] * 40
-        assert (await at.talk.pipeline(("MULTI",), *runs, ("EXEC",)))[-1].code == "UNSUPPORTED"
-        assert await at.talk.ask("GET", "k") is None
+        assert (await at.client.pipeline(("MULTI",), *runs, ("EXEC",)))[-1].code == "UNSUPPORTED"
+        assert await at.client.ask("GET", "k") is None
 
 
 @pytest.mark.script_limit
 @pytest.mark.slow
-async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
+async def test_short_scripts_share_time_limit_in_multi():
     """Each is too short for the clock of a script, and its work is done in C."""
     script = ("EVAL", "local s = ('x'):rep(1e5) for i = 1, 6 do s:upper() end", 1, "k")
     async with front_end() as at:
-        *_, replies = await at.talk.pipeline(("MULTI",), *[script] * 1000, ("EXEC",))
+        *_, replies = await at.client.pipeline(("MULTI",), *[script] * 1000, ("EXEC",))
         assert replies[0] is None
         assert "takes too long" in replies[-1]
-        assert await at.talk.ask(*script) is None
+        assert await at.client.ask(*script) is None
 
 
 @pytest.mark.script_limit
 @pytest.mark.slow
-async def test_a_command_on_a_large_key_costs_a_script_only_the_time_that_it_takes(monkeypatch):
+async def test_script_on_large_key_is_charged_only_actual_time(monkeypatch):
     monkeypatch.setattr(updates, "RANKED_MAX", 8000)
     source = "redis.call('zrange', KEYS[1], 0, 0) " * 3 + "return redis.call('zpopmin', KEYS[1])"
     async with front_end() as at:
-        await at.talk.ask("ZADD", "k", *[word for n in range(9000) for word in (n, f"m{n}")])
-        assert await at.talk.ask("EVAL", source, 1, "k") == [b"m0", b"0"]
+        await at.client.ask("ZADD", "k", *[word for n in range(9000) for word in (n, f"m{n}")])
+        assert await at.client.ask("EVAL", source, 1, "k") == [b"m0", b"0"]

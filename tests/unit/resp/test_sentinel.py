@@ -31,9 +31,9 @@ def fields(reply):
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
-async def news(talk):
+async def news(client):
     """The next message, but for those of the node's own start."""
-    while (message := await talk.read())[-1].endswith(b"a.example 1"):
+    while (message := await client.read())[-1].endswith(b"a.example 1"):
         pass
     return message
 
@@ -42,32 +42,32 @@ def cut_off(at):
     add_members(at.node, n2=(1, 2, 3), n3=(4, 5, 6))
 
 
-async def test_a_node_names_the_address_that_it_advertises_under_the_name_of_its_cluster():
+async def test_master_is_advertised_address_under_cluster_name():
     async with sentinel() as at:
-        assert await at.talk.ask(*ADDRESS) == [b"a.example", b"1"]
-        (master,) = await at.talk.ask("SENTINEL", "MASTERS")
+        assert await at.client.ask(*ADDRESS) == [b"a.example", b"1"]
+        (master,) = await at.client.ask("SENTINEL", "MASTERS")
         wanted = {b"name": b"alone", b"ip": b"a.example", b"port": b"1", b"flags": b"master"}
         assert fields(master).items() >= wanted.items()
-        assert await at.talk.ask("SENTINEL", "SENTINELS", "alone") == []
-        assert "'alone'" in await at.talk.ask("SENTINEL", "MASTER", "mymaster")
+        assert await at.client.ask("SENTINEL", "SENTINELS", "alone") == []
+        assert "'alone'" in await at.client.ask("SENTINEL", "MASTER", "mymaster")
 
 
-async def test_an_unknown_master_has_a_null_address_and_is_logged_once(caplog):
+async def test_unknown_master_returns_null_and_is_logged_once(caplog):
     async with sentinel() as at:
         for protocol, null in ((2, b"*-1\r\n"), (3, b"_\r\n")):
-            at.talk.send(("HELLO", protocol), ("ECHO", "next"), (*ADDRESS[:2], b"my\xffmaster"))
-            await at.talk.reader.readuntil(b"next\r\n")
-            assert await at.talk.reader.readline() == null
+            at.client.send(("HELLO", protocol), ("ECHO", "next"), (*ADDRESS[:2], b"my\xffmaster"))
+            await at.client.reader.readuntil(b"next\r\n")
+            assert await at.client.reader.readline() == null
     assert [record.master for record in caplog.records if hasattr(record, "asked")] == ["alone"]
 
 
-async def test_the_replicas_are_the_other_nodes_or_the_last_one_itself():
+async def test_replicas_are_other_nodes_or_self_when_alone():
     async def replicas(word):
-        listed = [fields(one) for one in await at.talk.ask("SENTINEL", word, "alone")]
+        listed = [fields(one) for one in await at.client.ask("SENTINEL", word, "alone")]
         assert {(one[b"flags"], one[b"master-link-status"]) for one in listed} == {
             (b"slave", b"ok")
         }
-        master = fields(await at.talk.ask("SENTINEL", "MASTER", "alone"))
+        master = fields(await at.client.ask("SENTINEL", "MASTER", "alone"))
         assert int(master[b"num-slaves"]) == len(listed)
         return sorted(one[b"port"] for one in listed)
 
@@ -75,18 +75,18 @@ async def test_the_replicas_are_the_other_nodes_or_the_last_one_itself():
         assert await replicas("REPLICAS") == [b"1"]
         everyone = at.api.readiness.redis_nodes() | N2 | N3
         at.api.readiness.redis_nodes = lambda: everyone
-        _, port = await at.talk.ask(*ADDRESS)
+        _, port = await at.client.ask(*ADDRESS)
         assert await replicas("SLAVES") == sorted({b"1", b"2", b"3"} - {port})
 
 
-async def test_the_ready_check_of_ioredis_finds_no_role_that_it_could_refuse():
+async def test_default_info_omits_role_for_ioredis():
     async with sentinel() as at:
-        await at.talk.ask("CLIENT", "SETINFO", "LIB-NAME", "ioredis(app)")
-        assert b"role:" not in await at.talk.ask("info")
-        assert b"role:master" in await at.talk.ask("info", "replication")
+        await at.client.ask("CLIENT", "SETINFO", "LIB-NAME", "ioredis(app)")
+        assert b"role:" not in await at.client.ask("info")
+        assert b"role:master" in await at.client.ask("info", "replication")
 
 
-async def test_clients_are_spread_and_a_failure_moves_only_those_of_its_node(monkeypatch):
+async def test_clients_are_spread_and_only_those_of_failed_node_move(monkeypatch):
     async with sentinel() as at:
         everyone = at.api.readiness.redis_nodes() | N2 | N3
 
@@ -95,57 +95,59 @@ async def test_clients_are_spread_and_a_failure_moves_only_those_of_its_node(mon
             for number in range(30):
                 origin = ConnectionOrigin(f"10.1.0.{number}", is_local=False, is_encrypted=False)
                 monkeypatch.setattr(connection, "origin_of", lambda _, origin=origin: origin)
-                async with at.another() as talk:
-                    found.append((await talk.ask(*ADDRESS))[1])
+                async with at.another() as client:
+                    found.append((await client.ask(*ADDRESS))[1])
             return found
 
         before = await ports(everyone)
         assert min(Counter(before)[port] for port in (b"1", b"2", b"3")) >= 5
-        others = await at.talk.ask("SENTINEL", "SENTINELS", "alone")
+        others = await at.client.ask("SENTINEL", "SENTINELS", "alone")
         assert {fields(one)[b"name"] for one in others} == {b"n2", b"n3"}
         del everyone["n2"]
         moved = {old for old, new in zip(before, await ports(everyone), strict=True) if old != new}
         assert moved == {b"2"}
 
 
-async def test_a_switch_is_published_and_repeated_until_no_node_is_left():
+async def test_switch_master_is_repeated_until_no_node_is_left():
     async with sentinel() as at, at.another() as by_pattern:
-        assert await at.talk.ask("SUBSCRIBE", "+switch-master") == [b"subscribe", SWITCH, 1]
+        assert await at.client.ask("SUBSCRIBE", "+switch-master") == [b"subscribe", SWITCH, 1]
         assert await by_pattern.ask("PSUBSCRIBE", "*") == [b"psubscribe", b"*", 1]
         at.api.readiness.redis_nodes = lambda: N2
         moved = b"alone a.example 1 b.example 2"
-        assert [await news(at.talk), await news(at.talk)] == [[b"message", SWITCH, moved]] * 2
+        assert [await news(at.client), await news(at.client)] == [[b"message", SWITCH, moved]] * 2
         assert (await news(by_pattern))[2] == b"+odown"
         assert await news(by_pattern) == [b"pmessage", b"*", SWITCH, moved]
         at.api.readiness.redis_nodes = dict
-        assert await at.talk.read() == CLOSED
+        assert await at.client.read() == CLOSED
 
 
-async def test_node_redis_hears_of_each_node_that_goes_or_comes(monkeypatch):
+async def test_sdown_and_odown_events_are_published(monkeypatch):
     monkeypatch.setattr(failover, "REPEAT_LOOKS", 0)
     async with sentinel() as at:
-        await at.talk.ask("PSUBSCRIBE", "[-+]sdown")
-        await at.talk.ask("PSUBSCRIBE", "[-+]odown")
+        await at.client.ask("PSUBSCRIBE", "[-+]sdown")
+        await at.client.ask("PSUBSCRIBE", "[-+]odown")
         at.api.readiness.redis_nodes = lambda: N2
-        assert [(await at.talk.read())[2:] for _ in range(3)] == [
+        assert [(await at.client.read())[2:] for _ in range(3)] == [
             [b"+sdown", b"master alone a.example 1"],
             [b"+odown", b"master alone a.example 1 #quorum 1/1"],
             [b"-sdown", b"slave b.example:2 b.example 2 @ alone a.example 1"],
         ]
 
 
-async def test_the_channels_of_a_sentinel_can_be_subscribed_but_no_notifications():
+async def test_sentinel_channels_are_supported_but_keyspace_events_are_not():
     async with front_end() as at:
-        assert (await at.talk.ask("SUBSCRIBE", "+sdown", "__keyspace@0__:k")).code == "UNSUPPORTED"
-        assert (await at.talk.ask("PSUBSCRIBE", "__keyevent@0__:*")).code == "UNSUPPORTED"
-        assert await at.talk.ask("SUBSCRIBE", "+sdown", "-sdown") == [b"subscribe", b"+sdown", 1]
-        assert await at.talk.read() == [b"subscribe", b"-sdown", 2]
-        assert await at.talk.ask("PING") == [b"pong", b""]
-        assert "Can't execute 'get'" in await at.talk.ask("GET", "k")
-        assert await at.talk.ask("PUNSUBSCRIBE") == [b"punsubscribe", None, 2]
-        assert await at.talk.ask("UNSUBSCRIBE") == [b"unsubscribe", b"+sdown", 1]
-        assert await at.talk.read() == [b"unsubscribe", b"-sdown", 0]
-        assert await at.talk.ask("GET", "k") is None
+        assert (
+            await at.client.ask("SUBSCRIBE", "+sdown", "__keyspace@0__:k")
+        ).code == "UNSUPPORTED"
+        assert (await at.client.ask("PSUBSCRIBE", "__keyevent@0__:*")).code == "UNSUPPORTED"
+        assert await at.client.ask("SUBSCRIBE", "+sdown", "-sdown") == [b"subscribe", b"+sdown", 1]
+        assert await at.client.read() == [b"subscribe", b"-sdown", 2]
+        assert await at.client.ask("PING") == [b"pong", b""]
+        assert "Can't execute 'get'" in await at.client.ask("GET", "k")
+        assert await at.client.ask("PUNSUBSCRIBE") == [b"punsubscribe", None, 2]
+        assert await at.client.ask("UNSUBSCRIBE") == [b"unsubscribe", b"+sdown", 1]
+        assert await at.client.read() == [b"unsubscribe", b"-sdown", 0]
+        assert await at.client.ask("GET", "k") is None
 
 
 @pytest.mark.parametrize(
@@ -157,55 +159,55 @@ async def test_the_channels_of_a_sentinel_can_be_subscribed_but_no_notifications
         (("INCR", "k"), ["TRYAGAIN"]),
     ],
 )
-async def test_a_node_that_is_cut_off_closes_old_connections_and_new_ones(command, codes):
+async def test_isolated_node_closes_existing_and_new_connections(command, codes):
     async with sentinel(n_val=3) as at:
         cut_off(at)
-        assert await at.talk.read() == CLOSED
-        async with at.another() as talk:
-            assert b"role:master" in await talk.ask("INFO")
-            talk.send(command)
-            assert [(await talk.read()).code for _ in codes] == codes
-            assert await talk.read() == CLOSED
+        assert await at.client.read() == CLOSED
+        async with at.another() as client:
+            assert b"role:master" in await client.ask("INFO")
+            client.send(command)
+            assert [(await client.read()).code for _ in codes] == codes
+            assert await client.read() == CLOSED
 
 
-async def test_the_clients_of_a_loosened_database_stay_at_a_node_that_is_cut_off():
+async def test_isolated_node_keeps_clients_of_sloppy_database():
     async with sentinel(n_val=3) as at, at.another() as strict:
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
         assert not await at.api.buckets.change_properties(Bucket(b"redis", b"1"), loose)
-        assert await at.talk.ask("SELECT", 1) == "OK"
+        assert await at.client.ask("SELECT", 1) == "OK"
         cut_off(at)
         assert await strict.read() == CLOSED
-        assert await at.talk.ask("SET", "k", 1) == "OK"
-        assert b"redis" in await at.talk.ask("HELLO", 2)
+        assert await at.client.ask("SET", "k", 1) == "OK"
+        assert b"redis" in await at.client.ask("HELLO", 2)
 
 
-async def test_publishers_and_subscribers_stay_at_a_node_that_is_cut_off():
+async def test_isolated_node_keeps_publishers_and_subscribers():
     async with sentinel(n_val=3) as at, at.another() as listener, at.another() as other:
         await listener.ask("SUBSCRIBE", "c")
-        await at.talk.ask("PUBLISH", "d", "m")
+        await at.client.ask("PUBLISH", "d", "m")
         cut_off(at)
         assert await other.read() == CLOSED
-        assert await at.talk.ask("PUBLISH", "c", "m") == 1
+        assert await at.client.ask("PUBLISH", "c", "m") == 1
         assert await listener.read() == [b"message", b"c", b"m"]
 
 
-async def test_a_node_that_starts_leaves_the_answer_to_the_next_sentinel():
+async def test_starting_node_closes_sentinel_connection():
     async with sentinel(joins=False) as at:
-        assert await at.talk.ask(*ADDRESS) == CLOSED
+        assert await at.client.ask(*ADDRESS) == CLOSED
 
 
-async def test_at_level_1_a_sentinel_names_the_remedy():
+async def test_sentinel_suggests_upgrade_at_level_1():
     async with sentinel() as at:
         at.node.view.level = 1
-        assert "dynamo cluster upgrade" in await at.talk.ask(*ADDRESS)
+        assert "dynamo cluster upgrade" in await at.client.ask(*ADDRESS)
 
 
-async def test_a_node_that_reaches_half_of_the_members_keeps_its_clients():
+async def test_node_reaching_half_of_members_keeps_clients():
     async with sentinel(n_val=3) as at:
         add_members(at.node, n2=(1, 2), n3=(3, 4), n4=(5, 6))
         at.node.view.reachable.add("n3")
         assert "quorums" in at.api.readiness.why_not_ready(FrontEnd.REDIS)
-        assert (await at.talk.ask("HELLO", 2))[:2] == [b"server", b"redis"]
-        assert await at.talk.ask(*ADDRESS) == [b"a.example", b"1"]
+        assert (await at.client.ask("HELLO", 2))[:2] == [b"server", b"redis"]
+        assert await at.client.ask(*ADDRESS) == [b"a.example", b"1"]
         at.node.view.reachable.remove("n3")
-        assert await at.talk.read() == CLOSED
+        assert await at.client.read() == CLOSED

@@ -42,7 +42,7 @@ class Arriving:
         return asyncio.create_task(reader.read(self))
 
 
-async def test_bodies_on_their_way_are_bounded_together():
+async def test_in_flight_bodies_share_memory_limit():
     reader = BodyReader(body_bytes_max=100, reading_bytes_max=150)
     one, other, late, unannounced = (Arriving(n) for n in (100, 90, 90, None))
     reading_one = one.read_by(reader)
@@ -67,7 +67,7 @@ async def test_bodies_on_their_way_are_bounded_together():
     assert (await reading_late, await reading) == (b"y" * 90, b"z" * 60)
 
 
-async def test_a_body_that_breaks_off_is_a_bad_request_and_frees_its_place():
+async def test_aborted_body_returns_400_and_frees_memory():
     reader = BodyReader(body_bytes_max=100, reading_bytes_max=100)
     broken = Arriving(100)
     reading = broken.read_by(reader)
@@ -83,7 +83,7 @@ async def test_a_body_that_breaks_off_is_a_bad_request_and_frees_its_place():
     assert await reading == b"x" * 100
 
 
-async def test_a_body_without_a_length_is_cut_off_at_the_bound():
+async def test_oversized_body_without_length_returns_413():
     reader = BodyReader(body_bytes_max=100, reading_bytes_max=1000)
     endless = Arriving(None)
     reading = endless.read_by(reader)
@@ -94,7 +94,7 @@ async def test_a_body_without_a_length_is_cut_off_at_the_bound():
     assert (answer.status, answer.close) == (413, True)
 
 
-async def test_a_body_in_tiny_pieces_takes_about_as_much_memory_as_is_counted():
+async def test_fragmented_body_uses_bounded_memory():
     size = 100_000
     pieces = (bytes(2) for _ in range(size // 2))
 

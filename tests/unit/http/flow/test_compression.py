@@ -13,17 +13,17 @@ from tests.support.http_client import PLAIN as SENT_AS_PLAIN
 GZIP = {"Accept-Encoding": "gzip"}
 
 
-def unpacked(told):
-    assert told.headers["content-encoding"] == "gzip"
-    return gzip.decompress(told.body)
+def unpacked(response):
+    assert response.headers["content-encoding"] == "gzip"
+    return gzip.decompress(response.body)
 
 
-async def test_a_value_is_sent_with_gzip_and_is_the_same_value(talk):
-    await talk.put("/buckets/b/keys/k", b"a value " * 100, X_Riak_Meta_M="1")
-    plain = await talk.get("/buckets/b/keys/k")
-    packed = await talk.get("/buckets/b/keys/k", Accept_Encoding="gzip")
-    head = await talk.ask("HEAD", "/buckets/b/keys/k", GZIP)
-    unmodified = await talk.get(
+async def test_gzip_response_matches_plain_response(client):
+    await client.put("/buckets/b/keys/k", b"a value " * 100, X_Riak_Meta_M="1")
+    plain = await client.get("/buckets/b/keys/k")
+    packed = await client.get("/buckets/b/keys/k", Accept_Encoding="gzip")
+    head = await client.ask("HEAD", "/buckets/b/keys/k", GZIP)
+    unmodified = await client.get(
         "/buckets/b/keys/k", Accept_Encoding="gzip", If_None_Match=packed.headers["etag"]
     )
     assert unpacked(packed) == plain.body
@@ -39,32 +39,32 @@ async def test_a_value_is_sent_with_gzip_and_is_the_same_value(talk):
     assert "content-encoding" not in unmodified.headers
 
 
-async def test_what_is_stored_with_an_encoding_or_wanted_in_part_is_sent_as_it_is(talk):
-    await talk.put("/buckets/b/keys/stored", b"xx", Content_Encoding="gzip")
-    await talk.put("/buckets/b/keys/k", b"0123456789", X_Riak_Meta_M="Content-Encoding: br")
-    await talk.put("/buckets/b/keys/empty", b"")
-    stored = await talk.ask("GET", "/buckets/b/keys/stored", GZIP)
-    part = await talk.ask("GET", "/buckets/b/keys/k", {**GZIP, "Range": "bytes=2-4"})
-    whole = await talk.ask("GET", "/buckets/b/keys/k", GZIP)
-    empty = await talk.ask("GET", "/buckets/b/keys/empty", GZIP)
-    done = await talk.ask("PUT", "/buckets/b/keys/k", {**GZIP, "Content-Type": "text/plain"}, b"")
+async def test_encoded_partial_and_empty_responses_are_not_compressed(client):
+    await client.put("/buckets/b/keys/stored", b"xx", Content_Encoding="gzip")
+    await client.put("/buckets/b/keys/k", b"0123456789", X_Riak_Meta_M="Content-Encoding: br")
+    await client.put("/buckets/b/keys/empty", b"")
+    stored = await client.ask("GET", "/buckets/b/keys/stored", GZIP)
+    part = await client.ask("GET", "/buckets/b/keys/k", {**GZIP, "Range": "bytes=2-4"})
+    whole = await client.ask("GET", "/buckets/b/keys/k", GZIP)
+    empty = await client.ask("GET", "/buckets/b/keys/empty", GZIP)
+    done = await client.ask("PUT", "/buckets/b/keys/k", {**GZIP, "Content-Type": "text/plain"}, b"")
     assert (stored.body, stored.headers["content-encoding"]) == (b"xx", "gzip")
     assert "vary" not in stored.headers
     assert (part.status, part.body) == (206, b"234")
     assert unpacked(whole) == b"0123456789"
-    for told in (part, empty, done):
-        assert "content-encoding" not in told.headers
+    for response in (part, empty, done):
+        assert "content-encoding" not in response.headers
 
 
-async def test_both_forms_of_siblings_and_what_a_store_returns_are_sent_with_gzip(talk):
+async def test_sibling_and_returnbody_responses_are_compressed(client):
     path = "/types/multi/buckets/b/keys/k"
-    await talk.put(path, b"one")
-    stored = await talk.ask(
+    await client.put(path, b"one")
+    stored = await client.ask(
         "PUT", f"{path}?returnbody=true", {**SENT_AS_PLAIN, **GZIP, "Accept": "*/*"}, b"two"
     )
-    listed = await talk.ask("GET", path, GZIP)
-    parts = await talk.ask("GET", path, {**GZIP, "Accept": "multipart/mixed"})
-    assert [told.status for told in (stored, listed, parts)] == [300, 300, 300]
+    listed = await client.ask("GET", path, GZIP)
+    parts = await client.ask("GET", path, {**GZIP, "Accept": "multipart/mixed"})
+    assert [response.status for response in (stored, listed, parts)] == [300, 300, 300]
     assert unpacked(listed).startswith(b"Siblings:\n")
     boundary = parts.headers["content-type"].partition("boundary=")[2]
     assert unpacked(parts).startswith(f"\r\n--{boundary}\r\n".encode())
@@ -86,28 +86,28 @@ async def test_both_forms_of_siblings_and_what_a_store_returns_are_sent_with_gzi
         ("/nosuch", 404, "Accept-Encoding"),
     ],
 )
-async def test_every_answer_with_a_body_is_sent_with_gzip(talk, path, status, vary):
-    packed = await talk.ask("GET", path, GZIP)
+async def test_every_response_with_body_is_compressed(client, path, status, vary):
+    packed = await client.ask("GET", path, GZIP)
     assert packed.status == status
     assert unpacked(packed)
     assert packed.headers["vary"] == vary
 
 
-async def test_a_stream_is_compressed_batch_by_batch(talk):
+async def test_stream_is_compressed(client):
     for number in range(5):
-        await talk.put(f"/buckets/b/keys/{number}")
+        await client.put(f"/buckets/b/keys/{number}")
     path = "/buckets/b/keys?keys=stream"
-    plain = await talk.get(path)
-    packed = await talk.ask("GET", path, GZIP)
-    head = await talk.ask("HEAD", path, GZIP)
-    after = await talk.get("/ping")
+    plain = await client.get(path)
+    packed = await client.ask("GET", path, GZIP)
+    head = await client.ask("HEAD", path, GZIP)
+    after = await client.get("/ping")
     assert packed.headers["transfer-encoding"] == "chunked"
     assert unpacked(packed) == plain.body
     assert head.headers["content-encoding"] == "gzip"
     assert after.status == 200
 
 
-async def test_a_reader_of_a_stream_has_each_batch_before_the_next_is_made():
+async def test_compressed_stream_flushes_each_batch():
     made = []
 
     async def batches():
@@ -127,7 +127,7 @@ async def test_a_reader_of_a_stream_has_each_batch_before_the_next_is_made():
     compressor.close()
 
 
-async def test_a_stream_that_nobody_reads_on_ends_where_it_comes_from():
+async def test_closing_compressed_stream_closes_source():
     ended = False
 
     async def batches():
@@ -147,14 +147,14 @@ async def test_a_stream_that_nobody_reads_on_ends_where_it_comes_from():
     compressor.close()
 
 
-async def test_large_values_are_compressed_in_threads_and_arrive_whole(talk):
+async def test_large_value_round_trips_with_gzip(client):
     body = random.Random(1).randbytes(300_000) + bytes(300_000)
-    await talk.put("/buckets/b/keys/k", body)
-    packed = await talk.ask("GET", "/buckets/b/keys/k", GZIP)
+    await client.put("/buckets/b/keys/k", body)
+    packed = await client.ask("GET", "/buckets/b/keys/k", GZIP)
     assert unpacked(packed) == body
 
 
-async def test_a_large_answer_is_sent_as_it_is_where_too_many_wait_for_a_thread():
+async def test_large_response_is_uncompressed_when_thread_queue_is_full():
     compressor, all_began = Compressor(), threading.Event()
     for _ in range(AT_ONCE_MAX):  # or a quick thread would make room for the next
         compressor._threads.submit(all_began.wait, 60)
@@ -170,7 +170,7 @@ async def test_a_large_answer_is_sent_as_it_is_where_too_many_wait_for_a_thread(
     compressor.close()
 
 
-async def test_a_head_says_once_what_the_answer_varies_by():
+async def test_vary_header_is_not_duplicated():
     compressor = Compressor()
     for head, vary in (
         (HTML, VARY),

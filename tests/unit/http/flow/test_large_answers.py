@@ -1,4 +1,4 @@
-"""How many large answers are sent at once, and what becomes of the others."""
+"""The memory budget for large responses, and the queue of responses waiting for it."""
 
 import asyncio
 import gc
@@ -32,10 +32,10 @@ async def holding(*, room_for):
     """A server with a large value, and room for so many answers with it."""
     async with running(object_bytes_max=2**25) as node, serving(node) as server:
         server.dispatcher.large_answers = LargeAnswerBudget(room_for * len(BODY))
-        async with connected(server) as talk:
-            await talk.put(K, BODY)
-            await talk.put(f"{K}small", b"small")
-            yield server, talk
+        async with connected(server) as client:
+            await client.put(K, BODY)
+            await client.put(f"{K}small", b"small")
+            yield server, client
 
 
 @contextmanager
@@ -56,65 +56,65 @@ def in_line(server):
     return values_by_name(server.metrics)["http_requests_in_flight"]
 
 
-async def test_answers_that_nobody_reads_are_bounded_together(
+async def test_unread_responses_share_memory_limit(
     monkeypatch,
 ):
     monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.01)
-    async with holding(room_for=2) as (server, talk):
+    async with holding(room_for=2) as (server, client):
         with deaf(server), deaf(server):
             await until(lambda: reserved(server) == 2 * len(BODY))
-            told = await talk.get(K)
-            assert (told.status, told.headers["retry-after"]) == (503, "1")
-            assert (await talk.get(f"{K}small")).body == b"small"
-            assert (await talk.ask("HEAD", K)).headers["content-length"] == str(len(BODY))
+            response = await client.get(K)
+            assert (response.status, response.headers["retry-after"]) == (503, "1")
+            assert (await client.get(f"{K}small")).body == b"small"
+            assert (await client.ask("HEAD", K)).headers["content-length"] == str(len(BODY))
         await until(lambda: reserved(server) == 0)
-        assert (await talk.get(K)).body == BODY
+        assert (await client.get(K)).body == BODY
         await until(lambda: reserved(server) == 0)
 
 
-async def test_a_large_answer_waits_for_those_before_it():
-    async with holding(room_for=1) as (server, talk):
+async def test_large_response_waits_for_earlier_ones():
+    async with holding(room_for=1) as (server, client):
         with deaf(server):
             await until(lambda: reserved(server) == len(BODY))
-            answer = asyncio.create_task(talk.get(K))
+            answer = asyncio.create_task(client.get(K))
             await until(lambda: in_line(server))
         assert (await answer).body == BODY
         await until(lambda: reserved(server) == 0)
 
 
-async def test_a_client_that_leaves_while_it_waits_leaves_no_gap_in_the_line():
-    async with holding(room_for=1) as (server, talk):
+async def test_disconnected_waiter_is_removed_from_queue():
+    async with holding(room_for=1) as (server, client):
         with deaf(server):
             await until(lambda: reserved(server) == len(BODY))
             with deaf(server):
                 await until(lambda: in_line(server) == 1)
-                answer = asyncio.create_task(talk.get(K))
+                answer = asyncio.create_task(client.get(K))
                 await until(lambda: in_line(server) == 2)
             await until(lambda: in_line(server) == 1)
         assert (await answer).body == BODY
         await until(lambda: reserved(server) == 0)
 
 
-async def test_a_write_whose_large_answer_finds_no_room_is_done_once_and_in_doubt():
-    async with holding(room_for=1) as (server, talk):
+async def test_write_without_response_budget_applies_once_and_is_indefinite():
+    async with holding(room_for=1) as (server, client):
         with deaf(server):
             await until(lambda: reserved(server) == len(BODY))
-            told = await talk.put(f"{K}?returnbody=true", b"y" * 100_000)
-            assert (told.status, told.headers["x-dynamo-definite"]) == (503, "false")
-        with_siblings = await talk.get(K, Accept="text/plain")
+            response = await client.put(f"{K}?returnbody=true", b"y" * 100_000)
+            assert (response.status, response.headers["x-dynamo-definite"]) == (503, "false")
+        with_siblings = await client.get(K, Accept="text/plain")
         assert with_siblings.status == 200
 
 
-async def test_an_answer_with_gzip_counts_as_large_as_it_is_sent():
-    async with holding(room_for=1) as (server, talk):
-        assert (await talk.get(K, Accept_Encoding="gzip")).status == 200
+async def test_gzip_response_reserves_compressed_size():
+    async with holding(room_for=1) as (server, client):
+        assert (await client.get(K, Accept_Encoding="gzip")).status == 200
         await until(lambda: reserved(server) == 0)
         with deaf(server, "Accept-Encoding: gzip\r\n"):
             await until(lambda: reserved(server) == 0)
-            assert (await talk.get(K)).status == 200
+            assert (await client.get(K)).status == 200
 
 
-async def test_an_answer_larger_than_the_bound_goes_alone():
+async def test_response_larger_than_budget_is_sent_alone():
     room = LargeAnswerBudget(100)
     assert room.reserve(300)
     assert not room.reserve(1)
@@ -122,7 +122,7 @@ async def test_an_answer_larger_than_the_bound_goes_alone():
     assert room.reserve(1)
 
 
-async def test_waits_that_end_in_the_same_moment_leave_nothing_reserved(monkeypatch):
+async def test_simultaneous_timeouts_leak_no_reservation(monkeypatch):
     monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.0)  # both end in the next turn
     answers = LargeAnswerBudget(100)
     assert answers.reserve(80)
@@ -134,7 +134,7 @@ async def test_waits_that_end_in_the_same_moment_leave_nothing_reserved(monkeypa
     assert answers.reserved_bytes == 0
 
 
-async def test_who_comes_later_does_not_overtake(monkeypatch):
+async def test_reservations_are_granted_in_order(monkeypatch):
     monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.01)
     room = LargeAnswerBudget(100)
     assert room.reserve(60)
@@ -147,11 +147,11 @@ async def test_who_comes_later_does_not_overtake(monkeypatch):
     assert room.reserved_bytes == 100
 
 
-async def test_an_idle_connection_does_not_hold_what_was_sent_on_it():
-    async with holding(room_for=1) as (server, talk):
+async def test_idle_connection_releases_sent_response():
+    async with holding(room_for=1) as (server, client):
         tracemalloc.start()
         try:
-            assert (await talk.get(K)).status == 200
+            assert (await client.get(K)).status == 200
             await until(lambda: reserved(server) == 0)
             gc.collect()
             held_bytes, _ = tracemalloc.get_traced_memory()
@@ -161,14 +161,12 @@ async def test_an_idle_connection_does_not_hold_what_was_sent_on_it():
 
 
 @pytest.mark.parametrize(("others_bytes", "status"), [(0, 200), (50_000, 503)])
-async def test_a_value_that_grew_while_its_read_waited_needs_room_for_all_of_it(
-    node, others_bytes, status
-):
-    async with serving(node) as server, connected(server) as talk, connected(server) as writer:
+async def test_value_grown_during_wait_reserves_new_size(node, others_bytes, status):
+    async with serving(node) as server, connected(server) as client, connected(server) as writer:
         room = server.dispatcher.large_answers = LargeAnswerBudget(200_000)
         await writer.put(K, bytes(100_000))
         assert room.reserve(150_000)
-        answer = asyncio.create_task(talk.get(K))
+        answer = asyncio.create_task(client.get(K))
         await until(lambda: not room.reserve(0))  # it is in line
         await writer.put(K, bytes(300_000))
         room.release(150_000 - others_bytes)

@@ -1,25 +1,25 @@
-"""`/admin/bucket-types`: types made over HTTP, and what Riak's paths make of them."""
+"""Managing bucket types through `/admin/bucket-types`, and using them on Riak's paths."""
 
 import json
 
 import pytest
 
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.http.nodes import TYPE_PROPERTIES, add_members, running
 
 CARTS = "/admin/bucket-types/carts"
 AS_JSON = {"Content-Type": "application/json"}
 
 
-async def create(talk, path, said):
-    return await talk.ask("PUT", path, {}, json.dumps(said).encode())
+async def create(client, path, document):
+    return await client.ask("PUT", path, {}, json.dumps(document).encode())
 
 
-async def test_a_type_is_created_shown_activated_and_used(talk):
-    assert (await create(talk, CARTS, {"props": {"r": "one"}})).status == 204
-    assert (await talk.put("/types/carts/buckets/b/keys/k")).status == 404
-    assert (await talk.get("/types/carts/props")).status == 404
-    shown = json.loads((await talk.get(CARTS)).body)
+async def test_create_show_activate_and_use_type(client):
+    assert (await create(client, CARTS, {"props": {"r": "one"}})).status == 204
+    assert (await client.put("/types/carts/buckets/b/keys/k")).status == 404
+    assert (await client.get("/types/carts/props")).status == 404
+    shown = json.loads((await client.get(CARTS)).body)
     props = {**TYPE_PROPERTIES, "r": "one", "active": False}
     assert shown == {
         "name": "carts",
@@ -28,19 +28,19 @@ async def test_a_type_is_created_shown_activated_and_used(talk):
         "unaware": {},
         "props": props,
     }
-    told = await talk.ask("POST", f"{CARTS}/activate", {}, b"")
-    assert (told.status, json.loads(told.body)["was_active"]) == (200, False)
-    told = await talk.ask("POST", f"{CARTS}/activate", {}, b"")
-    assert (told.status, json.loads(told.body)["was_active"]) == (200, True)
-    assert (await talk.put("/types/carts/buckets/b/keys/k")).status == 204
-    told = await talk.get("/types/carts/props")
-    assert json.loads(told.body)["props"] == {**props, "active": True}
+    response = await client.ask("POST", f"{CARTS}/activate", {}, b"")
+    assert (response.status, json.loads(response.body)["was_active"]) == (200, False)
+    response = await client.ask("POST", f"{CARTS}/activate", {}, b"")
+    assert (response.status, json.loads(response.body)["was_active"]) == (200, True)
+    assert (await client.put("/types/carts/buckets/b/keys/k")).status == 204
+    response = await client.get("/types/carts/props")
+    assert json.loads(response.body)["props"] == {**props, "active": True}
 
 
-async def test_types_are_listed_with_the_default_one_first(talk):
-    await create(talk, "/admin/bucket-types/a%20%C3%BC", {"props": {}})
-    types = json.loads((await talk.get("/admin/bucket-types")).body)["types"]
-    head = await talk.ask("HEAD", "/admin/bucket-types")
+async def test_default_type_is_listed_first(client):
+    await create(client, "/admin/bucket-types/a%20%C3%BC", {"props": {}})
+    types = json.loads((await client.get("/admin/bucket-types")).body)["types"]
+    head = await client.ask("HEAD", "/admin/bucket-types")
     assert types[:3] == [
         {"name": "default", "active": True},
         {"name": "a ü", "active": False},
@@ -50,7 +50,7 @@ async def test_types_are_listed_with_the_default_one_first(talk):
 
 
 @pytest.mark.parametrize(
-    ("name", "said"),
+    ("name", "document"),
     [
         ("carts", {"props": {"n_val": 0}}),
         ("carts", {"props": []}),
@@ -60,39 +60,39 @@ async def test_types_are_listed_with_the_default_one_first(talk):
         ("%ff", {"props": {}}),
     ],
 )
-async def test_a_type_that_cannot_be_is_refused_in_one_line(talk, name, said):
-    told = await create(talk, f"/admin/bucket-types/{name}", said)
-    assert (told.status, told.text.count("\n")) == (400, 1)
+async def test_invalid_type_is_rejected_with_one_line_error(client, name, document):
+    response = await create(client, f"/admin/bucket-types/{name}", document)
+    assert (response.status, response.text.count("\n")) == (400, 1)
 
 
 @pytest.mark.parametrize("name", ["nosuch", "%ff"])
-async def test_an_unknown_type_is_not_found(talk, name):
-    for told in (
-        await talk.get(f"/admin/bucket-types/{name}"),
-        await talk.ask("POST", f"/admin/bucket-types/{name}/activate", {}, b""),
+async def test_unknown_type_returns_404(client, name):
+    for response in (
+        await client.get(f"/admin/bucket-types/{name}"),
+        await client.ask("POST", f"/admin/bucket-types/{name}/activate", {}, b""),
     ):
-        assert told.status == 404
+        assert response.status == 404
 
 
-async def test_nodes_that_do_not_know_a_type_are_named_and_stand_in_the_way(node, talk):
+async def test_unaware_nodes_are_listed_and_block_activation(node, client):
     add_members(node, n3=(0,))
-    await create(talk, CARTS, {"props": {}})
-    assert list(json.loads((await talk.get(CARTS)).body)["unaware"]) == ["n3"]
-    told = await talk.ask("POST", f"{CARTS}/activate", {}, b"")
-    assert (told.status, "n3" in told.text) == (400, True)
+    await create(client, CARTS, {"props": {}})
+    assert list(json.loads((await client.get(CARTS)).body)["unaware"]) == ["n3"]
+    response = await client.ask("POST", f"{CARTS}/activate", {}, b"")
+    assert (response.status, "n3" in response.text) == (400, True)
 
 
-async def test_a_node_that_has_not_joined_makes_no_types():
-    async with running(joins=False) as node, talking(node) as talk:
-        assert (await create(talk, CARTS, {"props": {}})).status == 503
-        assert (await talk.get("/admin/bucket-types")).status == 503
+async def test_type_routes_return_503_before_join():
+    async with running(joins=False) as node, serving_client(node) as client:
+        assert (await create(client, CARTS, {"props": {}})).status == 503
+        assert (await client.get("/admin/bucket-types")).status == 503
 
 
 @pytest.mark.parametrize("kind", ["application/json", "Application/JSON; charset=utf-8"])
-async def test_the_media_type_of_properties_has_no_case(talk, kind):
+async def test_properties_media_type_is_case_insensitive(client, kind):
     body = b'{"props":{"n_val":2}}'
-    told = await talk.ask("PUT", "/types/multi/props", {"Content-Type": kind}, body)
-    assert told.status == 204
+    response = await client.ask("PUT", "/types/multi/props", {"Content-Type": kind}, body)
+    assert response.status == 204
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ async def test_the_media_type_of_properties_has_no_case(talk, kind):
         ),
     ],
 )
-async def test_a_bucket_without_a_type_refuses_what_riak_refuses(talk, changes, reasons):
+async def test_untyped_bucket_rejects_same_properties_as_riak(client, changes, reasons):
     body = json.dumps({"props": changes}).encode()
-    told = await talk.ask("PUT", "/buckets/b/props", AS_JSON, body)
-    assert (told.status, json.loads(told.body)) == (400, reasons)
+    response = await client.ask("PUT", "/buckets/b/props", AS_JSON, body)
+    assert (response.status, json.loads(response.body)) == (400, reasons)

@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.errors import QuorumError
 from dynamo.http.resources import buckets
-from tests.support.http_client import connected, serving, talking
+from tests.support.http_client import connected, serving, serving_client
 from tests.unit.http.nodes import PROPERTIES, TYPE_PROPERTIES, running, until
 
 AS_JSON = {"Content-Type": "application/json"}
@@ -16,10 +16,10 @@ FORM = """ PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
 
-def stream(told):
+def stream(response):
     """The JSON objects of a stream, which have nothing between them."""
-    assert told.headers["transfer-encoding"] == "chunked"
-    decoder, text, objects = json.JSONDecoder(), told.text, []
+    assert response.headers["transfer-encoding"] == "chunked"
+    decoder, text, objects = json.JSONDecoder(), response.text, []
     while text:
         value, end = decoder.raw_decode(text)
         objects.append(value)
@@ -27,8 +27,8 @@ def stream(told):
     return objects
 
 
-async def change(talk, path, said):
-    return await talk.ask("PUT", path, AS_JSON, json.dumps(said).encode())
+async def change(client, path, document):
+    return await client.ask("PUT", path, AS_JSON, json.dumps(document).encode())
 
 
 async def endless(*_, **__):
@@ -53,44 +53,44 @@ async def endless(*_, **__):
         ("/types/counters/props", {**TYPE_PROPERTIES, "datatype": "counter"}),
     ],
 )
-async def test_properties_are_shown(talk, path, properties):
-    told = await talk.get(path)
-    head = await talk.ask("HEAD", path)
-    assert (told.status, told.headers["content-type"]) == (200, "application/json")
-    assert json.loads(told.body) == {"props": properties}
-    assert b" " not in told.body
-    assert (head.status, head.headers) == (200, told.headers)
+async def test_get_properties(client, path, properties):
+    response = await client.get(path)
+    head = await client.ask("HEAD", path)
+    assert (response.status, response.headers["content-type"]) == (200, "application/json")
+    assert json.loads(response.body) == {"props": properties}
+    assert b" " not in response.body
+    assert (head.status, head.headers) == (200, response.headers)
 
 
 @pytest.mark.parametrize(
     "path", [B, "/riak/b", "/types/multi/buckets/b/props", "/types/multi/props"]
 )
-async def test_properties_can_be_changed(talk, path):
-    assert (await change(talk, path, {"props": {"n_val": 2, "foo": "bar"}})).status == 204
-    shown = json.loads((await talk.get(path)).body)["props"]
+async def test_update_properties(client, path):
+    assert (await change(client, path, {"props": {"n_val": 2, "foo": "bar"}})).status == 204
+    shown = json.loads((await client.get(path)).body)["props"]
     shown.pop("claimant", None)  # Riak refuses it, even as it was shown
     assert (shown["n_val"], shown["foo"], shown["w"]) == (2, "bar", "quorum")
-    assert (await change(talk, path, {"props": shown})).status == 204
+    assert (await change(client, path, {"props": shown})).status == 204
 
 
-async def test_changed_properties_count_at_once(node, talk):
-    await change(talk, B, {"props": {"allow_mult": "true"}})
-    await talk.put("/buckets/b/keys/k", b"1")
-    await talk.put("/buckets/b/keys/k", b"2")
-    assert (await talk.get("/buckets/b/keys/k")).status == 300
-    assert (await talk.ask("DELETE", B)).status == 204
-    assert (await talk.get("/buckets/b/keys/k")).status == 200
-    assert json.loads((await talk.get(B)).body)["props"] == {"name": "b", **PROPERTIES}
-    assert (await talk.ask("DELETE", B)).status == 204
+async def test_property_changes_apply_immediately(node, client):
+    await change(client, B, {"props": {"allow_mult": "true"}})
+    await client.put("/buckets/b/keys/k", b"1")
+    await client.put("/buckets/b/keys/k", b"2")
+    assert (await client.get("/buckets/b/keys/k")).status == 300
+    assert (await client.ask("DELETE", B)).status == 204
+    assert (await client.get("/buckets/b/keys/k")).status == 200
+    assert json.loads((await client.get(B)).body)["props"] == {"name": "b", **PROPERTIES}
+    assert (await client.ask("DELETE", B)).status == 204
 
 
 @pytest.mark.parametrize("path", [B, "/riak/b", "/types/multi/props", "/admin/bucket-types/carts"])
-async def test_a_body_of_properties_has_a_bound_of_its_own(path):
-    async with running(object_bytes_max=2**25) as node, talking(node) as talk:
+async def test_properties_body_has_separate_size_limit(path):
+    async with running(object_bytes_max=2**25) as node, serving_client(node) as client:
         head = f"PUT {path} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
-        talk.writer.write(f"{head}Content-Length: {2**24}\r\n\r\n".encode())
-        told = await talk.hear()
-        assert told.status == 413
+        client.writer.write(f"{head}Content-Length: {2**24}\r\n\r\n".encode())
+        response = await client.hear()
+        assert response.status == 413
 
 
 @pytest.mark.parametrize(
@@ -103,49 +103,49 @@ async def test_a_body_of_properties_has_a_bound_of_its_own(path):
         ),
     ],
 )
-async def test_wrong_properties_are_named_and_nothing_is_changed(talk, changes, reasons):
-    told = await change(talk, B, {"props": {"w": 1, **changes}})
-    assert (told.status, told.headers["content-type"]) == (400, "application/json")
-    assert json.loads(told.body) == reasons
-    assert json.loads((await talk.get(B)).body)["props"] == {"name": "b", **PROPERTIES}
+async def test_invalid_properties_are_listed_and_none_are_applied(client, changes, reasons):
+    response = await change(client, B, {"props": {"w": 1, **changes}})
+    assert (response.status, response.headers["content-type"]) == (400, "application/json")
+    assert json.loads(response.body) == reasons
+    assert json.loads((await client.get(B)).body)["props"] == {"name": "b", **PROPERTIES}
 
 
 @pytest.mark.parametrize(
     "body",
     [b"", b"{x", b'{"x":1}', b"[1]", b'{"props":[]}', b"\xff", b"[" * 100_000, b'{"props":1e999}'],
 )
-async def test_a_body_of_another_form_is_refused(talk, body):
-    told = await talk.ask("PUT", B, AS_JSON, body)
-    assert (told.status, told.text) == (400, f"bucket{FORM}")
-    told = await talk.ask("PUT", "/types/multi/props", AS_JSON, body)
-    assert (told.status, told.text) == (400, f"bucket type{FORM}")
+async def test_malformed_properties_body_is_rejected(client, body):
+    response = await client.ask("PUT", B, AS_JSON, body)
+    assert (response.status, response.text) == (400, f"bucket{FORM}")
+    response = await client.ask("PUT", "/types/multi/props", AS_JSON, body)
+    assert (response.status, response.text) == (400, f"bucket type{FORM}")
 
 
-async def test_properties_must_be_json(talk):
+async def test_properties_must_be_json(client):
     body = b'{"props":{"n_val":2}}'
-    assert (await talk.put(B, body)).status == 415
-    assert (await talk.ask("PUT", B, {}, body)).status == 415
+    assert (await client.put(B, body)).status == 415
+    assert (await client.ask("PUT", B, {}, body)).status == 415
     charset = {"Content-Type": "application/json; charset=utf-8"}
-    assert (await talk.ask("PUT", B, charset, body)).status == 204
-    assert (await talk.get(B, Accept="text/plain")).status == 406
+    assert (await client.ask("PUT", B, charset, body)).status == 204
+    assert (await client.get(B, Accept="text/plain")).status == 406
 
 
 @pytest.mark.parametrize(
-    ("path", "said"),
+    ("path", "error"),
     [
         ("/types/nosuch/buckets/b/props", "no_type"),
         ("/types/nosuch/props", "not_active"),
     ],
 )
-async def test_changes_of_what_is_not_there_are_refused(talk, path, said):
-    told = await change(talk, path, {"props": {"n_val": 2}})
-    assert (told.status, json.loads(told.body)) == (400, said)
+async def test_update_of_missing_type_is_rejected(client, path, error):
+    response = await change(client, path, {"props": {"n_val": 2}})
+    assert (response.status, json.loads(response.body)) == (400, error)
 
 
-async def test_default_type_update_applies_to_buckets_without_a_type(talk):
-    response = await change(talk, "/types/default/props", {"props": {"r": "all"}})
+async def test_default_type_update_applies_to_buckets_without_a_type(client):
+    response = await change(client, "/types/default/props", {"props": {"r": "all"}})
     assert response.status == 204
-    assert json.loads((await talk.get(B)).body)["props"]["r"] == "all"
+    assert json.loads((await client.get(B)).body)["props"]["r"] == "all"
 
 
 @pytest.mark.parametrize(
@@ -158,100 +158,100 @@ async def test_default_type_update_applies_to_buckets_without_a_type(talk):
         ("GET", "/types/nosuch/buckets?buckets=true"),
     ],
 )
-async def test_an_unknown_type_is_a_page_not_found(talk, method, path):
-    told = await talk.ask(method, path)
-    assert (told.status, told.headers["content-type"]) == (404, "text/html")
+async def test_unknown_type_returns_html_404(client, method, path):
+    response = await client.ask(method, path)
+    assert (response.status, response.headers["content-type"]) == (404, "text/html")
 
 
-async def test_properties_that_are_too_many_or_odd_are_refused(talk):
-    told = await change(talk, B, {"props": {"foo": "x" * 70_000}})
-    assert told.status == 400
-    told = await talk.ask("PUT", B, AS_JSON, b'{"props":{"foo":NaN}}')
-    assert told.status == 400
-    told = await talk.ask("PUT", B, AS_JSON, b'{"props":{"\\ud800":"\\udfff"}}')
-    assert told.status == 204
-    assert "\ud800" in json.loads((await talk.get(B)).body)["props"]
+async def test_oversized_and_nan_properties_are_rejected(client):
+    response = await change(client, B, {"props": {"foo": "x" * 70_000}})
+    assert response.status == 400
+    response = await client.ask("PUT", B, AS_JSON, b'{"props":{"foo":NaN}}')
+    assert response.status == 400
+    response = await client.ask("PUT", B, AS_JSON, b'{"props":{"\\ud800":"\\udfff"}}')
+    assert response.status == 204
+    assert "\ud800" in json.loads((await client.get(B)).body)["props"]
 
 
 # -- lists ---------------------------------------------------------------------------------------
 
 
-async def five_keys(talk):
+async def five_keys(client):
     for i in range(5):
-        await talk.put(f"/buckets/b/keys/k{i}")
+        await client.put(f"/buckets/b/keys/k{i}")
     return {f"k{i}" for i in range(5)}
 
 
-async def test_keys_are_listed_whole(talk):
-    assert (await talk.get("/buckets/b/keys?keys=true")).body == b'{"keys":[]}'
-    names = await five_keys(talk)
-    told = await talk.get("/buckets/b/keys?keys=true")
-    assert (told.status, told.headers["content-type"]) == (200, "application/json")
-    assert set(json.loads(told.body)["keys"]) == names
-    typed = await talk.get("/types/default/buckets/b/keys?keys=true")
-    assert typed.body == told.body
+async def test_list_keys(client):
+    assert (await client.get("/buckets/b/keys?keys=true")).body == b'{"keys":[]}'
+    names = await five_keys(client)
+    response = await client.get("/buckets/b/keys?keys=true")
+    assert (response.status, response.headers["content-type"]) == (200, "application/json")
+    assert set(json.loads(response.body)["keys"]) == names
+    typed = await client.get("/types/default/buckets/b/keys?keys=true")
+    assert typed.body == response.body
 
 
-async def test_keys_are_listed_as_a_stream(talk):
-    names = await five_keys(talk)
-    objects = stream(await talk.get("/buckets/b/keys?keys=stream"))
-    head = await talk.ask("HEAD", "/buckets/b/keys?keys=stream")
+async def test_list_keys_as_stream(client):
+    names = await five_keys(client)
+    objects = stream(await client.get("/buckets/b/keys?keys=stream"))
+    head = await client.ask("HEAD", "/buckets/b/keys?keys=stream")
     assert (head.status, head.body) == (200, b"")
-    assert (await talk.get("/ping")).status == 200
+    assert (await client.get("/ping")).status == 200
     assert all(isinstance(entry, dict) and set(entry) == {"keys"} for entry in objects)
     assert {name for entry in objects for name in entry["keys"]} == names
     assert objects[-1] == {"keys": []}
 
 
 @pytest.mark.parametrize("query", ["", "?keys=false", "?keys=abc"])
-async def test_keys_are_not_listed_unasked(talk, query):
-    await talk.put("/buckets/b/keys/k")
-    assert (await talk.get(f"/buckets/b/keys{query}")).body == b"{}"
+async def test_key_listing_requires_keys_parameter(client, query):
+    await client.put("/buckets/b/keys/k")
+    assert (await client.get(f"/buckets/b/keys{query}")).body == b"{}"
 
 
-async def test_old_paths_list_keys_along_with_properties(talk):
+async def test_legacy_path_lists_keys_with_properties(client):
     shown = {"props": {"name": "b", **PROPERTIES}}
-    await talk.put("/riak/b/k")
-    assert json.loads((await talk.get("/riak/b?keys=true")).body) == {**shown, "keys": ["k"]}
-    assert (await talk.get("/riak/b?keys=true&props=false")).body == b'{"keys":["k"]}'
-    assert stream(await talk.get("/riak/b?keys=stream")) == [
+    await client.put("/riak/b/k")
+    assert json.loads((await client.get("/riak/b?keys=true")).body) == {**shown, "keys": ["k"]}
+    assert (await client.get("/riak/b?keys=true&props=false")).body == b'{"keys":["k"]}'
+    assert stream(await client.get("/riak/b?keys=stream")) == [
         shown,
         {"keys": ["k"]},
         {"keys": []},
     ]
-    assert stream(await talk.get("/riak/b?keys=stream&props=false"))[0] == {}
-    assert json.loads((await talk.get("/riak/b")).body) == shown
-    assert (await talk.get("/riak/b?props=false")).status == 404
+    assert stream(await client.get("/riak/b?keys=stream&props=false"))[0] == {}
+    assert json.loads((await client.get("/riak/b")).body) == shown
+    assert (await client.get("/riak/b?props=false")).status == 404
 
 
 @pytest.mark.parametrize("path", ["/buckets", "/riak", "/types/default/buckets"])
-async def test_buckets_are_listed(talk, path):
+async def test_buckets_are_listed(client, path):
     for bucket in "abc":
-        await talk.put(f"/buckets/{bucket}/keys/k")
-    await talk.put("/types/multi/buckets/other/keys/k")
-    assert (await talk.get(path)).body == b'{"buckets":[]}'
-    whole = json.loads((await talk.get(f"{path}?buckets=true")).body)
+        await client.put(f"/buckets/{bucket}/keys/k")
+    await client.put("/types/multi/buckets/other/keys/k")
+    assert (await client.get(path)).body == b'{"buckets":[]}'
+    whole = json.loads((await client.get(f"{path}?buckets=true")).body)
     assert sorted(whole["buckets"]) == ["a", "b", "c"]
-    *pages, last = stream(await talk.get(f"{path}?buckets=stream"))
+    *pages, last = stream(await client.get(f"{path}?buckets=stream"))
     assert sorted(name for page in pages for name in page["buckets"]) == ["a", "b", "c"]
     assert last == {"buckets": []}
-    typed = await talk.get("/types/multi/buckets?buckets=true")
+    typed = await client.get("/types/multi/buckets?buckets=true")
     assert typed.body == b'{"buckets":["other"]}'
 
 
 @pytest.mark.parametrize(
-    ("n_val", "query", "said"),
+    ("n_val", "query", "error"),
     [(1, "&timeout=0", "timeout"), (3, "", "insufficient_vnodes_available")],
 )
-async def test_a_list_that_fails_says_so_with_status_200(n_val, query, said):
-    async with running(n_val=n_val) as node, talking(node) as talk:
+async def test_failed_listing_returns_200_with_error(n_val, query, error):
+    async with running(n_val=n_val) as node, serving_client(node) as client:
         for path in ("/buckets/b/keys?keys=", "/buckets?buckets="):
-            whole = await talk.get(f"{path}true{query}")
-            assert (whole.status, json.loads(whole.body)) == (200, {"error": said})
-            assert stream(await talk.get(f"{path}stream{query}")) == [{"error": said}]
+            whole = await client.get(f"{path}true{query}")
+            assert (whole.status, json.loads(whole.body)) == (200, {"error": error})
+            assert stream(await client.get(f"{path}stream{query}")) == [{"error": error}]
 
 
-async def test_a_list_that_disks_fail_says_which(node, talk, monkeypatch):
+async def test_listing_error_includes_disk_failure_reason(node, client, monkeypatch):
     error = QuorumError("R", needed=2, got=1, definite=True)
     error.reason = "n2: cannot read objects"
 
@@ -260,24 +260,24 @@ async def test_a_list_that_disks_fail_says_which(node, talk, monkeypatch):
         raise error
 
     monkeypatch.setattr(node.key_lister, "list_keys", failing)
-    told = await talk.get("/buckets/b/keys?keys=true")
-    assert json.loads(told.body)["reason"] == error.reason
-    first, last = stream(await talk.get("/buckets/b/keys?keys=stream"))
+    response = await client.get("/buckets/b/keys?keys=true")
+    assert json.loads(response.body)["reason"] == error.reason
+    first, last = stream(await client.get("/buckets/b/keys?keys=stream"))
     assert (first, last["reason"]) == ({"keys": ["k"]}, error.reason)
 
 
-async def test_a_list_has_the_time_it_asks_for(node, talk, monkeypatch):
+async def test_listing_honors_timeout_parameter(node, client, monkeypatch):
     keys, of_types = Mock(wraps=node.key_lister.list_keys), Mock(wraps=node.key_lister.list_buckets)
     monkeypatch.setattr(node.key_lister, "list_keys", keys)
     monkeypatch.setattr(node.key_lister, "list_buckets", of_types)
-    await talk.get("/buckets/b/keys?keys=true&timeout=1")
-    await talk.get("/buckets/b/keys?keys=true")
-    await talk.get("/buckets?buckets=true")
-    await talk.get("/buckets?buckets=true&timeout=999999999")
-    told = await talk.get("/buckets/b/keys?keys=true&timeout=x")
+    await client.get("/buckets/b/keys?keys=true&timeout=1")
+    await client.get("/buckets/b/keys?keys=true")
+    await client.get("/buckets?buckets=true")
+    await client.get("/buckets?buckets=true&timeout=999999999")
+    response = await client.get("/buckets/b/keys?keys=true&timeout=x")
     assert [call.kwargs["timeout_s"] for call in keys.mock_calls] == [0.001, 480.0]
     assert [call.kwargs["timeout_s"] for call in of_types.mock_calls] == [300.0, 300.0]
-    assert (told.status, told.text) == (400, 'Bad timeout value "x"\n')
+    assert (response.status, response.text) == (400, 'Bad timeout value "x"\n')
 
 
 @pytest.mark.parametrize(
@@ -293,17 +293,17 @@ async def test_a_list_has_the_time_it_asks_for(node, talk, monkeypatch):
         ("/types/nosuch/buckets?buckets=true", 400),
     ],
 )
-async def test_a_bad_timeout_is_refused_wherever_a_list_could_be(talk, path, status):
-    assert (await talk.get(f"{path}&timeout=soon")).status == status
+async def test_listing_routes_reject_invalid_timeout(client, path, status):
+    assert (await client.get(f"{path}&timeout=soon")).status == status
 
 
-async def test_a_list_is_asked_of_as_many_as_a_read_is(node, talk, monkeypatch):
+async def test_listing_uses_read_quorum(node, client, monkeypatch):
     keys = Mock(wraps=node.key_lister.list_keys)
     monkeypatch.setattr(node.key_lister, "list_keys", keys)
-    await change(talk, B, {"props": {"n_val": 5, "r": 4, "allow_mult": True}})
-    await talk.get("/buckets/b/keys?keys=true")
-    await talk.get("/types/strict/buckets/b/keys?keys=true")
-    await talk.get("/types/lww/buckets/b/keys?keys=true")
+    await change(client, B, {"props": {"n_val": 5, "r": 4, "allow_mult": True}})
+    await client.get("/buckets/b/keys?keys=true")
+    await client.get("/types/strict/buckets/b/keys?keys=true")
+    await client.get("/types/lww/buckets/b/keys?keys=true")
     assert [call.args[1:] for call in keys.mock_calls] == [
         (ReadQuorum(n=5, r=4), Conflicts.SIBLINGS),
         (ReadQuorum(n=1, r=1, pr=1, sloppy=False), Conflicts.SIBLINGS),
@@ -311,20 +311,20 @@ async def test_a_list_is_asked_of_as_many_as_a_read_is(node, talk, monkeypatch):
     ]
 
 
-async def test_no_list_is_begun_of_what_cannot_be_a_bucket(talk):
+async def test_listing_rejects_overlong_bucket_name(client):
     for listing in ("true", "stream"):
-        told = await talk.get(f"/buckets/{'b' * 401}/keys?keys={listing}")
-        assert told.status == 400
+        response = await client.get(f"/buckets/{'b' * 401}/keys?keys={listing}")
+        assert response.status == 400
 
 
-async def test_a_list_that_comes_whole_has_a_bound(talk, monkeypatch):
+async def test_buffered_listing_has_size_limit(client, monkeypatch):
     monkeypatch.setattr(buckets, "LIST_BYTES_MAX", 20)
-    await five_keys(talk)
-    assert list(json.loads((await talk.get("/buckets/b/keys?keys=true")).body)) == ["error"]
-    assert stream(await talk.get("/buckets/b/keys?keys=stream"))[-1] == {"keys": []}
+    await five_keys(client)
+    assert list(json.loads((await client.get("/buckets/b/keys?keys=true")).body)) == ["error"]
+    assert stream(await client.get("/buckets/b/keys?keys=stream"))[-1] == {"keys": []}
 
 
-async def test_lists_that_come_whole_share_a_bound(node, monkeypatch):
+async def test_buffered_listings_share_memory_limit(node, monkeypatch):
     is_held, may_end = asyncio.Event(), asyncio.Event()
 
     async def pages(bucket, *_, **__):
@@ -341,30 +341,34 @@ async def test_lists_that_come_whole_share_a_bound(node, monkeypatch):
         refused = await other.get("/buckets/b/keys?keys=true")
         may_end.set()
         answers = refused, await slow, await other.get("/buckets/b/keys?keys=true")
-    assert [list(json.loads(told.body)) for told in answers] == [["error"], ["keys"], ["keys"]]
+    assert [list(json.loads(response.body)) for response in answers] == [
+        ["error"],
+        ["keys"],
+        ["keys"],
+    ]
 
 
-async def test_names_that_are_no_text_are_listed_in_ascii(talk):
-    await talk.put("/buckets/b/keys/%ff%C3%A9")
-    told = await talk.get("/buckets/b/keys?keys=true")
-    assert told.body == b'{"keys":["\\udcff\\u00e9"]}'
-    assert (await talk.get("/buckets/b/keys?keys=true", Accept="text/plain")).status == 406
+async def test_non_ascii_keys_are_escaped_in_listing(client):
+    await client.put("/buckets/b/keys/%ff%C3%A9")
+    response = await client.get("/buckets/b/keys?keys=true")
+    assert response.body == b'{"keys":["\\udcff\\u00e9"]}'
+    assert (await client.get("/buckets/b/keys?keys=true", Accept="text/plain")).status == 406
 
 
 @pytest.mark.parametrize("line", ["", "Connection: keep-alive\r\n"])
-async def test_a_stream_to_an_old_client_ends_with_the_connection(talk, line):
-    await five_keys(talk)
-    talk.writer.write(f"GET /buckets/b/keys?keys=stream HTTP/1.0\r\n{line}\r\n".encode())
-    answer = await talk.reader.read()
+async def test_http_10_stream_ends_by_closing_connection(client, line):
+    await five_keys(client)
+    client.writer.write(f"GET /buckets/b/keys?keys=stream HTTP/1.0\r\n{line}\r\n".encode())
+    answer = await client.reader.read()
     assert b"Connection: close" in answer
     assert b"chunked" not in answer
     assert answer.endswith(b'{"keys":[]}')
 
 
-async def test_a_stream_nobody_hears_is_given_up(node, talk, monkeypatch):
+async def test_stream_is_cancelled_on_disconnect(node, client, monkeypatch):
     listing = endless()
     monkeypatch.setattr(node.key_lister, "list_keys", lambda *_, **__: listing)
-    talk.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
-    await talk.reader.readuntil(b'{"keys":["k"]}')
-    talk.writer.close()
+    client.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
+    await client.reader.readuntil(b'{"keys":["k"]}')
+    client.writer.close()
     await until(lambda: listing.ag_frame is None)

@@ -4,37 +4,37 @@ import json
 
 import pytest
 
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.http.nodes import add_members, running
 
 
-async def post(talk, what, body=b""):
-    return await talk.ask(
+async def post(client, what, body=b""):
+    return await client.ask(
         "POST", f"/admin/cluster/{what}", {"Content-Type": "application/json"}, body
     )
 
 
-async def status(talk):
-    return json.loads((await talk.get("/admin/cluster")).body)
+async def status(client):
+    return json.loads((await client.get("/admin/cluster")).body)
 
 
-async def planned(talk, **changes):
+async def planned(client, **changes):
     """The body that commits these changes."""
-    preview = json.loads((await post(talk, "plans", json.dumps(changes).encode())).body)
+    preview = json.loads((await post(client, "plans", json.dumps(changes).encode())).body)
     return json.dumps({"plan": preview["plan"]}).encode()
 
 
-async def test_a_plan_changes_nothing_until_it_is_committed_and_then_outdates_others(talk):
-    before = await status(talk)
-    heavy, zoned = await planned(talk, weight={"n1": 2}), await planned(talk, zone={"n1": "a"})
-    assert (await status(talk))["epoch"] == before["epoch"]
-    assert [(await post(talk, "commit", plan)).status for plan in (heavy, zoned)] == [200, 400]
-    [member] = (await status(talk))["nodes"]
+async def test_plan_applies_only_on_commit_and_invalidates_others(client):
+    before = await status(client)
+    heavy, zoned = await planned(client, weight={"n1": 2}), await planned(client, zone={"n1": "a"})
+    assert (await status(client))["epoch"] == before["epoch"]
+    assert [(await post(client, "commit", plan)).status for plan in (heavy, zoned)] == [200, 400]
+    [member] = (await status(client))["nodes"]
     assert (member["weight"], member["zone"], member["copies_now"]) == (2, "", 8)
 
 
 @pytest.mark.parametrize("what", ["plans", "commit"])
-async def test_a_bad_body_is_refused_briefly_and_changes_nothing(node, talk, what):
+async def test_invalid_body_is_rejected_without_effect(node, client, what):
     before, long = node.ring, b"9" * 5000
     for body in [
         b"",
@@ -58,22 +58,22 @@ async def test_a_bad_body_is_refused_briefly_and_changes_nothing(node, talk, wha
         b'{"plan":""}',
         b'{"plan":"%s"}' % long,
     ]:
-        told = await post(talk, what, body)
-        assert (told.status, len(told.body) < 300) == (400, True), body[:40]
+        response = await post(client, what, body)
+        assert (response.status, len(response.body) < 300) == (400, True), body[:40]
     assert node.ring is before
 
 
-async def test_there_is_nothing_to_give_up_while_nothing_moves(talk):
-    assert (await post(talk, "abort")).status == 400
+async def test_abort_without_rebalance_returns_400(client):
+    assert (await post(client, "abort")).status == 400
 
 
-async def test_without_a_majority_there_is_a_status_but_no_plan(node, talk):
+async def test_planning_requires_majority_but_status_does_not(node, client):
     add_members(node, n2=(0,), n3=(3,))
-    assert (await status(talk))["majority"] == {"needed": 2, "reached": 1}
-    assert (await post(talk, "plans", b"{}")).status == 400
+    assert (await status(client))["majority"] == {"needed": 2, "reached": 1}
+    assert (await post(client, "plans", b"{}")).status == 400
 
 
-async def test_a_node_without_a_cluster_is_not_ready():
-    async with running(joins=False) as node, talking(node) as talk:
-        told = await talk.get("/admin/cluster"), await post(talk, "plans", b"{}")
-    assert [answer.status for answer in told] == [503, 503]
+async def test_cluster_routes_return_503_before_join():
+    async with running(joins=False) as node, serving_client(node) as client:
+        responses = await client.get("/admin/cluster"), await post(client, "plans", b"{}")
+    assert [answer.status for answer in responses] == [503, 503]

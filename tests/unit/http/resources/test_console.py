@@ -18,43 +18,43 @@ REPORTS = [
 
 
 @pytest.mark.parametrize("name", REPORTS)
-async def test_a_report_is_as_described_also_with_bytes_that_are_no_text(talk, name):
+async def test_report_matches_schema_with_non_utf8_data(client, name):
     for _ in range(70 if name == "traffic" else 1):  # it samples one request in 16
-        await talk.put("/buckets/b/keys/%FF", b"\xff", X_Riak_Meta_A="\udcff")
-    told = await talk.get(f"/admin/{name}".format(bucket="b", key="%FF"))
-    assert (b"\\udcff" in told.body) == name.startswith(("traffic", "copies", "clocks"))
+        await client.put("/buckets/b/keys/%FF", b"\xff", X_Riak_Meta_A="\udcff")
+    response = await client.get(f"/admin/{name}".format(bucket="b", key="%FF"))
+    assert (b"\\udcff" in response.body) == name.startswith(("traffic", "copies", "clocks"))
     content = DOCUMENT["paths"][f"/admin/{name}"]["get"]["responses"]["200"]["content"]
     schema = {**content["application/json"]["schema"], "components": DOCUMENT["components"]}
-    report = json.loads(told.body.replace(b"\\udcff", b"?"))
+    report = json.loads(response.body.replace(b"\\udcff", b"?"))
     validator_for(schema).validate(report)
     assert not name.startswith("each") or report["n1"]
 
 
-async def test_of_a_large_value_only_the_beginning_is_reported(talk):
-    await talk.put("/buckets/b/keys/k", b"x" * EXCERPT_BYTES_MAX)
-    told = await talk.get("/admin/copies/b/k")
-    (sibling,) = json.loads(told.body)["siblings"]
+async def test_large_value_is_truncated_in_report(client):
+    await client.put("/buckets/b/keys/k", b"x" * EXCERPT_BYTES_MAX)
+    response = await client.get("/admin/copies/b/k")
+    (sibling,) = json.loads(response.body)["siblings"]
     assert (sibling["is_whole"], sibling["size_bytes"]) == (False, EXCERPT_BYTES_MAX)
-    assert len(told.body) < 4096
+    assert len(response.body) < 4096
 
 
-async def test_only_browsers_are_led_from_the_root_to_the_console(talk):
-    assert (await talk.get("/", Upgrade_Insecure_Requests="1")).headers["location"] == "console"
-    assert b"riak_kv_wm_object" in (await talk.get("/", Accept="text/html, */*; q=.2")).body
+async def test_root_redirects_only_browsers_to_console(client):
+    assert (await client.get("/", Upgrade_Insecure_Requests="1")).headers["location"] == "console"
+    assert b"riak_kv_wm_object" in (await client.get("/", Accept="text/html, */*; q=.2")).body
 
 
-async def test_other_sites_may_link_to_the_page_but_get_no_report(talk):
-    assert (await talk.get("/console", Sec_Fetch_Site="cross-site")).status == 200
-    assert (await talk.get("/admin/health", Sec_Fetch_Site="cross-site")).status == 403
+async def test_cross_site_request_gets_page_but_not_reports(client):
+    assert (await client.get("/console", Sec_Fetch_Site="cross-site")).status == 200
+    assert (await client.get("/admin/health", Sec_Fetch_Site="cross-site")).status == 403
 
 
-async def test_each_page_has_a_nonce_of_its_own(talk):
-    policies = {(await talk.get("/console")).headers["content-security-policy"] for _ in range(2)}
+async def test_csp_nonce_is_unique_per_response(client):
+    policies = {(await client.get("/console")).headers["content-security-policy"] for _ in range(2)}
     assert len(policies) == 2
 
 
-async def test_only_the_files_of_the_console_are_served_and_only_once(talk):
-    tag = (await talk.get("/console/app/main.js")).headers["etag"]
-    assert (await talk.get("/console/app/main.js", If_None_Match=tag)).status == 304
+async def test_static_files_support_etag_and_reject_traversal(client):
+    tag = (await client.get("/console/app/main.js")).headers["etag"]
+    assert (await client.get("/console/app/main.js", If_None_Match=tag)).status == 304
     for path in ("../routes.py", "app/..%2Findex.html", "app/%00"):
-        assert (await talk.get(f"/console/{path}")).status == 404
+        assert (await client.get(f"/console/{path}")).status == 404

@@ -15,7 +15,7 @@ from dynamo.core.datatypes.versions import DEPTH_MAX
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.http.nodes import running
 
 JSON = {"Content-Type": "application/json"}
@@ -25,16 +25,16 @@ KINDS = "counter", "set", "map", "hll", "gset"
 class Typed:
     """The key `k` of the bucket `b` in each type."""
 
-    def __init__(self, talk):
-        self.talk = talk
+    def __init__(self, client):
+        self.client = client
 
-    async def post(self, kind, said, query="", **headers):
-        body = said if isinstance(said, bytes) else json.dumps(said).encode()
+    async def post(self, kind, document, query="", **headers):
+        body = document if isinstance(document, bytes) else json.dumps(document).encode()
         path = f"/types/{kind}/buckets/b/datatypes/k?{query}"
-        return await self.talk.ask("POST", path, {**JSON, **headers}, body)
+        return await self.client.ask("POST", path, {**JSON, **headers}, body)
 
     async def get(self, kind, query=""):
-        return await self.talk.get(f"/types/{kind}/buckets/b/datatypes/k?{query}")
+        return await self.client.get(f"/types/{kind}/buckets/b/datatypes/k?{query}")
 
     async def read(self, kind):
         return json.loads((await self.get(kind)).body)
@@ -42,12 +42,12 @@ class Typed:
 
 @asynccontextmanager
 async def typed():
-    async with running() as node, talking(node) as talk:
+    async with running() as node, serving_client(node) as client:
         for kind in KINDS:
             created = json.dumps({"props": {"datatype": kind}}).encode()
-            await talk.ask("PUT", f"/admin/bucket-types/{kind}", body=created)
-            await talk.ask("POST", f"/admin/bucket-types/{kind}/activate", body=b"")
-        yield Typed(talk)
+            await client.ask("PUT", f"/admin/bucket-types/{kind}", body=created)
+            await client.ask("POST", f"/admin/bucket-types/{kind}/activate", body=b"")
+        yield Typed(client)
 
 
 def nested(depth):
@@ -55,10 +55,16 @@ def nested(depth):
 
 
 @pytest.mark.parametrize(
-    ("kind", "said"),
+    ("kind", "document"),
     [
-        *(("counter", said) for said in (1.5, True, "1", 2**63, {"increment": 1, "decrement": 1})),
-        *(("set", said) for said in (5, {"add": ["a"]}, {"add_all": "a"}, {"add": "\ud800"})),
+        *(
+            ("counter", document)
+            for document in (1.5, True, "1", 2**63, {"increment": 1, "decrement": 1})
+        ),
+        *(
+            ("set", document)
+            for document in (5, {"add": ["a"]}, {"add_all": "a"}, {"add": "\ud800"})
+        ),
         ("set", {"add": "a", "context": "bm8="}),
         ("set", {"add_all": ["a"] * (2 * MEMBERS_MAX + 1)}),
         ("set", b'{"add": "a", "add": "b"}'),
@@ -71,15 +77,15 @@ def nested(depth):
         ("map", {"remove": "nameless"}),
         ("map", nested(DEPTH_MAX)),
     ],
-    ids=lambda said: repr(said)[:30],
+    ids=lambda document: repr(document)[:30],
 )
-def test_what_is_no_operation_is_refused(kind, said):
-    body = said if isinstance(said, bytes) else json.dumps(said).encode()
+def test_invalid_operation_is_rejected(kind, document):
+    body = document if isinstance(document, bytes) else json.dumps(document).encode()
     with pytest.raises(BadRequest):
         parse_update(body, Kind(kind), 14)
 
 
-def test_json_that_only_just_decodes_is_refused_too():
+def test_json_near_recursion_limit_is_rejected():
     for depth in range(sys.getrecursionlimit() - 200, sys.getrecursionlimit()):
         with pytest.raises(BadRequest):
             parse_update(b"[" * depth + b"]" * depth, Kind.COUNTER, 14)
@@ -94,17 +100,17 @@ _DOCUMENTS = st.recursive(
 )
 
 
-@given(kind=st.sampled_from(KINDS), said=_DOCUMENTS)
-def test_any_json_is_refused_or_makes_a_key_of_the_bucket_s_kind(kind, said):
+@given(kind=st.sampled_from(KINDS), document=_DOCUMENTS)
+def test_arbitrary_json_is_rejected_or_yields_bucket_datatype(kind, document):
     try:
-        update = parse_update(json.dumps(said).encode(), Kind(kind), 4)
+        update = parse_update(json.dumps(document).encode(), Kind(kind), 4)
     except BadRequest:
         return
     state = state_after_update(EMPTY, b"a" * 8, 0, update, UpdateContext(0, 0, 0, 3), 2**20).state
     assert content_of(decoded_siblings_of(state), 0).kind == kind
 
 
-async def test_fields_that_are_emptied_stay_and_one_that_is_removed_and_updated_begins_anew():
+async def test_emptied_map_fields_remain_and_removed_fields_reset():
     async with typed() as keys:
         first = {"s_set": {"add": "é"}, "f_flag": "enable", "n_counter": 5, "m_map": nested(0)}
         await keys.post("map", {"update": first})
@@ -114,9 +120,11 @@ async def test_fields_that_are_emptied_stay_and_one_that_is_removed_and_updated_
             "n_counter": "decrement",
             "m_map": {"remove": "n_counter"},
         }
-        told = await keys.post("map", {"remove": "n_counter", "update": second}, "returnbody=true")
+        response = await keys.post(
+            "map", {"remove": "n_counter", "update": second}, "returnbody=true"
+        )
         value = {"f_flag": False, "m_map": {}, "n_counter": -1, "s_set": []}
-        assert json.loads(told.body) == await keys.read("map")
+        assert json.loads(response.body) == await keys.read("map")
         assert json.loads((await keys.get("map", "include_context=false")).body) == {
             "type": "map",
             "value": value,
@@ -124,7 +132,7 @@ async def test_fields_that_are_emptied_stay_and_one_that_is_removed_and_updated_
         assert (await keys.post("map", nested(DEPTH_MAX - 1))).status == 204
 
 
-async def test_a_refused_request_changes_nothing():
+async def test_rejected_update_has_no_effect():
     async with typed() as keys:
         await keys.post("set", {"add": "a"})
         await keys.post("counter", 2**63 - 1)
@@ -136,83 +144,86 @@ async def test_a_refused_request_changes_nothing():
             await keys.post("set", {"add": "b"}, **{"Content-Type": "text/plain"}),
             await keys.post("counter", 1),
         ]
-        assert [told.status for told in answers] == [412, 400, 400, 406, 400]
+        assert [response.status for response in answers] == [412, 400, 400, 406, 400]
         assert (await keys.read("set"))["value"] == ["a"]
         assert (await keys.read("counter"))["value"] == 2**63 - 1
 
 
-async def test_a_ttl_stays_through_updates_and_a_touch_changes_it():
+async def test_ttl_survives_updates_and_is_changed_by_touch():
     async def left_s():
         return float((await keys.get("counter")).headers.get("x-dynamo-ttl", "inf"))
 
     async with typed() as keys:
-        told = await keys.post("counter", 1, "ttl_s=100")
-        assert 90 < float(told.headers["x-dynamo-ttl"]) <= 100
+        response = await keys.post("counter", 1, "ttl_s=100")
+        assert 90 < float(response.headers["x-dynamo-ttl"]) <= 100
         await keys.post("counter", 1)
         assert 90 < await left_s() <= 100
-        await keys.talk.ask("POST", "/types/counter/buckets/b/keys/k/touch?ttl_s=500", body=b"")
+        await keys.client.ask("POST", "/types/counter/buckets/b/keys/k/touch?ttl_s=500", body=b"")
         assert 490 < await left_s() <= 500
         await keys.post("counter", 1, "ttl_s=0")
         assert (await left_s(), (await keys.read("counter"))["value"]) == (float("inf"), 3)
 
 
-async def test_a_bucket_that_keeps_no_siblings_takes_no_updates():
+async def test_bucket_without_siblings_rejects_updates():
     """There a delete would drop, and a read would hide, an add that the delete has not seen."""
     props = b'{"props":{"allow_mult":true,"last_write_wins":true,"dvv_enabled":false}}'
     async with typed() as keys:
-        await keys.talk.ask("PUT", "/types/set/buckets/b/props", JSON, props)
-        await keys.talk.ask("PUT", "/buckets/b/props", JSON, props)
+        await keys.client.ask("PUT", "/types/set/buckets/b/props", JSON, props)
+        await keys.client.ask("PUT", "/buckets/b/props", JSON, props)
         assert (await keys.post("set", {"add": "a"})).status == 400
-        assert (await keys.talk.ask("POST", "/buckets/b/counters/k", body=b"1")).status == 400
+        assert (await keys.client.ask("POST", "/buckets/b/counters/k", body=b"1")).status == 400
 
 
-async def test_a_data_type_is_an_object_under_keys_and_a_plain_object_is_never_overwritten():
+async def test_datatype_is_readable_as_object_and_never_overwrites_one():
     path = "/types/set/buckets/b/keys/k"
     async with typed() as keys:
-        await keys.talk.put(path, b"plain", Content_Type="application/riak_set")
+        await keys.client.put(path, b"plain", Content_Type="application/riak_set")
         assert (await keys.post("set", {"add": "a"})).status == 400
-        assert (await keys.talk.get(path)).body == b"plain"
-        await keys.talk.ask("DELETE", path)
-        told = await keys.post("set", {"add": "a"}, **{"X-Dynamo-Session": "new"})
-        assert (told.status, "x-dynamo-session" in told.headers) == (204, True)
-        told = await keys.talk.get(path)
-        assert (told.headers["content-type"], told.body) == ("application/riak_set", b'["a"]')
-        await keys.talk.put(path, b"beside it")
-        assert (await keys.talk.get(path)).status == 300
+        assert (await keys.client.get(path)).body == b"plain"
+        await keys.client.ask("DELETE", path)
+        response = await keys.post("set", {"add": "a"}, **{"X-Dynamo-Session": "new"})
+        assert (response.status, "x-dynamo-session" in response.headers) == (204, True)
+        response = await keys.client.get(path)
+        assert (response.headers["content-type"], response.body) == (
+            "application/riak_set",
+            b'["a"]',
+        )
+        await keys.client.put(path, b"beside it")
+        assert (await keys.client.get(path)).status == 300
         assert (await keys.read("set"))["value"] == ["a"]
 
 
-async def test_a_counter_of_riak_1_4_needs_siblings_and_a_number():
-    async with running() as node, talking(node) as talk:
+async def test_legacy_counter_requires_allow_mult_and_integer():
+    async with running() as node, serving_client(node) as client:
         path = "/buckets/b/counters/k?returnvalue=true"
-        assert (await talk.ask("POST", path, body=b"1")).status == 409
-        await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
+        assert (await client.ask("POST", path, body=b"1")).status == 409
+        await client.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
         bodies = b"+7\n", b"", b"x", b"9" * 30, b"-2"
-        answers = [await talk.ask("POST", path, body=body) for body in bodies]
-        assert [told.status for told in answers] == [200, 400, 400, 400, 200]
+        answers = [await client.ask("POST", path, body=body) for body in bodies]
+        assert [response.status for response in answers] == [200, 400, 400, 400, 200]
         assert answers[-1].body == b"5"
 
 
-async def test_a_tombstone_that_says_what_it_saw_is_an_ordinary_one_among_plain_objects():
-    async with running() as node, talking(node) as talk:
+async def test_delete_with_context_leaves_ordinary_tombstone_on_plain_object():
+    async with running() as node, serving_client(node) as client:
         path = "/buckets/b/keys/k"
-        await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
-        await talk.put(path)
-        seen = (await talk.get(path)).headers["x-riak-vclock"]
-        await talk.put(path, b"concurrent")
-        await talk.ask("DELETE", path, {"X-Riak-Vclock": seen})
-        assert (await talk.get(path)).status == 300
-        await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":false}}')
-        assert (await talk.get(path)).body == b"concurrent"
-        await talk.ask("DELETE", path)
-        assert (await talk.get(path)).status == 404
+        await client.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
+        await client.put(path)
+        seen = (await client.get(path)).headers["x-riak-vclock"]
+        await client.put(path, b"concurrent")
+        await client.ask("DELETE", path, {"X-Riak-Vclock": seen})
+        assert (await client.get(path)).status == 300
+        await client.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":false}}')
+        assert (await client.get(path)).body == b"concurrent"
+        await client.ask("DELETE", path)
+        assert (await client.get(path)).status == 404
 
 
-def test_a_long_name_counts_for_each_change_below_it():
+def test_long_field_name_counts_once_per_nested_update():
     def below_a_long_name(count):
         fields = {f"{number}_counter": 1 for number in range(count)}
-        said = {"update": {"a" * 100_000 + "_map": {"update": fields}}}
-        return parse_update(json.dumps(said).encode(), Kind.MAP, 14)
+        document = {"update": {"a" * 100_000 + "_map": {"update": fields}}}
+        return parse_update(json.dumps(document).encode(), Kind.MAP, 14)
 
     assert len(below_a_long_name(100).operations) == 100
     with pytest.raises(BadRequest, match="paths"):

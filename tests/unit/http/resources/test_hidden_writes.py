@@ -1,4 +1,4 @@
-"""Who learns an example key from the report on hidden writes."""
+"""Access control for the example key in the hidden writes report."""
 
 import json
 
@@ -18,9 +18,9 @@ PATH = "/buckets/b/keys/secret%FF"
         ([("riak_kv.list_keys",)], True),
     ],
 )
-async def test_the_example_key_needs_the_grant_to_list_its_bucket(grants, is_shown):
+async def test_example_key_requires_list_keys_grant(grants, is_shown):
     async with front_end() as opened:
-        ask = opened.talk.ask
+        ask = opened.client.ask
         writer = await opened.user(("riak_kv.put",), ("riak_kv.get",))
         writer = {**writer, "Content-Type": "text/plain"}
         await ask("PUT", PATH, writer, b"first")
@@ -30,11 +30,11 @@ async def test_the_example_key_needs_the_grant_to_list_its_bucket(grants, is_sho
         assert (await ask("GET", "/admin/hidden-writes", writer, b"")).status == 403
 
         observer = await opened.user(("dynamo.observe",), *grants)
-        told = await ask("GET", "/admin/hidden-writes", observer, b"")
+        response = await ask("GET", "/admin/hidden-writes", observer, b"")
         health = await ask("GET", "/admin/health", observer, b"")
-    [bucket] = json.loads(told.body)["buckets"]
+    [bucket] = json.loads(response.body)["buckets"]
     assert (bucket["bucket"], bucket["writes"]) == ("b", 1)
     assert bucket["key"] == ("secret\udcff" if is_shown else None)
-    assert (b"secret" in told.body) == is_shown
+    assert (b"secret" in response.body) == is_shown
     assert json.loads(health.body)["nodes"][0]["vitals"]["hidden_writes"] == 1
     assert b"secret" not in health.body

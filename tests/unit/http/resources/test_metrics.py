@@ -1,4 +1,4 @@
-"""What Prometheus is told, read back by its own client's parsers."""
+"""The Prometheus endpoint, checked with the parsers of the official client."""
 
 import json
 
@@ -17,7 +17,7 @@ from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.node.reports import reports
 from dynamo.node.stats import Counters, Stats
 from dynamo.version import VERSION
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.core.reports.situations import situation
 from tests.unit.http.nodes import add_members, running
 
@@ -29,10 +29,10 @@ PROMETHEUS = (
 )
 
 
-async def _scraped(talk):
-    told = await talk.get("/metrics")
-    assert told.status == 200
-    return {family.name: family for family in text_families(told.text)}
+async def _scraped(client):
+    response = await client.get("/metrics")
+    assert response.status == 200
+    return {family.name: family for family in text_families(response.text)}
 
 
 def _only(metric):
@@ -45,13 +45,13 @@ def _samples(metric):
     return {(sample.name, sample.labels.get("le", "")): sample.value for sample in metric.samples}
 
 
-async def test_every_count_is_in_metrics_with_its_help_and_in_stats(node, talk):
+async def test_every_counter_appears_in_metrics_and_stats(node, client):
     counters = node.stats.counters
     metrics = counters.metrics()
     for value, metric in enumerate(metrics):
         setattr(counters, metric.name, value)
-    families = await _scraped(talk)
-    shown = json.loads((await talk.get("/stats")).body)
+    families = await _scraped(client)
+    shown = json.loads((await client.get("/stats")).body)
     assert len(metrics) == len(Counters.__slots__)
     for value, metric in enumerate(metrics):
         family = families[f"dynamo_{metric.name}"]
@@ -60,10 +60,10 @@ async def test_every_count_is_in_metrics_with_its_help_and_in_stats(node, talk):
         assert shown[f"{metric.name}_total"] == value
 
 
-async def test_the_interface_s_own_metrics_are_there_and_go_on(talk):
-    await talk.get("/ping")
-    first = await _scraped(talk)
-    second = await _scraped(talk)
+async def test_http_metrics_are_exported_and_advance(client):
+    await client.get("/ping")
+    first = await _scraped(client)
+    second = await _scraped(client)
     for families, requests in ((first, 2), (second, 3)):
         assert _samples(families["dynamo_http_requests"]) == {
             ("dynamo_http_requests_total", ""): requests
@@ -72,28 +72,28 @@ async def test_the_interface_s_own_metrics_are_there_and_go_on(talk):
         assert families["dynamo_node_info"].samples[0].labels == {"node": "n1"}
 
 
-async def test_size_members_versions_and_verdict_can_be_alerted_on(node, talk):
+async def test_store_member_and_health_gauges_are_exported(node, client):
     async def gauges():
-        return {name: f.samples[0].value for name, f in (await _scraped(talk)).items()}
+        return {name: f.samples[0].value for name, f in (await _scraped(client)).items()}
 
     before = await gauges()
     assert (before["dynamo_members_down"], before["dynamo_store_free_bytes"] > 0) == (0, True)
-    await talk.put("/buckets/b/keys/k", make_incompressible_text(5000).encode())
+    await client.put("/buckets/b/keys/k", make_incompressible_text(5000).encode())
     add_members(node, n2=(0,))
     after = await gauges()
     assert after["dynamo_store_bytes"] >= before["dynamo_store_bytes"] + 5000
     assert [after[f"dynamo_{name}"] for name in ("members", "members_down", "verdict")] == [2, 1, 2]
-    versions = (await _scraped(talk))["dynamo_member_info"].samples
+    versions = (await _scraped(client))["dynamo_member_info"].samples
     assert [one.labels["version"] for one in versions] == [VERSION, "unknown"]
 
 
-async def test_the_process_is_told_of_by_the_names_all_programs_use(talk):
-    families = await _scraped(talk)
+async def test_standard_process_metrics_are_exported(client):
+    families = await _scraped(client)
     for name in ("resident_memory_bytes", "cpu_seconds", "open_fds", "start_time_seconds"):
         assert families[f"process_{name}"].samples[0].value > 0
 
 
-def test_a_scrape_changes_nothing_that_is_counted():
+def test_scrape_does_not_change_metrics():
     stats = Stats(lambda: 1000.0)
     stats.get_latency.add(0.25)
     metrics = MetricsHandler(stats.metrics, "n1", health=None)
@@ -103,17 +103,17 @@ def test_a_scrape_changes_nothing_that_is_counted():
     assert own == [line for line in second if line.startswith(b"dynamo_")]
 
 
-async def test_a_node_that_has_not_joined_is_watched_all_the_same():
-    async with running(joins=False) as node, talking(node) as talk:
-        assert "dynamo_node_gets" in await _scraped(talk)
-        assert (await _scraped(talk))["dynamo_verdict"].samples[0].value == 3
-        assert (await talk.ask("HEAD", "/metrics")).status == 200
-        assert (await talk.ask("PUT", "/metrics", body=b"")).status == 405
+async def test_metrics_are_available_before_join():
+    async with running(joins=False) as node, serving_client(node) as client:
+        assert "dynamo_node_gets" in await _scraped(client)
+        assert (await _scraped(client))["dynamo_verdict"].samples[0].value == 3
+        assert (await client.ask("HEAD", "/metrics")).status == 200
+        assert (await client.ask("PUT", "/metrics", body=b"")).status == 405
 
 
-async def test_a_warning_that_cannot_wait_is_told_from_one_that_can(node, talk, monkeypatch):
+async def test_cannot_wait_gauge_marks_urgent_warnings(node, client, monkeypatch):
     async def watched():
-        families = await _scraped(talk)
+        families = await _scraped(client)
         return [families[f"dynamo_{name}"].samples[0].value for name in ("verdict", "cannot_wait")]
 
     for nodes, expected in [(4, [1, 0]), (3, [1, 1])]:
@@ -123,17 +123,17 @@ async def test_a_warning_that_cannot_wait_is_told_from_one_that_can(node, talk, 
         assert await watched() == expected
 
 
-def test_a_gauge_goes_by_its_bare_name():
+def test_gauge_name_has_no_suffix():
     gauge = _only(Gauge("hints_held", "hints kept now", lambda: 2.5))
     assert (gauge.type, gauge.documentation) == ("gauge", "hints kept now")
     assert _samples(gauge) == {("dynamo_hints_held", ""): 2.5}
 
 
-def test_a_histogram_has_bounds_a_sum_and_a_number():
+def test_histogram_has_buckets_sum_and_count():
     read = HistogramBuckets(((0.5, 1), (1, 3)), 4, 12.5)
-    told = _only(Histogram("get_seconds", "time a read took", lambda: read, "x", dict))
-    assert (told.type, told.documentation) == ("histogram", "time a read took")
-    assert _samples(told) == {
+    histogram = _only(Histogram("get_seconds", "time a read took", lambda: read, "x", dict))
+    assert (histogram.type, histogram.documentation) == ("histogram", "time a read took")
+    assert _samples(histogram) == {
         ("dynamo_get_seconds_bucket", "0.5"): 1,
         ("dynamo_get_seconds_bucket", "1.0"): 3,
         ("dynamo_get_seconds_bucket", "+Inf"): 4,
@@ -142,19 +142,21 @@ def test_a_histogram_has_bounds_a_sum_and_a_number():
     }
 
 
-def test_a_help_may_have_any_characters():
-    said = 'a "word", a \\ and\na second line'
-    assert _only(CounterMetric("odd", said, lambda: 1)).documentation == said
+def test_help_text_is_escaped():
+    help_text = 'a "word", a \\ and\na second line'
+    assert _only(CounterMetric("odd", help_text, lambda: 1)).documentation == help_text
 
 
 @pytest.mark.parametrize("accept", [OPENMETRICS, PROMETHEUS])
-async def test_openmetrics_is_spoken_with_who_asks_for_it(node, talk, accept):
+async def test_openmetrics_is_served_when_requested(node, client, accept):
     node.stats.counters.hints_rehomed = 3
-    told = await talk.get("/metrics", Accept=accept)
-    assert told.headers["content-type"].startswith("application/openmetrics-text; version=1.0.0")
-    assert told.headers["vary"] == "Accept"
-    told_families = openmetrics_families(told.text)
-    families = {family.name: family for family in told_families}
+    response = await client.get("/metrics", Accept=accept)
+    assert response.headers["content-type"].startswith(
+        "application/openmetrics-text; version=1.0.0"
+    )
+    assert response.headers["vary"] == "Accept"
+    parsed = openmetrics_families(response.text)
+    families = {family.name: family for family in parsed}
     assert families["dynamo_hints_rehomed"].samples[0].value == 3
     assert families["dynamo_put_seconds"].type == "histogram"
     assert families["dynamo_node"].samples[0].labels == {"node": "n1"}
@@ -176,10 +178,10 @@ async def test_openmetrics_is_spoken_with_who_asks_for_it(node, talk, accept):
         "application/openmetrics-text;version=1.0.0;q=0.1, text/plain",
     ],
 )
-async def test_all_others_get_the_text_format(talk, accept):
-    told = await talk.get("/metrics", Accept=accept)
-    assert told.status == 200
-    assert told.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
+async def test_text_format_is_default(client, accept):
+    response = await client.get("/metrics", Accept=accept)
+    assert response.status == 200
+    assert response.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
 
 
 _PIECES = ["application/openmetrics-text", "text/plain", ";", ",", "version", "=", "1", ".", "0"]
@@ -187,7 +189,7 @@ _PIECES += ["escaping", "values", "dots", "q", " ", "\t", "x", "\udcff", "-", "1
 
 
 @given(st.lists(st.sampled_from(_PIECES), max_size=20).map("".join))
-def test_no_accept_header_breaks_a_scrape(accept):
+def test_scrape_accepts_arbitrary_accept_header(accept):
     reply = MetricsHandler(
         [CounterMetric("things", "things", lambda: 1)], "n1", health=None
     ).render_metrics(accept)

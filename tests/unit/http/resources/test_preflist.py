@@ -20,41 +20,43 @@ async def preferred(node, monkeypatch):
     return listed
 
 
-async def entries(talk, path=PATH):
+async def entries(client, path=PATH):
     """What a preference list says."""
-    told = await talk.get(path)
-    assert (told.status, told.headers["content-type"]) == (200, "application/json")
-    return json.loads(told.body)["preflist"]
+    response = await client.get(path)
+    assert (response.status, response.headers["content-type"]) == (200, "application/json")
+    return json.loads(response.body)["preflist"]
 
 
-async def change(talk, properties):
+async def change(client, properties):
     body = json.dumps({"props": properties}).encode()
-    told = await talk.ask("PUT", "/buckets/b/props", {"Content-Type": "application/json"}, body)
-    assert told.status == 204
+    response = await client.ask(
+        "PUT", "/buckets/b/props", {"Content-Type": "application/json"}, body
+    )
+    assert response.status == 204
 
 
-async def test_a_primary_is_listed_with_the_partition_of_the_key(node, talk, preferred):
+async def test_preflist_lists_primary_and_partition(node, client, preferred):
     partition = node.ring.partition_of(ENCODED)
     listed = [{"partition": partition, "node": preferred[0], "primary": True}]
-    assert await entries(talk) == listed
-    assert await entries(talk, "/types/default/buckets/b/keys/k1/preflist") == listed
-    head = await talk.ask("HEAD", PATH)
+    assert await entries(client) == listed
+    assert await entries(client, "/types/default/buckets/b/keys/k1/preflist") == listed
+    head = await client.ask("HEAD", PATH)
     assert (head.status, head.body) == (200, b"")
 
 
-async def test_who_stands_in_for_a_primary_that_is_down_is_none(talk, preferred):
-    await change(talk, {"n_val": 3})
+async def test_stand_in_is_not_marked_primary(client, preferred):
+    await change(client, {"n_val": 3})
     first, _, third, stand_in, _ = preferred
-    listed = {entry["node"]: entry["primary"] for entry in await entries(talk)}
+    listed = {entry["node"]: entry["primary"] for entry in await entries(client)}
     assert listed == {first: True, third: True, stand_in: False}
-    await change(talk, {"sloppy_quorum": False})
-    assert [entry["node"] for entry in await entries(talk)] == [first, third]
+    await change(client, {"sloppy_quorum": False})
+    assert [entry["node"] for entry in await entries(client)] == [first, third]
 
 
-async def test_an_unknown_type_and_another_form_are_refused(talk):
-    unknown = await talk.get("/types/none/buckets/b/keys/k/preflist")
-    refused = await talk.get(PATH, Accept="text/html")
-    put = await talk.put(PATH)
+async def test_preflist_rejects_unknown_type_accept_and_method(client):
+    unknown = await client.get("/types/none/buckets/b/keys/k/preflist")
+    refused = await client.get(PATH, Accept="text/html")
+    put = await client.put(PATH)
     assert (unknown.status, unknown.text) == (404, "Unknown bucket type: none")
     assert refused.status == 406
     assert (put.status, put.headers["allow"]) == (405, "HEAD, GET")

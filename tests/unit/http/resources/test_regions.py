@@ -15,12 +15,12 @@ SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1
     ("grants", "shown"),
     [([], ""), ([("riak_kv.list_keys", "default")], ""), ([("riak_kv.list_keys",)], SLOW.key)],
 )
-async def test_the_name_of_a_slow_key_needs_a_grant_on_any(monkeypatch, grants, shown):
+async def test_slow_key_name_requires_grant_on_any(monkeypatch, grants, shown):
     async def status(_operating):
         return Regions(name="eu", regions=[RegionStatus(name="us", state="linked", slow_key=SLOW)])
 
     monkeypatch.setattr(RegionCommands, "status", status)
     async with front_end() as opened:
         login = await opened.user(("dynamo.observe",), *grants)
-        told = await opened.talk.ask("GET", "/admin/regions", login, b"")
-    assert json.loads(told.body)["regions"][0]["slow_key"]["key"] == shown
+        response = await opened.client.ask("GET", "/admin/regions", login, b"")
+    assert json.loads(response.body)["regions"][0]["slow_key"]["key"] == shown

@@ -4,24 +4,28 @@ import json
 from dynamo.api import api
 from dynamo.api.admission import AdmissionControl
 from dynamo.node.reports.last_minute import LastMinuteCounts
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.unit.http.nodes import add_members, running, until
 
 K = "/buckets/b/keys/k"
 
 
-async def test_ping_is_ok_once_the_node_has_joined(talk):
-    told = await talk.get("/ping")
-    assert (told.status, told.headers["content-type"], told.body) == (200, "text/html", b"OK")
-    async with running(joins=False) as node, talking(node) as talk:
-        told = await talk.get("/ping")
-        assert (told.status, told.headers["retry-after"]) == (503, "1")
+async def test_ping_succeeds_only_after_join(client):
+    response = await client.get("/ping")
+    assert (response.status, response.headers["content-type"], response.body) == (
+        200,
+        "text/html",
+        b"OK",
+    )
+    async with running(joins=False) as node, serving_client(node) as client:
+        response = await client.get("/ping")
+        assert (response.status, response.headers["retry-after"]) == (503, "1")
 
 
-async def test_the_root_lists_what_there_is(talk):
-    page = await talk.get("/")
-    listed = await talk.get("/", Accept="application/json")
-    assert (await talk.get("/", Accept="image/png")).status == 406
+async def test_root_lists_resources(client):
+    page = await client.get("/")
+    listed = await client.get("/", Accept="application/json")
+    assert (await client.get("/", Accept="image/png")).status == 406
     assert page.headers["content-type"] == "text/html"
     assert page.headers["vary"] == "Accept"
     resources = json.loads(listed.body)
@@ -32,13 +36,13 @@ async def test_the_root_lists_what_there_is(talk):
         assert f'<a href="{path}">{name}</a>' in page.text
 
 
-async def test_stats_are_what_node_and_interface_count(talk):
-    await talk.get(K)
-    told = await talk.get("/stats")
-    metrics = json.loads(told.body)
-    plain = await talk.get("/stats", Accept="text/plain")
-    assert (await talk.get("/stats", Accept="image/png")).status == 406
-    assert told.headers["content-type"] == "application/json"
+async def test_stats_include_node_and_http_counters(client):
+    await client.get(K)
+    response = await client.get("/stats")
+    metrics = json.loads(response.body)
+    plain = await client.get("/stats", Accept="text/plain")
+    assert (await client.get("/stats", Accept="image/png")).status == 406
+    assert response.headers["content-type"] == "application/json"
     assert metrics["node_gets_total"] == 1
     assert metrics["ring_members"] == ["n1"]
     assert metrics["nodename"] == "n1"
@@ -51,76 +55,74 @@ async def test_stats_are_what_node_and_interface_count(talk):
     assert plain.body.count(b"\n") > len(metrics)
 
 
-async def test_stats_tell_the_last_minute_of_what_is_counted_from_the_start(node):
-    async with talking(node) as talk:
-        await talk.get(K)
-    async with talking(node) as talk:  # a server counts its last minute from its start
+async def test_stats_report_last_minute_and_total_counts(node):
+    async with serving_client(node) as client:
+        await client.get(K)
+    async with serving_client(node) as client:  # a server counts its last minute from its start
         for _ in range(2):
-            await talk.get(K)
-        metrics = json.loads((await talk.get("/stats")).body)
+            await client.get(K)
+        metrics = json.loads((await client.get("/stats")).body)
     assert (metrics["vnode_gets"], metrics["vnode_gets_total"]) == (2, 3)
 
 
-async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
+async def test_running_server_samples_counters(node, monkeypatch):
     looked = asyncio.Event()
     monkeypatch.setattr(LastMinuteCounts, "take_sample", lambda self, now_s: looked.set())
     monkeypatch.setattr(api, "BEAT_S", 0.001)
-    async with talking(node), asyncio.timeout(10):
+    async with serving_client(node), asyncio.timeout(10):
         await looked.wait()
 
 
-async def test_an_idle_server_measures_its_lag_again_at_the_next_request(node, monkeypatch):
+async def test_idle_server_resumes_lag_measurement_on_request(node, monkeypatch):
     beats = []
     monkeypatch.setattr(
         AdmissionControl, "update_limit", lambda self, elapsed_s: beats.append(self)
     )
     monkeypatch.setattr(api, "BEAT_S", 0.001)
-    async with talking(node) as talk:
+    async with serving_client(node) as client:
         await until(lambda: beats and beats[0].on_request)
         beats.clear()
-        await talk.get("/buckets/b/keys/k")
+        await client.get("/buckets/b/keys/k")
         await until(lambda: beats)
 
 
-async def test_a_node_that_refills_answers_pings_and_is_not_ready(node, talk):
-    assert (await talk.get("/ready")).status == 200
+async def test_rebuilding_node_responds_to_ping_but_is_not_ready(node, client):
+    assert (await client.get("/ready")).status == 200
     add_members(node, n2=(0,))
     node.stores.refill.begin_after_disk_loss()
-    unready = await talk.get("/ready")
+    unready = await client.get("/ready")
     assert (unready.status, "refilled" in unready.text) == (503, True)
-    assert (await talk.get("/ping")).status == 200
+    assert (await client.get("/ping")).status == 200
 
 
-async def test_a_node_that_has_not_joined_is_not_ready():
-    async with running(joins=False) as node, talking(node) as talk:
-        assert (await talk.get("/ready")).status == 503
+async def test_node_is_not_ready_before_join():
+    async with running(joins=False) as node, serving_client(node) as client:
+        assert (await client.get("/ready")).status == 503
 
 
-async def test_a_node_without_its_peers_is_ready_but_not_for_quorums():
-    async with running(n_val=3, redis_port=6379) as node, talking(node) as talk:
+async def test_isolated_node_is_ready_but_fails_quorum_check():
+    async with running(n_val=3, redis_port=6379) as node, serving_client(node) as client:
         add_members(node, n2=(0,), n3=(3,))
-        assert (await talk.get("/ready")).status == 200
+        assert (await client.get("/ready")).status == 200
         for front_end in ("http", "redis"):
-            told = await talk.get(f"/ready?quorum={front_end}")
-            assert (told.status, "0 of its 2 peers" in told.text) == (503, True)
+            response = await client.get(f"/ready?quorum={front_end}")
+            assert (response.status, "0 of its 2 peers" in response.text) == (503, True)
             node.view.mark_reachable("n2")
-            assert (await talk.get(f"/ready?quorum={front_end}")).status == 200
+            assert (await client.get(f"/ready?quorum={front_end}")).status == 200
             node.view.reachable.discard("n2")
 
 
-async def test_the_check_of_quorums_needs_a_node_that_serves_but_no_refill_if_it_is_the_best(
-    node, talk
-):
-    assert (await talk.get("/ready?quorum=http")).status == 200
-    assert "redis_port" in (await talk.get("/ready?quorum=redis")).text
+async def test_quorum_check_allows_best_rebuilding_node_but_not_stopping_node(node, client):
+    assert (await client.get("/ready?quorum=http")).status == 200
+    assert "redis_port" in (await client.get("/ready?quorum=redis")).text
     add_members(node, n2=(0,))
     node.stores.refill.begin_after_disk_loss()
-    assert "refilled" in (await talk.get("/ready")).text
-    assert (await talk.get("/ready?quorum=http")).status == 200
+    assert "refilled" in (await client.get("/ready")).text
+    assert (await client.get("/ready?quorum=http")).status == 200
     node.is_withdrawn = True
-    assert "stopping" in (await talk.get("/ready?quorum=http")).text
+    assert "stopping" in (await client.get("/ready?quorum=http")).text
 
 
-async def test_the_quorum_of_an_unknown_protocol_is_refused(talk):
+async def test_quorum_check_rejects_unknown_protocol(client):
     for query in ("quorum", "quorum=true", "quorum=Redis"):
-        assert (await talk.get(f"/ready?{query}")).status == 400
+        assert (await client.get(f"/ready?{query}")).status == 400

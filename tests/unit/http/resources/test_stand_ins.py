@@ -1,4 +1,4 @@
-"""What HTTP and the client say of keys whose only primary is out of reach."""
+"""HTTP responses and client warnings for keys whose only primary is unreachable."""
 
 import json
 
@@ -23,7 +23,7 @@ async def node():
 
 
 @pytest.fixture
-async def client(node):
+async def python_client(node):
     async with serving(node) as server, Client([f"http://127.0.0.1:{server.port}"]) as client:
         yield client
 
@@ -43,25 +43,25 @@ async def client(node):
         (("GET", "/buckets?buckets=true"), 200),
     ],
 )
-async def test_the_answer_says_that_no_primary_was_reached(talk, request_, status):
-    told = await talk.ask(*request_)
-    assert (told.status, told.headers.get("x-dynamo-primaries")) == (status, "0")
+async def test_response_reports_zero_primaries(client, request_, status):
+    response = await client.ask(*request_)
+    assert (response.status, response.headers.get("x-dynamo-primaries")) == (status, "0")
 
 
-async def test_a_stream_says_so_at_its_end(talk):
-    told = await talk.get("/buckets/b/keys?keys=stream")
-    assert json.loads(told.body) == {"keys": [], "primaries": 0}
+async def test_stream_reports_zero_primaries_at_end(client):
+    response = await client.get("/buckets/b/keys?keys=stream")
+    assert json.loads(response.body) == {"keys": [], "primaries": 0}
 
 
-async def test_a_bulk_write_says_so_for_each_key(talk):
-    told = await talk.ask(
+async def test_bulk_put_reports_zero_primaries_per_key(client):
+    response = await client.ask(
         "POST", "/buckets/b/bulk/put", JSON, b'{"keys":[{"key":"k","value":"x"}]}'
     )
-    assert [one["primaries"] for one in json.loads(told.body)["results"]] == [0]
+    assert [one["primaries"] for one in json.loads(response.body)["results"]] == [0]
 
 
-async def test_a_put_or_delete_that_may_have_missed_an_older_value_warns(client):
-    bucket = client.bucket("b", codec=TEXT)
+async def test_put_and_delete_warn_of_possible_older_value(python_client):
+    bucket = python_client.bucket("b", codec=TEXT)
     for write in (bucket.put("k", "x"), bucket.put_many({"l": "x"})):
         with pytest.warns(StandInWarning, match="older value"):
             await write
@@ -71,8 +71,8 @@ async def test_a_put_or_delete_that_may_have_missed_an_older_value_warns(client)
         assert await bucket.delete_many(["l"]) == [True]
 
 
-async def test_nothing_is_written_that_could_hide_a_value(client):
-    bucket = client.bucket("b", codec=TEXT)
+async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
+    bucket = python_client.bucket("b", codec=TEXT)
     for write in (bucket.update("k", pytest.fail), bucket.put("k", "x", if_none_match=True)):
         with pytest.raises(QuorumError) as refused:
             await write
@@ -82,9 +82,11 @@ async def test_nothing_is_written_that_could_hide_a_value(client):
     assert not await bucket.get("k")
 
 
-async def test_an_update_goes_ahead_with_siblings_or_with_a_value(client):
-    assert await client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
-    await (bucket := client.bucket("b", codec=TEXT)).put_returning("k", "x")
+async def test_update_succeeds_with_siblings_or_existing_value(python_client):
+    assert (
+        await python_client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
+    )
+    await (bucket := python_client.bucket("b", codec=TEXT)).put_returning("k", "x")
     assert await bucket.update("k", str.upper) == "X"
 
 
@@ -100,6 +102,6 @@ async def test_an_update_goes_ahead_with_siblings_or_with_a_value(client):
         lambda client: client.bucket("b", bucket_type="counters").counter("k").increment(),
     ],
 )
-async def test_a_result_that_cannot_say_so_comes_with_a_warning(client, ask):
+async def test_result_without_primaries_field_warns(python_client, ask):
     with pytest.warns(StandInWarning):
-        await ask(client)
+        await ask(python_client)

@@ -1,15 +1,15 @@
-"""Headers that come in several lines are one list, whatever reads them."""
+"""Repeated header lines are treated as one comma-separated list."""
 
 import pytest
 
 K = "/buckets/b/keys/k"
 
 
-async def read(talk, *lines):
+async def read(client, *lines):
     """A value, asked for with these header lines; TAG is its tag."""
-    await talk.put(K, b"value")
-    tag = (await talk.get(K)).headers["etag"]
-    return await talk.ask("GET", K, [(name, text.replace("TAG", tag)) for name, text in lines])
+    await client.put(K, b"value")
+    tag = (await client.get(K)).headers["etag"]
+    return await client.ask("GET", K, [(name, text.replace("TAG", tag)) for name, text in lines])
 
 
 @pytest.mark.parametrize(
@@ -23,19 +23,19 @@ async def read(talk, *lines):
         ([("If-Match", '"other"'), ("If-Match", "TAG")], 200),
     ],
 )
-async def test_lines_of_one_name_are_one_list(talk, lines, status):
-    assert (await read(talk, *lines)).status == status
+async def test_repeated_header_lines_form_one_list(client, lines, status):
+    assert (await read(client, *lines)).status == status
 
 
-async def test_gzip_may_be_named_in_the_second_line(talk):
-    told = await read(talk, ("Accept-Encoding", "br"), ("Accept-Encoding", "gzip"))
-    assert told.headers["content-encoding"] == "gzip"
+async def test_gzip_in_second_accept_encoding_line(client):
+    response = await read(client, ("Accept-Encoding", "br"), ("Accept-Encoding", "gzip"))
+    assert response.headers["content-encoding"] == "gzip"
 
 
-async def test_two_contexts_are_none(talk):
-    await talk.put(K)
-    context = (await talk.get(K)).headers["x-riak-vclock"]
-    told = await talk.ask(
+async def test_duplicate_vclock_header_is_rejected(client):
+    await client.put(K)
+    context = (await client.get(K)).headers["x-riak-vclock"]
+    response = await client.ask(
         "PUT",
         K,
         [
@@ -45,11 +45,11 @@ async def test_two_contexts_are_none(talk):
         ],
         b"x",
     )
-    assert told.status == 400
+    assert response.status == 400
 
 
-async def test_metadata_and_links_in_several_lines_come_back_in_one(talk):
-    await talk.ask(
+async def test_repeated_metadata_and_link_lines_are_joined(client):
+    await client.ask(
         "PUT",
         K,
         [
@@ -62,19 +62,19 @@ async def test_metadata_and_links_in_several_lines_come_back_in_one(talk):
         ],
         b"x",
     )
-    told = await talk.get(K)
-    assert told.headers["x-riak-meta-m"] == "1, 2, 3"
-    assert told.headers["link"].endswith(
+    response = await client.get(K)
+    assert response.headers["x-riak-meta-m"] == "1, 2, 3"
+    assert response.headers["link"].endswith(
         '</buckets/b/keys/x>; riaktag="t", </buckets/b/keys/y>; riaktag="u"'
     )
 
 
-async def test_equal_headers_are_judged_anew_for_another_bucket(talk):
+async def test_same_headers_are_revalidated_for_other_bucket(client):
     up = '</buckets/b>; rel="up"'
-    assert (await talk.put(K, Link=up)).status == 204
-    assert (await talk.put("/buckets/other/keys/k", Link=up)).status == 400
+    assert (await client.put(K, Link=up)).status == 204
+    assert (await client.put("/buckets/other/keys/k", Link=up)).status == 400
 
 
-async def test_a_context_is_not_kept_for_a_request_with_the_same_other_headers(talk):
-    assert (await talk.put(K, X_Riak_Vclock="none")).status == 400
-    assert (await talk.put(K)).status == 204
+async def test_context_is_not_cached_with_other_headers(client):
+    assert (await client.put(K, X_Riak_Vclock="none")).status == 400
+    assert (await client.put(K)).status == 204

@@ -1,4 +1,4 @@
-"""Heads that are large, many, or never whole: what a node holds of them."""
+"""Size and memory limits for large, numerous or incomplete request heads."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.http.server import connection, heads
 from dynamo.http.server.heads import HEAD_BYTES_COMMON, HEAD_BYTES_MAX
-from tests.support.http_client import PLAIN, connected, serving, talking
+from tests.support.http_client import PLAIN, connected, serving, serving_client
 from tests.unit.http.nodes import running, until
 
 K = "/buckets/b/keys/k"
@@ -48,88 +48,88 @@ def held(server):
 # -- one -----------------------------------------------------------------------------------------
 
 
-async def test_a_head_that_does_not_end_is_refused_and_the_connection_closed(server):
-    async with connected(server) as talk:
-        talk.writer.write(BEGINNING + lines(HEAD_BYTES_MAX + READ_BYTES_MAX))
-        told = await talk.hear()
-        assert (told.status, told.headers["connection"]) == (431, "close")
-        assert await talk.reader.read() == b""
+async def test_oversized_head_returns_431_and_closes_connection(server):
+    async with connected(server) as client:
+        client.writer.write(BEGINNING + lines(HEAD_BYTES_MAX + READ_BYTES_MAX))
+        response = await client.hear()
+        assert (response.status, response.headers["connection"]) == (431, "close")
+        assert await client.reader.read() == b""
         await until(lambda: held(server) == 0)
 
 
-async def test_small_pieces_of_a_head_add_up(talk):
-    talk.writer.write(BEGINNING)
-    answer = asyncio.create_task(talk.hear())
+async def test_head_limit_applies_across_reads(client):
+    client.writer.write(BEGINNING)
+    answer = asyncio.create_task(client.hear())
     for i in range(2 * (HEAD_BYTES_MAX + READ_BYTES_MAX) // 1000):
-        talk.writer.write(f"X-Riak-Meta-{i}: ".encode() + b"x" * 900 + b"\r\n")
+        client.writer.write(f"X-Riak-Meta-{i}: ".encode() + b"x" * 900 + b"\r\n")
         await asyncio.sleep(0)
         if answer.done():
             break
     assert (await answer).status == 431
 
 
-async def test_a_head_of_nearly_the_largest_size_is_taken_and_not_kept(server):
-    async with connected(server) as talk:
+async def test_head_near_limit_is_accepted_and_released(server):
+    async with connected(server) as client:
         large = lines(HEAD_BYTES_MAX - 1000)
-        talk.writer.write(BEGINNING + large + b"Content-Length: 1\r\n\r\nx")
-        told = await talk.hear()
-        assert (told.status, told.headers.get("connection")) == (204, None)
+        client.writer.write(BEGINNING + large + b"Content-Length: 1\r\n\r\nx")
+        response = await client.hear()
+        assert (response.status, response.headers.get("connection")) == (204, None)
         await until(lambda: held(server) == 0)
 
 
-async def test_a_head_of_a_common_size_does_not_end_its_connection(server):
+async def test_common_head_size_keeps_connection_open(server):
     links = ", ".join(f'</buckets/b/keys/{i:030}>; riaktag="t"' for i in range(300))
     assert 15_000 < len(links) < HEAD_BYTES_COMMON
-    async with connected(server) as talk:
+    async with connected(server) as client:
         for _ in range(50):
-            told = await talk.ask("PUT", K, {**PLAIN, "Link": links}, b"x" * 10_000)
-            assert (told.status, told.headers.get("connection")) == (204, None)
+            response = await client.ask("PUT", K, {**PLAIN, "Link": links}, b"x" * 10_000)
+            assert (response.status, response.headers.get("connection")) == (204, None)
         assert held(server) == 0
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-async def test_bodies_are_no_heads(chunked):
+async def test_body_does_not_count_toward_head_limit(chunked):
     body = b"x\r\n\r\n" * 200_000
-    async with running(object_bytes_max=2**21) as node, talking(node) as talk:
+    async with running(object_bytes_max=2**21) as node, serving_client(node) as client:
         for _ in range(3):
             if chunked:
                 pieces = [body[i : i + 70_000] for i in range(0, len(body), 70_000)]
                 framed = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
-                talk.writer.write(BEGINNING + b"Transfer-Encoding: chunked\r\n\r\n" + framed)
-                talk.writer.write(b"0\r\n\r\n")
-                told = await talk.hear()
+                client.writer.write(BEGINNING + b"Transfer-Encoding: chunked\r\n\r\n" + framed)
+                client.writer.write(b"0\r\n\r\n")
+                response = await client.hear()
             else:
-                told = await talk.put(K, body)
-            assert (told.status, told.headers.get("connection")) == (204, None)
+                response = await client.put(K, body)
+            assert (response.status, response.headers.get("connection")) == (204, None)
 
 
-async def test_what_follows_a_body_is_a_head_again():
-    async with running(object_bytes_max=2**21) as node, talking(node) as talk:
+async def test_head_limit_applies_after_pipelined_body():
+    async with running(object_bytes_max=2**21) as node, serving_client(node) as client:
         put = BEGINNING + b"Content-Length: 1000000\r\n\r\n" + bytes(1_000_000)
-        talk.writer.write(put + put + BEGINNING + lines(HEAD_BYTES_MAX + 2 * READ_BYTES_MAX))
-        assert [(await talk.hear()).status for _ in range(3)] == [204, 204, 431]
+        client.writer.write(put + put + BEGINNING + lines(HEAD_BYTES_MAX + 2 * READ_BYTES_MAX))
+        assert [(await client.hear()).status for _ in range(3)] == [204, 204, 431]
 
 
-async def test_requests_sent_ahead_in_one_piece_do_not_end_their_connection(server):
+async def test_pipelined_requests_keep_connection_open(server):
     one = BEGINNING + b"X-Riak-Meta-M: " + b"x" * 900 + b"\r\nContent-Length: 1\r\n\r\nx"
-    async with connected(server) as talk:
+    async with connected(server) as client:
         for _ in range(3):
-            talk.writer.write(one * 100)
+            client.writer.write(one * 100)
             for _ in range(100):
-                told = await talk.hear()
-                assert (told.status, told.headers.get("connection")) == (204, None)
+                response = await client.hear()
+                assert (response.status, response.headers.get("connection")) == (204, None)
 
 
 # -- all -----------------------------------------------------------------------------------------
 
 
 async def _begin(stack, server, beginning):
-    talk = await stack.enter_async_context(connected(server))
-    talk.writer.write(beginning)
-    return talk
+    client = await stack.enter_async_context(connected(server))
+    client.writer.write(beginning)
+    return client
 
 
-async def test_unfinished_heads_of_all_connections_are_bounded_together(
+async def test_incomplete_heads_share_memory_limit(
     server,
     monkeypatch,
 ):
@@ -142,9 +142,12 @@ async def test_unfinished_heads_of_all_connections_are_bounded_together(
             if i < 3:
                 await _begin(stack, server, beginning)
         beyond = await _begin(stack, server, beginning)
-        told = await beyond.hear()
-        assert (told.status, told.headers["connection"]) == (503, "close")
-        assert (told.headers["retry-after"], told.headers["x-dynamo-definite"]) == ("1", "true")
+        response = await beyond.hear()
+        assert (response.status, response.headers["connection"]) == (503, "close")
+        assert (response.headers["retry-after"], response.headers["x-dynamo-definite"]) == (
+            "1",
+            "true",
+        )
         # What is common is let in all the same, in whatever pieces it comes.
         common = await _begin(stack, server, BEGINNING + lines(20_000))
         common.writer.write(b"Content-Length: 1\r\n\r\nx")
@@ -153,7 +156,7 @@ async def test_unfinished_heads_of_all_connections_are_bounded_together(
         assert (await first.hear()).status == 204
 
 
-async def test_whole_heads_count_as_long_as_they_are_held(server, monkeypatch):
+async def test_complete_heads_count_until_request_ends(server, monkeypatch):
     monkeypatch.setattr(heads, "HEADS_BYTES_MAX", 500_000)
     async with AsyncExitStack() as stack:
         unfinished = BEGINNING + lines(150_000) + b"Content-Length: 2\r\n\r\nx"
@@ -163,13 +166,13 @@ async def test_whole_heads_count_as_long_as_they_are_held(server, monkeypatch):
             await until(lambda i=i: held(server) > i * 140_000)
         beyond = await _begin(stack, server, unfinished)
         assert (await beyond.hear()).status == 503
-        for talk in waiting:
-            talk.writer.write(b"x")
-            assert (await talk.hear()).status == 204
+        for client in waiting:
+            client.writer.write(b"x")
+            assert (await client.hear()).status == 204
         await until(lambda: held(server) == 0)
 
 
-async def test_many_short_lines_count_for_more_than_their_bytes(
+async def test_short_header_lines_include_overhead(
     server,
     monkeypatch,
 ):
@@ -182,9 +185,9 @@ async def test_many_short_lines_count_for_more_than_their_bytes(
         assert (await (await _begin(stack, server, many)).hear()).status == 503
 
 
-async def test_what_is_held_is_let_go_with_the_connection(server):
-    async with connected(server) as talk:
-        talk.writer.write(BEGINNING + lines(200_000))
+async def test_head_memory_is_released_on_disconnect(server):
+    async with connected(server) as client:
+        client.writer.write(BEGINNING + lines(200_000))
         await until(lambda: held(server) > 150_000)
     await until(lambda: held(server) == 0)
 
@@ -194,16 +197,14 @@ UPGRADE = b"GET /ping HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: websocket\r\nH
 
 @pytest.mark.parametrize("body_bytes", [1, 100, 300_000])
 @pytest.mark.parametrize("in_one", [True, False])
-async def test_requests_behind_one_for_another_protocol_are_answered_as_all_others(
-    talk, in_one, body_bytes
-):
+async def test_requests_after_upgrade_request_are_served(client, in_one, body_bytes):
     put = (
         f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nContent-Length: {body_bytes}\r\n\r\n"
     )
     for _ in range(2):
-        talk.writer.write(UPGRADE + (put.encode() if in_one else b""))
-        assert (await talk.hear()).status == 200
-        talk.writer.write((b"" if in_one else put.encode()) + b"x" * body_bytes)
-        assert (await talk.hear()).status == 204
-        talk.writer.write(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
-        assert len((await talk.hear()).body) == body_bytes
+        client.writer.write(UPGRADE + (put.encode() if in_one else b""))
+        assert (await client.hear()).status == 200
+        client.writer.write((b"" if in_one else put.encode()) + b"x" * body_bytes)
+        assert (await client.hear()).status == 204
+        client.writer.write(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        assert len((await client.hear()).body) == body_bytes

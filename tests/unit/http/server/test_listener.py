@@ -15,7 +15,7 @@ from tests.unit.http.nodes import running, until
 
 
 @pytest.mark.slow
-def test_many_connections_are_accepted_in_few_turns_of_the_loop():
+def test_connections_are_accepted_in_batches():
     async def accepted():
         async with running() as node, serving(node) as server:
             with ExitStack() as clients:
@@ -28,20 +28,20 @@ def test_many_connections_are_accepted_in_few_turns_of_the_loop():
     assert uvloop.run(accepted()) == 100
 
 
-async def test_accepting_goes_on_after_files_ran_out(node, monkeypatch, caplog):
+async def test_accept_resumes_after_emfile(node, monkeypatch, caplog):
     def exhausted(_):
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(listener, "PAUSE_S", 0.01)
     monkeypatch.setattr(socket.socket, "accept", exhausted)
-    async with serving(node) as server, connected(server) as talk:
+    async with serving(node) as server, connected(server) as client:
         await until(lambda: caplog.records)
         monkeypatch.undo()
-        assert (await talk.get("/ping")).status == 200
+        assert (await client.get("/ping")).status == 200
 
 
 @pytest.mark.linux
-async def test_keepalive_finds_a_dead_client_within_five_minutes():
+async def test_keepalive_detects_dead_client_within_five_minutes():
     accepted = []
 
     class Accepting(asyncio.Protocol):

@@ -1,4 +1,4 @@
-"""More requests than the node can carry: who is let in, who is refused, and what that costs."""
+"""Admission and load shedding of HTTP requests under overload."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -31,15 +31,15 @@ class Busy:
         self._tasks = []
         server.dispatcher.admission.limit = limit
 
-    async def fill(self, talk):
+    async def fill(self, client):
         """Put one request to work on this connection."""
         waiting = self.reads.waiting
-        self._tasks.append(asyncio.create_task(talk.get(K)))
+        self._tasks.append(asyncio.create_task(client.get(K)))
         await until(lambda: self.reads.waiting == waiting + 1)
 
-    async def connection(self, talk):
+    async def connection(self, client):
         """The server's end of the only connection, which waits for a request."""
-        await talk.get("/buckets/b/props")
+        await client.get("/buckets/b/props")
         [connection] = self.server.connections.open
         return connection
 
@@ -72,102 +72,100 @@ async def busy(monkeypatch, *, limit, clients=CLIENTS_MOST):
 
 
 @pytest.mark.parametrize("body", [b"small", bytes(10_000)], ids=["at once", "the long way"])
-async def test_a_refused_write_is_told_that_it_had_no_effect_and_when_to_come_again(
-    monkeypatch, body
-):
+async def test_shed_write_is_definite_and_has_retry_after(monkeypatch, body):
     async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
         await there.fill(first)
-        async with connected(there.server) as talk:
-            told = await talk.put(K, body)
-            assert told.status == 503
-            assert told.headers["retry-after"] == "1"
-            assert told.headers["x-dynamo-definite"] == "true"
-            assert told.headers["x-dynamo-acks"] == "0"
-            assert told.headers["content-type"] == "text/plain"
-            assert "date" in told.headers
+        async with connected(there.server) as client:
+            response = await client.put(K, body)
+            assert response.status == 503
+            assert response.headers["retry-after"] == "1"
+            assert response.headers["x-dynamo-definite"] == "true"
+            assert response.headers["x-dynamo-acks"] == "0"
+            assert response.headers["content-type"] == "text/plain"
+            assert "date" in response.headers
             # The connection is as good as before.
             there.open()
-            assert (await talk.put(K, body)).status == 204
+            assert (await client.put(K, body)).status == 204
         assert there.metric("http_shed") == 1
         assert there.metric("http_refused") == 1
 
 
-async def test_refused_reads_are_told_in_every_form(monkeypatch):
+async def test_shed_get_head_and_delete_return_503(monkeypatch):
     async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
         await there.fill(first)
-        async with connected(there.server) as talk:
+        async with connected(there.server) as client:
             for method in ("GET", "HEAD", "DELETE"):
-                told = await talk.ask(method, K)
-                assert told.status == 503
-                assert told.headers["retry-after"] == "1"
-                assert ("x-dynamo-definite" in told.headers) == (method == "DELETE")
+                response = await client.ask(method, K)
+                assert response.status == 503
+                assert response.headers["retry-after"] == "1"
+                assert ("x-dynamo-definite" in response.headers) == (method == "DELETE")
         assert there.metric("node_get_fsm_rejected") == 2
         assert there.metric("node_put_fsm_rejected") == 1
 
 
 @pytest.mark.parametrize("before", ["http://localhost", "/"])
-async def test_data_is_refused_however_its_path_is_spelled(monkeypatch, before):
+async def test_shedding_applies_to_any_data_path_spelling(monkeypatch, before):
     async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
         await there.fill(first)
-        async with connected(there.server) as talk:
-            assert (await talk.put(before + K)).status == 503
-            assert (await talk.get(f"{before}/ping")).status == 200
+        async with connected(there.server) as client:
+            assert (await client.put(before + K)).status == 503
+            assert (await client.get(f"{before}/ping")).status == 200
 
 
 @pytest.mark.parametrize("path", ["/ping", "/stats", "/admin/members"])
-async def test_questions_about_the_node_are_answered_however_long_the_queue(monkeypatch, path):
+async def test_status_routes_are_never_shed(monkeypatch, path):
     async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
         await there.fill(first)
-        async with connected(there.server) as talk:
-            assert (await talk.get(path)).status == 200
+        async with connected(there.server) as client:
+            assert (await client.get(path)).status == 200
 
 
-async def test_no_more_are_let_in_than_fit_however_many_come_at_once(
+async def test_admission_limit_holds_for_simultaneous_requests(
     monkeypatch,
 ):
     async with busy(monkeypatch, limit=5) as there:
-        talks = [await asyncio.open_connection("127.0.0.1", there.server.port) for _ in range(20)]
-        for _, writer in talks:
+        streams = [await asyncio.open_connection("127.0.0.1", there.server.port) for _ in range(20)]
+        for _, writer in streams:
             writer.write(f"GET {K} HTTP/1.1\r\nHost: x:1\r\n\r\n".encode())
         await until(lambda: there.metric("http_shed") == 15)
         await until(lambda: there.reads.waiting == 5)
         assert there.metric("http_requests_in_flight") == 5
-        for _, writer in talks:
+        for _, writer in streams:
             writer.close()
 
 
 @pytest.mark.parametrize("split", range(1, len(WHOLE_PUT), 7))
-async def test_a_request_that_comes_in_two_reads_is_refused_as_one(monkeypatch, split):
-    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
-        connection = await there.connection(talk)
+async def test_request_split_across_reads_is_shed_once(monkeypatch, split):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as client:
+        connection = await there.connection(client)
         for _ in range(2):
             connection.data_received(WHOLE_PUT[:split])
             connection.data_received(WHOLE_PUT[split:])
-            assert (await talk.hear()).status == 503
-        talk.writer.write(WHOLE_PUT * 3)
+            assert (await client.hear()).status == 503
+        client.writer.write(WHOLE_PUT * 3)
         for _ in range(3):
-            assert (await talk.hear()).status == 503
-        talk.writer.write(WHOLE_PUT)
-        assert (await talk.hear()).status == 503
+            assert (await client.hear()).status == 503
+        client.writer.write(WHOLE_PUT)
+        assert (await client.hear()).status == 503
         there.open()
-        talk.writer.write(WHOLE_PUT)
-        assert (await talk.hear()).status == 204
+        client.writer.write(WHOLE_PUT)
+        assert (await client.hear()).status == 204
         assert there.metric("http_requests_in_flight") == 0
 
 
-async def test_nobody_works_for_a_client_that_has_gone(monkeypatch):
+async def test_disconnect_cancels_request(monkeypatch):
     async with busy(monkeypatch, limit=5) as there:
-        async with connected(there.server) as talk:
-            await there.fill(talk)
+        async with connected(there.server) as client:
+            await there.fill(client)
         await until(lambda: there.reads.cancelled == 1)
         await until(lambda: there.metric("http_requests_in_flight") == 0)
 
 
-async def test_a_client_that_goes_before_its_request_begins_leaves_no_trace(
+async def test_disconnect_before_start_has_no_effect(
     monkeypatch,
 ):
-    async with busy(monkeypatch, limit=5) as there, connected(there.server) as talk:
-        connection = await there.connection(talk)
+    async with busy(monkeypatch, limit=5) as there, connected(there.server) as client:
+        connection = await there.connection(client)
         connection.data_received(WHOLE_PUT)
         assert there.metric("http_requests_in_flight") == 1
         connection.abort()
@@ -180,53 +178,53 @@ async def test_a_client_that_goes_before_its_request_begins_leaves_no_trace(
             assert (await other.get(K)).status == 404
 
 
-async def test_the_rest_of_a_request_that_looks_like_another_is_not_taken_for_one(
+async def test_header_resembling_request_is_not_parsed_as_one(
     monkeypatch,
 ):
-    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
-        connection = await there.connection(talk)
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as client:
+        connection = await there.connection(client)
         connection.data_received(f"PUT {K} HTTP/1.1\r\nHost: x:1\r\nX-Note: ".encode())
         connection.data_received(f"GET {K} HTTP/1.1\r\nHost-Of: x:1\r\n\r\n".encode())
-        told = await talk.hear()
-        assert told.status == 503
-        assert "x-dynamo-definite" in told.headers  # it was a PUT
+        response = await client.hear()
+        assert response.status == 503
+        assert "x-dynamo-definite" in response.headers  # it was a PUT
 
 
-async def test_a_body_that_looks_like_a_request_is_not_taken_for_one(monkeypatch):
-    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
-        connection = await there.connection(talk)
+async def test_body_resembling_request_is_not_parsed_as_one(monkeypatch):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as client:
+        connection = await there.connection(client)
         head = f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(WHOLE_PUT)}\r\n\r\n"
         connection.data_received(head.encode())
         connection.data_received(WHOLE_PUT)
-        assert (await talk.hear()).status == 503
-        assert (await talk.get("/ping")).status == 200
+        assert (await client.hear()).status == 503
+        assert (await client.get("/ping")).status == 200
 
 
-async def test_a_refusal_does_not_overtake_the_answer_before_it(monkeypatch):
-    async with busy(monkeypatch, limit=1) as there, connected(there.server) as talk:
-        connection = await there.connection(talk)
+async def test_rejection_does_not_overtake_earlier_response(monkeypatch):
+    async with busy(monkeypatch, limit=1) as there, connected(there.server) as client:
+        connection = await there.connection(client)
         connection.data_received(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         connection.data_received(WHOLE_PUT)
         there.reads.let_go.set()
-        assert (await talk.hear()).status == 404
+        assert (await client.hear()).status == 404
 
 
-async def test_refusals_wait_for_a_client_that_does_not_read(monkeypatch):
-    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
-        connection = await there.connection(talk)
+async def test_rejection_waits_while_writing_is_paused(monkeypatch):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as client:
+        connection = await there.connection(client)
         before = there.metric("http_shed")
         connection.pause_writing()
         connection.data_received(WHOLE_PUT)
         assert there.metric("http_shed") == before
         connection.resume_writing()
-        assert (await talk.hear()).status == 503
+        assert (await client.hear()).status == 503
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE"])
-async def test_a_refusal_is_the_same_with_and_without_the_parser(monkeypatch, method):
-    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
-        plain = await talk.ask(method, K)
-        parsed = await talk.ask(method, K, {"X-Note": "ä"})
+async def test_fast_and_parsed_rejections_are_identical(monkeypatch, method):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as client:
+        plain = await client.ask(method, K)
+        parsed = await client.ask(method, K, {"X-Note": "ä"})
         del plain.headers["date"], parsed.headers["date"]
         assert plain == parsed
         assert there.metric("http_requests") == there.metric("http_shed") == 2
@@ -236,36 +234,36 @@ async def test_connections_are_bounded(monkeypatch):
     clients = ClientFileBudget(connections_max=1, backlog=10)
     async with (
         busy(monkeypatch, limit=5, clients=clients) as there,
-        connected(there.server) as talk,
+        connected(there.server) as client,
     ):
-        assert (await talk.get("/ping")).status == 200
+        assert (await client.get("/ping")).status == 200
         async with connected(there.server) as other:
             with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
                 await other.get("/ping")
-        assert (await talk.get("/ping")).status == 200
+        assert (await client.get("/ping")).status == 200
         assert there.metric("http_connections_turned_away") == 1
 
 
 # -- deadlines -----------------------------------------------------------------------------------
 
 
-async def test_a_named_timeout_runs_while_the_body_comes(node, talk, monkeypatch):
+async def test_timeout_includes_body_upload(node, client, monkeypatch):
     put = Mock(wraps=node.coordinator.put)
     monkeypatch.setattr(node.coordinator, "put", put)
     loop = asyncio.get_running_loop()
     clock_s, skipped_s = loop.time, 0
     monkeypatch.setattr(loop, "time", lambda: clock_s() + skipped_s)
     head = f"PUT {K}?timeout=60000 HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
-    talk.writer.write(f"{head}Expect: 100-continue\r\nContent-Length: 1\r\n\r\n".encode())
-    assert (await talk.hear()).status == 100
+    client.writer.write(f"{head}Expect: 100-continue\r\nContent-Length: 1\r\n\r\n".encode())
+    assert (await client.hear()).status == 100
     skipped_s = 1
-    talk.writer.write(b"x")
-    assert (await talk.hear()).status == 204
+    client.writer.write(b"x")
+    assert (await client.hear()).status == 204
     assert 0 < put.call_args.kwargs["timeout_s"] <= 59
 
 
-async def test_a_body_that_takes_longer_than_the_named_timeout_is_not_waited_for(talk, monkeypatch):
+async def test_body_slower_than_timeout_returns_408(client, monkeypatch):
     monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 0.01)
     head = f"PUT {K}?timeout=20 HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
-    talk.writer.write(f"{head}Content-Length: 2\r\n\r\nx".encode())
-    assert (await talk.hear()).status == 408
+    client.writer.write(f"{head}Content-Length: 2\r\n\r\nx".encode())
+    assert (await client.hear()).status == 408

@@ -1,4 +1,4 @@
-"""Bytes become the same requests however they are cut, and what is kept of them is bounded."""
+"""Request parsing is independent of read boundaries and uses bounded memory."""
 
 from itertools import pairwise
 
@@ -52,7 +52,7 @@ def requests(draw):
 
 
 @given(st.lists(requests(), min_size=1, max_size=4), st.data())
-def test_requests_are_read_as_they_were_sent_wherever_reads_end(drawn, data):
+def test_parsing_is_independent_of_read_boundaries(drawn, data):
     sent = b"".join(one for one, _ in drawn)
     cuts = range(len(sent))
     if len(sent) > 1000 or data.draw(st.booleans()):
@@ -81,7 +81,7 @@ def test_requests_are_read_as_they_were_sent_wherever_reads_end(drawn, data):
         b"A: b\r\n c\r\n\r\n",
     ],
 )
-def test_nothing_is_read_from_an_ambiguous_request_on(upgrade, rest):
+def test_parsing_stops_at_ambiguous_request(upgrade, rest):
     found, error = read(GET + PUT + upgrade + rest + GET, GET)
     whole = [request.method for request, _ in found if request.content.is_eof()]
     assert (whole, error.status) == (["GET"], 501 if b"gzip, chunked" in rest else 400)
@@ -99,19 +99,19 @@ def test_nothing_is_read_from_an_ambiguous_request_on(upgrade, rest):
     ],
     ids=["empty lines", "path", "name", "value", "chunk extension", "trailers"],
 )
-def test_no_part_of_a_request_may_be_endless(beginning, again):
+def test_every_request_part_has_size_limit(beginning, again):
     _, error = read(beginning + again * (HEAD_BYTES_MAX + 2 * SLICE_BYTES))
     assert error.status in ((414,) if beginning == b"GET /" else (400, 431))
 
 
-def test_parsing_waits_for_requests_to_be_taken():
+def test_parsing_pauses_until_requests_are_consumed():
     reader = RequestReader(LargeHeadBudget(), lambda: None)
     for _ in range(3):
         reader.feed(GET * 1000)
     assert 0 < len(reader.requests) <= SLICE_BYTES / len(GET)
 
 
-def test_parsing_waits_for_a_body_to_be_read():
+def test_parsing_pauses_until_body_is_read():
     reader = RequestReader(LargeHeadBudget(), lambda: None)
     reader.feed(PUT + b"Content-Length: 9000000\r\n\r\n")
     request = reader.requests.pop()
@@ -120,14 +120,14 @@ def test_parsing_waits_for_a_body_to_be_read():
     assert len(request.content.read_nowait()) == BODY_AHEAD_BYTES
 
 
-def test_chunks_from_an_old_client_end_the_connection():
+def test_chunked_http_10_request_disables_keep_alive():
     head = b"PUT /a HTTP/1.0\r\nConnection: keep-alive\r\n"
     found, _ = read(head + b"Content-Length: 1\r\n\r\nx", head + CHUNKED + b"0\r\n\r\n")
     assert [request.keeps_alive for request, _ in found] == [True, False]
 
 
 @pytest.mark.parametrize("method", [b"PUT", b"POST"])
-def test_content_of_an_old_client_needs_a_length(method):
+def test_http_10_body_requires_content_length(method):
     head = method + b" /a HTTP/1.0\r\nContent-Type: text/plain\r\n"
     found, error = read(head + b"\r\n", b"value")
     assert (found, error.status) == ([], 411)

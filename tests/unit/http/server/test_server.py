@@ -11,7 +11,7 @@ from dynamo.http.flow import bodies
 from dynamo.http.server import clients, connection, sender
 from dynamo.http.server.server import HttpServer
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
-from tests.support.http_client import PLAIN, connected, serving, talking
+from tests.support.http_client import PLAIN, connected, serving, serving_client
 from tests.unit.http.nodes import HeldReads, running, until
 
 K = "/buckets/b/keys/k"
@@ -45,69 +45,72 @@ def _patient(monkeypatch):
         ("GET", f"{K}/b,_,1", 404, None),
     ],
 )
-async def test_other_methods_and_paths_are_refused_with_a_page(talk, method, path, status, allow):
-    told = await talk.ask(method, path)
-    assert (await talk.get("/ping")).status == 200
-    assert (told.status, told.headers["content-type"]) == (status, "text/html")
-    assert told.headers.get("allow") == allow
-    assert told.text.startswith("<html>")
+async def test_unknown_method_or_path_returns_html_error(client, method, path, status, allow):
+    response = await client.ask(method, path)
+    assert (await client.get("/ping")).status == 200
+    assert (response.status, response.headers["content-type"]) == (status, "text/html")
+    assert response.headers.get("allow") == allow
+    assert response.text.startswith("<html>")
 
 
-async def test_a_fragment_is_no_part_of_a_path(talk):
-    assert (await talk.get("/ping#x?y")).status == 200
+async def test_url_fragment_is_ignored(client):
+    assert (await client.get("/ping#x?y")).status == 200
 
 
 # -- errors --------------------------------------------------------------------------------------
 
 
-async def test_a_write_that_too_few_replicas_can_take_is_refused(talk):
-    told = await talk.put("/types/two/buckets/b/keys/k?pw=2")
-    riaks, reason = told.text.splitlines()
-    assert (told.status, riaks) == (503, "PW-value unsatisfied: 1/2")
+async def test_unsatisfiable_write_quorum_returns_503(client):
+    response = await client.put("/types/two/buckets/b/keys/k?pw=2")
+    riaks, reason = response.text.splitlines()
+    assert (response.status, riaks) == (503, "PW-value unsatisfied: 1/2")
     assert "n_val" in reason
-    assert told.headers["retry-after"] == "1"
-    assert (told.headers["x-dynamo-acks"], told.headers["x-dynamo-definite"]) == ("0", "true")
-    assert (await talk.get(K)).status == 404
+    assert response.headers["retry-after"] == "1"
+    assert (response.headers["x-dynamo-acks"], response.headers["x-dynamo-definite"]) == (
+        "0",
+        "true",
+    )
+    assert (await client.get(K)).status == 404
 
 
-async def test_a_write_that_finds_the_disk_full_is_refused():
+async def test_write_to_full_disk_returns_507():
     engine = MemoryEngine(SimulatedDisk())
-    async with running(engine=engine) as node, talking(node) as talk:
+    async with running(engine=engine) as node, serving_client(node) as client:
         engine.fail_next_commit(CommitFault.FULL)
-        told = await talk.put(K)
-        assert told.status == 507
-        assert "retry-after" not in told.headers
-        assert told.headers["x-dynamo-acks"] == "0"
-        assert (await talk.put(K)).status == 204
+        response = await client.put(K)
+        assert response.status == 507
+        assert "retry-after" not in response.headers
+        assert response.headers["x-dynamo-acks"] == "0"
+        assert (await client.put(K)).status == 204
 
 
-async def test_only_the_stores_own_faults_are_logged(node, talk, caplog, monkeypatch):
-    assert (await talk.get("/types/two/buckets/b/keys/k?pr=2")).status == 503
-    assert (await talk.get(f"{K}?r=x")).status == 400
+async def test_only_internal_errors_are_logged(node, client, caplog, monkeypatch):
+    assert (await client.get("/types/two/buckets/b/keys/k?pr=2")).status == 503
+    assert (await client.get(f"{K}?r=x")).status == 400
     assert caplog.records == []
     monkeypatch.setattr(node.coordinator, "put", Mock(side_effect=RuntimeError("a slip")))
-    told = await talk.put(K)
-    assert told.status == 500
-    assert told.headers["x-dynamo-definite"] == "false"
+    response = await client.put(K)
+    assert response.status == 500
+    assert response.headers["x-dynamo-definite"] == "false"
     [record] = caplog.records
     assert record.exc_info
 
 
-async def test_a_stream_that_fails_for_no_known_reason_is_cut_off(node, talk, caplog, monkeypatch):
+async def test_unexpected_stream_error_aborts_response(node, client, caplog, monkeypatch):
     async def one_page(*_, **__):
         yield [b"k"]
         raise RuntimeError("a slip")
 
     monkeypatch.setattr(node.key_lister, "list_keys", one_page)
-    talk.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
-    answer = await talk.reader.read()
+    client.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
+    answer = await client.reader.read()
     assert answer.endswith(b'{"keys":["k"]}\r\n')
     [record] = caplog.records
     assert record.exc_info
 
 
-async def test_a_node_that_has_not_joined_serves_no_data():
-    async with running(joins=False) as node, talking(node) as talk:
+async def test_data_routes_return_503_before_join():
+    async with running(joins=False) as node, serving_client(node) as client:
         for method, path in [
             ("GET", K),
             ("PUT", K),
@@ -115,23 +118,23 @@ async def test_a_node_that_has_not_joined_serves_no_data():
             ("GET", "/buckets/b/props"),
             ("GET", "/buckets?buckets=true"),
         ]:
-            told = await talk.ask(method, path, PLAIN, b"x")
-            assert (told.status, told.headers["retry-after"]) == (503, "1")
-        assert (await talk.get("/stats")).status == 200
+            response = await client.ask(method, path, PLAIN, b"x")
+            assert (response.status, response.headers["retry-after"]) == (503, "1")
+        assert (await client.get("/stats")).status == 200
 
 
 # -- bounds --------------------------------------------------------------------------------------
 
 
-async def test_requests_at_work_are_bounded():
+async def test_in_flight_requests_are_bounded():
     async with running(requests_in_flight_max=1) as node, serving(node) as server:
         reads = HeldReads(node)
         async with connected(server) as one, connected(server) as other:
             waiting = asyncio.create_task(one.get(K))
             await until(lambda: reads.waiting)
-            told = await other.put(K)
-            assert (told.status, told.headers["retry-after"]) == (503, "1")
-            assert told.headers["x-dynamo-definite"] == "true"
+            response = await other.put(K)
+            assert (response.status, response.headers["retry-after"]) == (503, "1")
+            assert response.headers["x-dynamo-definite"] == "true"
             assert values_by_name(server.metrics)["http_refused_total"] == 1
             reads.let_go.set()
             assert (await waiting).status == 404
@@ -139,27 +142,27 @@ async def test_requests_at_work_are_bounded():
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-async def test_a_body_that_is_too_large_is_refused(chunked):
+async def test_oversized_body_returns_413(chunked):
     async with running(object_bytes_max=2**20) as node, serving(node) as server:
-        async with connected(server) as talk:
+        async with connected(server) as client:
             framing = "Transfer-Encoding: chunked" if chunked else "Content-Length: 3000000"
-            talk.writer.write(
+            client.writer.write(
                 f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n{framing}\r\n\r\n".encode()
             )
             if chunked:
-                talk.writer.write(b"200000\r\n" + b"x" * 0x200000 + b"\r\n")
-            told = await talk.hear()
-            assert told.status == 413
-            assert told.headers["connection"] == "close"
-        async with connected(server) as talk:
-            assert (await talk.get(K)).status == 404
+                client.writer.write(b"200000\r\n" + b"x" * 0x200000 + b"\r\n")
+            response = await client.hear()
+            assert response.status == 413
+            assert response.headers["connection"] == "close"
+        async with connected(server) as client:
+            assert (await client.get(K)).status == 404
 
 
-async def test_the_largest_object_is_taken():
+async def test_largest_object_is_accepted():
     body = (bytes(range(256)) * 4096)[:-100]
-    async with running(object_bytes_max=2**20) as node, talking(node) as talk:
-        assert (await talk.put(K, body)).status == 204
-        assert (await talk.get(K)).body == body
+    async with running(object_bytes_max=2**20) as node, serving_client(node) as client:
+        assert (await client.put(K, body)).status == 204
+        assert (await client.get(K)).body == body
 
 
 @pytest.mark.parametrize(
@@ -172,135 +175,137 @@ async def test_the_largest_object_is_taken():
     ],
     ids=["meta", "links", "indexes"],
 )
-async def test_what_is_stored_along_with_a_body_counts_as_it_does(line):
+async def test_metadata_counts_toward_object_size(line):
     body = bytes(100_000) if line[0].startswith("X-Riak-Index") else bytes(2**20 - 500)
-    async with running(object_bytes_max=2**20) as node, talking(node) as talk:
-        assert (await talk.put(K, body)).status == 204
-        told = await talk.ask("PUT", K, [*PLAIN.items(), line], body)
-        assert told.status == 413
-        assert (await talk.get(K)).body == body
+    async with running(object_bytes_max=2**20) as node, serving_client(node) as client:
+        assert (await client.put(K, body)).status == 204
+        response = await client.ask("PUT", K, [*PLAIN.items(), line], body)
+        assert response.status == 413
+        assert (await client.get(K)).body == body
 
 
-async def test_a_client_may_wait_for_leave_to_send_its_body(talk):
+async def test_expect_100_continue(client):
     head = f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nExpect: 100-continue\r\n"
-    talk.writer.write(f"{head}Content-Length: 2\r\n\r\n".encode())
-    assert (await talk.hear()).status == 100
-    talk.writer.write(b"hi")
-    assert (await talk.hear()).status == 204
-    assert (await talk.get(K)).body == b"hi"
+    client.writer.write(f"{head}Content-Length: 2\r\n\r\n".encode())
+    assert (await client.hear()).status == 100
+    client.writer.write(b"hi")
+    assert (await client.hear()).status == 204
+    assert (await client.get(K)).body == b"hi"
 
 
-async def test_a_client_that_waits_is_refused_without_sending_its_body(talk):
+async def test_invalid_expect_request_is_rejected_before_body(client):
     head = f"PUT {K}?r=x HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nExpect: 100-continue\r\n"
-    talk.writer.write(f"{head}Content-Length: 2\r\n\r\n".encode())
-    assert (await talk.hear()).status == 100
-    told = await talk.hear()
-    assert (told.status, told.headers["connection"]) == (400, "close")
+    client.writer.write(f"{head}Content-Length: 2\r\n\r\n".encode())
+    assert (await client.hear()).status == 100
+    response = await client.hear()
+    assert (response.status, response.headers["connection"]) == (400, "close")
 
 
-async def test_a_client_that_waits_without_a_body_is_told_to_continue_too(talk):
+async def test_expect_100_continue_with_empty_body(client):
     for _ in range(2):
-        talk.writer.write(f"{HEAD}Expect: 100-continue\r\nContent-Length: 0\r\n\r\n".encode())
-        assert [(await talk.hear()).status for _ in range(2)] == [100, 204]
+        client.writer.write(f"{HEAD}Expect: 100-continue\r\nContent-Length: 0\r\n\r\n".encode())
+        assert [(await client.hear()).status for _ in range(2)] == [100, 204]
 
 
-async def test_a_large_body_that_nobody_wants_is_skipped(talk):
-    assert (await talk.put(f"{K}?w=x", bytes(3_000_000))).status == 400
-    assert (await talk.get(K)).status == 404
+async def test_body_of_rejected_request_is_skipped(client):
+    assert (await client.put(f"{K}?w=x", bytes(3_000_000))).status == 400
+    assert (await client.get(K)).status == 404
 
 
-async def test_a_body_that_breaks_while_it_is_read_is_a_bad_request(talk):
-    talk.writer.write(f"{HEAD}Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n".encode())
-    assert (await talk.hear()).status == 100
-    talk.writer.write(b"3\r\nabc\r\nzz\r\n")
-    assert (await talk.hear()).status == 400
-    assert await talk.reader.read() == b""
+async def test_malformed_chunk_after_continue_returns_400(client):
+    client.writer.write(
+        f"{HEAD}Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n".encode()
+    )
+    assert (await client.hear()).status == 100
+    client.writer.write(b"3\r\nabc\r\nzz\r\n")
+    assert (await client.hear()).status == 400
+    assert await client.reader.read() == b""
 
 
-async def test_input_behind_a_request_at_work_stays_with_its_sender(node, talk):
+async def test_pipelined_input_gets_backpressure(node, client):
     reads = HeldReads(node)
     put = f"{HEAD}Content-Length: {2**20}\r\n\r\n".encode() + bytes(2**20)
-    talk.writer.write(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode() + put * 24)
+    client.writer.write(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode() + put * 24)
     for _ in range(1000):  # turns of the loop; a hundred would read it all
         await asyncio.sleep(0)
-    assert talk.writer.transport.get_write_buffer_size() > 2**23
+    assert client.writer.transport.get_write_buffer_size() > 2**23
     reads.let_go.set()
-    assert [(await talk.hear()).status for _ in range(25)] == [404] + [204] * 24
+    assert [(await client.hear()).status for _ in range(25)] == [404] + [204] * 24
 
 
-async def test_a_body_that_does_not_come_ends_the_connection(
-    talk,
+async def test_stalled_body_returns_408_and_closes_connection(
+    client,
     monkeypatch,
 ):
     monkeypatch.setattr(bodies, "BODY_S_MAX", 0.01)
-    talk.writer.write(UNFINISHED)
-    told = await talk.hear()
-    assert (told.status, told.headers["connection"]) == (408, "close")
+    client.writer.write(UNFINISHED)
+    response = await client.hear()
+    assert (response.status, response.headers["connection"]) == (408, "close")
 
 
-async def test_a_client_that_leaves_in_the_middle_of_a_body_harms_nobody(node, caplog):
+async def test_disconnect_during_body_stores_and_logs_nothing(node, caplog):
     async with serving(node) as server:
-        async with connected(server) as talk:
-            talk.writer.write(UNFINISHED)
-            await talk.writer.drain()
-        async with connected(server) as talk:
-            assert (await talk.get(K)).status == 404
+        async with connected(server) as client:
+            client.writer.write(UNFINISHED)
+            await client.writer.drain()
+        async with connected(server) as client:
+            assert (await client.get(K)).status == 404
     assert caplog.records == []
 
 
-async def test_a_client_that_does_not_read_is_cut_off(monkeypatch):
+async def test_client_that_does_not_read_is_disconnected(monkeypatch):
     cut_off = asyncio.Event()
     monkeypatch.setattr(sender, "SEND_S_MAX", 0.01)
     monkeypatch.setattr(sender.log, "info", lambda *_, **__: cut_off.set())
     async with running(object_bytes_max=2**26) as node, serving(node) as server:
-        async with connected(server) as talk:
-            await talk.put(K, bytes(2**25))
+        async with connected(server) as client:
+            await client.put(K, bytes(2**25))
         with socket.create_connection(("127.0.0.1", server.port)) as deaf:
             deaf.sendall(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
             await cut_off.wait()
 
 
-async def test_header_lines_and_counts_are_bounded_generously(node):
+async def test_header_size_and_count_limits(node):
     links = ", ".join(f'</buckets/b/keys/{i:04}>; riaktag="t"' for i in range(1500))
     many = [(f"X-Riak-Meta-{i}", "x") for i in range(900)]
-    async with talking(node) as talk:
+    async with serving_client(node) as client:
         assert 48_000 < len(links) < 64_000
-        assert (await talk.ask("PUT", K, {**PLAIN, "Link": links}, b"x")).status == 204
-        assert (await talk.get(K)).headers["link"].count("riaktag") == 1500
-        assert (await talk.ask("PUT", K, [*PLAIN.items(), *many], b"x")).status == 204
-        assert (await talk.get(K)).headers["x-riak-meta-899"] == "x"
+        assert (await client.ask("PUT", K, {**PLAIN, "Link": links}, b"x")).status == 204
+        assert (await client.get(K)).headers["link"].count("riaktag") == 1500
+        assert (await client.ask("PUT", K, [*PLAIN.items(), *many], b"x")).status == 204
+        assert (await client.get(K)).headers["x-riak-meta-899"] == "x"
     for headers in ([("Link", "x" * 70_000)], [(f"A{i}", "x") for i in range(1100)]):
-        async with talking(node) as talk:
-            told = await talk.ask("GET", K, headers)
-            assert (told.status, told.headers["connection"]) == (400, "close")
+        async with serving_client(node) as client:
+            response = await client.ask("GET", K, headers)
+            assert (response.status, response.headers["connection"]) == (400, "close")
 
 
 # -- connections ---------------------------------------------------------------------------------
 
 
-async def test_requests_sent_ahead_are_answered_in_order(talk):
+async def test_pipelined_responses_are_in_order(client):
     for i in range(50):
-        talk.writer.write(
+        client.writer.write(
             f"PUT /buckets/b/keys/{i}?returnbody=true HTTP/1.1\r\nHost: x\r\n"
             f"Content-Type: a/b\r\nContent-Length: {len(str(i))}\r\n\r\n{i}".encode()
         )
-    assert [(await talk.hear()).text for _ in range(50)] == [str(i) for i in range(50)]
+    assert [(await client.hear()).text for _ in range(50)] == [str(i) for i in range(50)]
 
 
 @pytest.mark.parametrize(
     ("line", "connection"),
     [("HTTP/1.0\r\n", "close"), ("HTTP/1.0\r\nConnection: keep-alive\r\n", "keep-alive")],
 )
-async def test_old_clients_are_told_what_becomes_of_the_connection(talk, line, connection):
-    talk.writer.write(f"GET /ping {line}\r\n".encode())
-    assert (await talk.hear()).headers["connection"] == connection
+async def test_connection_header_reflects_keep_alive(client, line, connection):
+    client.writer.write(f"GET /ping {line}\r\n".encode())
+    assert (await client.hear()).headers["connection"] == connection
 
 
-async def test_answers_bear_the_date(node, talk):
-    assert (await talk.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:40 GMT"
+async def test_responses_have_current_date_header(node, client):
+    assert (await client.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:40 GMT"
     now_ms = node.wall_ms() + 1000
     node.wall_ms = lambda: now_ms
-    assert (await talk.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:41 GMT"
+    assert (await client.get("/ping")).headers["date"] == "Wed, 18 Nov 2026 11:06:41 GMT"
 
 
 @pytest.mark.parametrize(
@@ -327,29 +332,29 @@ async def test_answers_bear_the_date(node, talk):
         (b"GET http://x/ping HTTP/1.1\r\nHost: x\r\n\r\n", 200),
     ],
 )
-async def test_odd_requests_are_answered_and_not_logged(talk, data, status, caplog):
-    talk.writer.write(data)
-    told = await talk.hear()
-    assert told.status == status
-    assert "Traceback" not in told.text
+async def test_unusual_requests_get_response_without_logging(client, data, status, caplog):
+    client.writer.write(data)
+    response = await client.hear()
+    assert response.status == status
+    assert "Traceback" not in response.text
     assert caplog.records == []
 
 
-async def test_chunks_that_are_broken_are_a_bad_request(talk, caplog):
-    talk.writer.write(
+async def test_malformed_chunk_returns_400(client, caplog):
+    client.writer.write(
         f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
         "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n".encode()
     )
-    await talk.writer.drain()
-    talk.writer.write(b"zz\r\n")
-    assert (await talk.hear()).status == 400
+    await client.writer.drain()
+    client.writer.write(b"zz\r\n")
+    assert (await client.hear()).status == 400
     assert caplog.records == []
 
 
 # -- life cycle ----------------------------------------------------------------------------------
 
 
-async def test_a_taken_port_is_named():
+async def test_startup_error_names_port_in_use():
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -359,20 +364,20 @@ async def test_a_taken_port_is_named():
                 await HttpServer(Api(node)).start()
 
 
-async def test_a_server_that_never_started_can_be_stopped(node):
+async def test_stop_without_start(node):
     await HttpServer(Api(node)).stop()
 
 
-async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch):
+async def test_stop_waits_for_in_flight_request(node, monkeypatch):
     monkeypatch.setattr(clients, "STOP_S_MAX", 600.0)  # so nothing here ends because time ran out
     reads = HeldReads(node)
     async with (
         serving(node) as server,
-        connected(server) as talk,
+        connected(server) as client,
         connected(server) as idle,
     ):
         await idle.get("/ping")
-        waiting = asyncio.create_task(talk.get(K))
+        waiting = asyncio.create_task(client.get(K))
         await until(lambda: reads.waiting)
         stopping = asyncio.create_task(server.stop())
         assert (await idle.hear()).status == 503
@@ -380,15 +385,15 @@ async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch)
         reads.let_go.set()
         assert (await waiting).status == 404
         idle.writer.close()
-        talk.writer.close()
+        client.writer.close()
         await stopping
 
 
-async def test_a_request_that_does_not_end_is_cut_off(node, monkeypatch):
+async def test_stop_cancels_request_after_deadline(node, monkeypatch):
     monkeypatch.setattr(clients, "STOP_S_MAX", 0.02)
     reads = HeldReads(node)
-    async with serving(node) as server, connected(server) as talk:
-        waiting = asyncio.create_task(talk.get(K))
+    async with serving(node) as server, connected(server) as client:
+        waiting = asyncio.create_task(client.get(K))
         await until(lambda: reads.waiting)
         await server.stop()
         with pytest.raises(asyncio.IncompleteReadError):
@@ -397,10 +402,10 @@ async def test_a_request_that_does_not_end_is_cut_off(node, monkeypatch):
 
 
 @pytest.mark.parametrize("rest", [b"", b"GET /ping HTTP/1.1\r\nHo"])
-async def test_an_idle_connection_is_closed(talk, monkeypatch, rest):
-    talk.writer.write(b"GET /ping HTTP/1.1\r\nHost: x\r\n\r\n" + rest)
-    assert (await talk.hear()).status == 200
+async def test_idle_connection_is_closed(client, monkeypatch, rest):
+    client.writer.write(b"GET /ping HTTP/1.1\r\nHost: x\r\n\r\n" + rest)
+    assert (await client.hear()).status == 200
     loop = asyncio.get_running_loop()
     clock_s = loop.time
     monkeypatch.setattr(loop, "time", lambda: clock_s() + connection.IDLE_S_MAX)
-    assert await talk.reader.read() == b""
+    assert await client.reader.read() == b""

@@ -1,4 +1,4 @@
-"""Which requests are refused without the parser, and that the parser would frame them alike."""
+"""The fast path that rejects simple requests without parsing agrees with the parser."""
 
 import pytest
 from hypothesis import given, settings
@@ -33,19 +33,19 @@ def request(lines, body="", start="PUT /buckets/b/keys/k?w=2 HTTP/1.1"):
     return "\r\n".join([start, "Host: x", *lines, "", body]).encode()
 
 
-def test_what_common_clients_send_is_plain():
+def test_typical_requests_take_fast_path():
     lines = [*PLAIN_LINES, "content-length: 2", "X-Dynamo-Epoch: 7"]
     assert method_of_simple_request(request(lines, "ab"), EPOCH) == "PUT"
     assert method_of_simple_request(request([], start="GET /riak/b/k HTTP/1.1"), EPOCH) == "GET"
 
 
 @pytest.mark.parametrize("line", OTHER_LINES, ids=range(len(OTHER_LINES)))
-def test_a_header_that_needs_a_decision_is_left_to_the_parser(line):
+def test_special_headers_require_parser(line):
     assert method_of_simple_request(request([line]), EPOCH) is None
 
 
 @pytest.mark.parametrize("start", ["GET /ping HTTP/1.1", "GET /riak/b/k HTTP/1.0"])
-def test_other_paths_and_versions_are_left_to_the_parser(start):
+def test_other_paths_and_versions_require_parser(start):
     assert method_of_simple_request(request([], start=start), EPOCH) is None
 
 
@@ -60,7 +60,7 @@ def test_other_paths_and_versions_are_left_to_the_parser(start):
     ),
     st.text("a\r\n", max_size=2),
 )
-def test_the_parser_reads_a_plain_request_as_exactly_one(lines, body):
+def test_parser_reads_simple_request_as_exactly_one(lines, body):
     data = request(lines, body)
     if method := method_of_simple_request(data, EPOCH):
         reader = RequestReader(LargeHeadBudget(), lambda: None)

@@ -3,7 +3,7 @@ from dynamo.core.support.metrics import Gauge
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stats import Stats
-from tests.support.http_client import talking
+from tests.support.http_client import serving_client
 from tests.support.redis_client import front_end
 
 
@@ -17,7 +17,7 @@ def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_
 
 
 async def test_every_metric_that_the_reports_read_by_name_exists():
-    async with front_end() as redis, talking(node := redis.node) as talk:
+    async with front_end() as redis, serving_client(node := redis.node) as talk:
         node.statistics.add(process_metrics())
         names = set()
         node.reports.recorder.read_metric = lambda name: names.add(name) or 0
