@@ -47,7 +47,7 @@ def applied(state, operation):
     ],
     ids=["both", "older", "newer", "unrecorded", "unrecorded-beside-a-delete"],
 )
-def test_no_operation_drops_a_value_that_may_be_a_sibling(state):
+def test_operations_reject_key_with_possible_siblings(state):
     delete = ReplaceObject(TOMBSTONE, ALWAYS, True, False, LATEST, None, True, False)
     for held, operation in [
         (state, ReadObject()),
@@ -69,5 +69,5 @@ def test_no_operation_drops_a_value_that_may_be_a_sibling(state):
     ],
     ids=["hidden", "last-write-wins", "deleted", "expired"],
 )
-def test_a_key_that_showed_one_value_keeps_it(state, body):
+def test_key_with_one_visible_value_keeps_it(state, body):
     assert [decode_value(one).body for _, one in applied(state, ReadObject()).dots()] == [body]

@@ -51,7 +51,7 @@ def set_of(*members):
     return encode_version(DatatypeVersion({A: 1}, [Content(Kind.SET, root)]), 1)
 
 
-def test_siblings_are_counted_before_they_are_decoded():
+def test_sibling_limit_is_checked_before_decoding():
     in_a_dump, from_a_peer = claiming(counts.KEY_ENTRIES_MAX), claiming(codec.STATE_ENTRIES_MAX)
     with refused_within(10**5, BadRequest, "siblings and writers"):
         validate_states([KEY], [in_a_dump], 2)
@@ -59,7 +59,7 @@ def test_siblings_are_counted_before_they_are_decoded():
         decode_siblings(from_a_peer)
 
 
-def test_the_siblings_of_a_page_count_together(monkeypatch):
+def test_sibling_limit_applies_to_whole_page(monkeypatch):
     monkeypatch.setattr(counts, "PAGE_ENTRIES_MAX", 10)
     keys, states = [KEY + b"1", KEY + b"2"], [state_of(*[PLAIN] * 5)] * 2
     assert validate_states(keys[:1], states[:1], 2)
@@ -67,13 +67,13 @@ def test_the_siblings_of_a_page_count_together(monkeypatch):
         validate_states(keys, states, 2)
 
 
-def test_nested_arrays_in_a_head_are_counted_before_they_are_decoded():
+def test_nested_array_limit_is_checked_before_decoding():
     head = msgpack.packb([[[[0]] * 1000] * 100])
     with refused_within(10 * len(head), CodecError, "items"):
         decode_value(len(head).to_bytes(4) + head)
 
 
-def test_the_most_metadata_that_can_be_stored_can_be_restored():
+def test_maximum_metadata_can_be_restored():
     pairs = (("a_bin", "b"),) * VALUE_ENTRIES_MAX
     links = ((b"a", b"b", b"c"),) * VALUE_ENTRIES_MAX
     value = Value(body=b"\xc1" * 2**22, content_type="a/b", meta=pairs, indexes=pairs, links=links)
@@ -88,7 +88,7 @@ def test_the_most_metadata_that_can_be_stored_can_be_restored():
     ],
     ids=["members", "metadata"],
 )
-def test_the_items_of_all_siblings_count_together(monkeypatch, value):
+def test_item_limit_applies_across_siblings(monkeypatch, value):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", 1000)
     assert validate_states([KEY], [state_of(value)], 2)
     with pytest.raises(BadRequest, match="1000 items"):
@@ -123,7 +123,7 @@ def test_item_limit_stops_growing_with_the_number_of_siblings(monkeypatch):
         validate_states([KEY], [concurrent_hashes(200, 20)], 3)
 
 
-def test_siblings_that_would_take_long_to_join_are_refused():
+def test_siblings_too_costly_to_merge_are_rejected():
     with pytest.raises(BadRequest, match="to be merged"):
         validate_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
     sketch = Content(Kind.HLL, ContentNode((Sketch(A, 1, bytes(2**17)),)))
@@ -131,14 +131,14 @@ def test_siblings_that_would_take_long_to_join_are_refused():
         validate_states([KEY], [state_of(encode_version(DatatypeVersion({A: 1}, [sketch]), 1))], 2)
 
 
-def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():
+def test_bucket_limit_is_checked_before_decoding():
     encoded = encode(header_of([BucketEntry(b"", b"", b"")] * (BUCKETS_MAX + 1)))
     with refused_within(10**5, BadRequest, "length"):
         decode(encoded, DumpHeader)
 
 
 @given(st.binary(max_size=30))
-def test_any_bytes_are_counted_or_refused(packed):
+def test_count_msgpack_items_handles_arbitrary_bytes(packed):
     try:
         assert count_msgpack_items(packed, 100) >= bool(packed)
     except CodecError:

@@ -57,11 +57,11 @@ FRAMES = frames_of(header_of(), *PAGES)
 WHOLE = b"".join(FRAMES)
 
 
-def test_a_dump_is_read_as_it_was_written():
+def test_dump_round_trips():
     assert read(WHOLE) == (header_of(), PAGES)
 
 
-def test_every_cut_and_every_changed_byte_is_refused():
+def test_truncation_and_corruption_are_detected():
     for at in range(len(WHOLE)):
         for data in (WHOLE[:at], WHOLE[:at] + bytes([WHOLE[at] ^ 1]) + WHOLE[at + 1 :]):
             with pytest.raises(CodecError):
@@ -69,20 +69,20 @@ def test_every_cut_and_every_changed_byte_is_refused():
 
 
 @pytest.mark.parametrize("order", ["0134", "01324", "012234", "012344", "0234"])
-def test_frames_that_are_missing_moved_or_repeated_are_refused(order):
+def test_missing_reordered_or_duplicate_frames_are_rejected(order):
     with pytest.raises(CodecError):
         read(b"".join(FRAMES[int(at)] for at in order))
 
 
 @given(st.binary(max_size=40), st.booleans())
-def test_any_body_under_a_right_checksum_is_read_or_refused(body, is_compressed):
+def test_arbitrary_body_with_valid_checksum_raises_only_codec_error(body, is_compressed):
     body = zlib.compress(body) if is_compressed else body
     framed = len(body).to_bytes(4) + body
     with suppress(CodecError):
         read(FIRST_LINE + framed + hashlib.sha256(FIRST_LINE + framed).digest())
 
 
-def test_a_frame_that_is_too_large_is_neither_written_nor_inflated(monkeypatch):
+def test_oversized_frame_is_rejected_on_read_and_write(monkeypatch):
     large = DumpPage([KEY], [bytes(2000)], DumpCursor(2))
     data = b"".join(frames_of(header_of(), large))
     monkeypatch.setattr(frames, "ENCODED_BYTES_MAX", 1000)
@@ -110,20 +110,20 @@ def holding(counter=1, **value):
         (KEY, holding(content_type="touch", deleted=True)),
     ],
 )
-def test_a_state_that_would_break_requests_is_refused(key, state):
+def test_invalid_state_is_rejected(key, state):
     with pytest.raises(BadRequest):
         validate_states([key], [state], 2)
 
 
 @given(st.integers(0, len(holding()) - 1), st.binary(max_size=4))
-def test_any_altered_state_is_refused_or_can_be_restored(at, patch):
+def test_mutated_state_is_rejected_or_restorable(at, patch):
     state = holding()[:at] + patch + holding()[at + len(patch) :]
     with suppress(BadRequest):
         [dumped] = validate_states([KEY], [state], 2)
         dumped.restore_encoded(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
 
 
-def test_only_a_valid_state_passes_as_plain():
+def test_plain_fast_path_accepts_only_valid_states():
     valid = holding(expires_at_ms=7)
     for at, byte in product(range(len(valid)), (0, 1, 10, 0x7F, 0xC3)):
         state = valid[:at] + bytes([byte]) + valid[at + 1 :]
@@ -137,7 +137,7 @@ STAMP = bytes.fromhex("238b7d8e00060a241824375842d4210d3017")
 
 
 @pytest.mark.parametrize(("level", "stamp"), [(2, b""), (3, b""), (4, b""), (4, STAMP)])
-def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp):
+def test_redis_string_fast_path_matches_decoded_restore(level, stamp):
     incarnation = Content(Kind.STRING, ContentNode((Text(A, 1, 0, b"v"),)), 0, 5)
     state = EMPTY.write(
         A,
@@ -157,7 +157,7 @@ def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp)
         validate_states([KEY], [dumped.encoded], level - 1)
 
 
-def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
+def test_encoded_restore_matches_decoded_restore():
     value, later = Value(body=b"v"), Value(body=b"w", modified_at_ms=1, expires_at_ms=5)
     values = [encode_value(one) for one in (value, later, Value(body=b"", deleted=True))]
     lone = [EMPTY.write(A, one, {}, 0) for one in values]
@@ -175,7 +175,7 @@ def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
 
 
 @pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])
-def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order, kept):
+def test_newer_value_from_own_dumps_is_kept_in_any_order(order, kept):
     monday = EMPTY.write(A, encode_value(Value(body=b"mon", modified_at_ms=1)), {}, 0)
     tuesday = monday.write(
         A, encode_value(Value(body=b"tue", modified_at_ms=2)), monday.version_vector(), 1
@@ -189,9 +189,7 @@ def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order
 
 @pytest.mark.parametrize("is_own", [False, True])
 @pytest.mark.parametrize(("has_seen", "outcome"), [(True, "deleted"), (False, "conflict")])
-def test_a_key_stays_deleted_and_is_named_unless_its_tombstone_has_seen_the_values(
-    is_own, has_seen, outcome
-):
+def test_deleted_key_conflicts_unless_tombstone_covers_values(is_own, has_seen, outcome):
     dumped = EMPTY.write(b"a" * 8, encode_value(Value(body=b"old", modified_at_ms=9)), {}, 0)
     seen = dumped.version_vector() if has_seen else {}
     held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), seen, 0)
@@ -203,7 +201,7 @@ def test_a_key_stays_deleted_and_is_named_unless_its_tombstone_has_seen_the_valu
     assert outcomes == [outcome, "restored"] * 2
 
 
-def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():
+def test_reissued_values_keep_touch_and_tie_winner():
     state = EMPTY
     for actor in (A, B):
         state = state.write(actor, encode_value(Value(body=actor, expires_at_ms=10)), {}, 0)
@@ -229,12 +227,12 @@ def planned(source, target, *, nodes=5, n_val=3, keep=False):
     return plan_restore(header, target, nodes=nodes, n_val=n_val, keep_properties=keep)
 
 
-def test_equal_clusters_need_nothing():
+def test_plan_is_empty_for_identical_clusters():
     registry = registry_of({"t": {"datatype": "set"}}, b={"r": 1})
     assert planned(registry, registry) == ({}, [], [])
 
 
-def test_what_is_missing_is_made_with_as_many_replicas_as_fit():
+def test_plan_creates_missing_types_with_capped_n_val():
     source = registry_of({"usual": {}, "wide": {"n_val": 5, "w": 4}}, b={"ttl_s": 9, "r": 3})
     missing = planned(source, registry_of(), nodes=2, n_val=1).missing
     assert missing[b"usual", b""]["n_val"] == 1
@@ -255,7 +253,7 @@ def test_what_is_missing_is_made_with_as_many_replicas_as_fit():
         (registry_of({"t": {"consistent": False, "r": 1}}), registry_of({"t": {}}), False),
     ],
 )
-def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target, is_refused):
+def test_plan_keeps_existing_properties_and_reports_conflicts(source, target, is_refused):
     missing, notes, conflicts = planned(source, target)
     assert (missing, bool(conflicts)) == ({}, is_refused)
     accepted = planned(source, target, keep=True)
@@ -272,9 +270,7 @@ def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target,
         (b"", registry_of(b={"allow_mult": True}), True),
     ],
 )
-def test_a_single_bucket_is_judged_by_its_own_properties_before_its_type(
-    bucket, target, is_refused
-):
+def test_plan_prefers_bucket_properties_over_type_properties(bucket, target, is_refused):
     selection = KeySelection(b"default", bucket)
     entries = bucket_entries_of(PropertyRegistry({}, {"allow_mult": True}), selection)
     header = replace(header_of(entries), selection=selection)
@@ -283,7 +279,7 @@ def test_a_single_bucket_is_judged_by_its_own_properties_before_its_type(
 
 
 @pytest.mark.parametrize("properties", [b"[]", b"{", b'{"n_val":"many"}'])
-def test_invalid_properties_are_refused(properties):
+def test_invalid_properties_are_rejected(properties):
     header = header_of([BucketEntry(b"t", b"", properties)])
     with pytest.raises(BadRequest):
         plan_restore(header, registry_of(), nodes=3, n_val=3, keep_properties=False)

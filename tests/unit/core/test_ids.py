@@ -24,19 +24,19 @@ buckets = st.builds(Bucket, names, names)
 
 
 @pytest.mark.parametrize("text", ["a", "0", "node-1", "n_1.example.org", "a" * 64])
-def test_a_node_id_may_be(text: str) -> None:
+def test_valid_node_id(text: str) -> None:
     assert is_node_id(text)
 
 
 @pytest.mark.parametrize(
     "text", ["", "-a", ".a", "_a", "A", "a b", "a/b", "a\n", "é", "a" * 65, "node:1"]
 )
-def test_a_node_id_may_not_be(text: str) -> None:
+def test_invalid_node_id(text: str) -> None:
     assert not is_node_id(text)
 
 
 @given(keys)
-def test_a_key_survives_its_encoding(key: Key) -> None:
+def test_key_round_trips(key: Key) -> None:
     assert decode_key(encode_key(key)) == key
 
 
@@ -51,12 +51,12 @@ def test_an_encoded_bucket_is_the_prefix_of_its_keys_only(key: Key, bucket: Buck
     assert encode_key(key).startswith(encode_bucket(bucket)) is own
 
 
-def test_the_bytes_of_a_key_never_change() -> None:
+def test_key_encoding_is_stable() -> None:
     assert encode_key(Key(b"default", b"users", b"ann")) == b"\x07default\x00\x05usersann"
 
 
 @given(st.binary(max_size=24) | st.builds(lambda k, cut: encode_key(k)[:cut], keys, st.integers(0)))
-def test_any_bytes_are_the_only_encoding_of_a_key_or_refused(data: bytes) -> None:
+def test_key_encoding_is_canonical(data: bytes) -> None:
     try:
         key = decode_key(data)
     except CodecError:
@@ -76,12 +76,12 @@ def test_any_bytes_are_the_only_encoding_of_a_key_or_refused(data: bytes) -> Non
         pytest.param(b"\x07default\x00", id="half a length"),
     ],
 )
-def test_a_malformed_key_is_refused(data: bytes) -> None:
+def test_malformed_key_is_rejected(data: bytes) -> None:
     with pytest.raises(CodecError):
         decode_key(data)
 
 
-def test_the_longest_names_make_a_key() -> None:
+def test_key_with_maximum_length_names_round_trips() -> None:
     key = Key(b"t" * BUCKET_TYPE_BYTES_MAX, b"b" * BUCKET_BYTES_MAX, b"k" * KEY_BYTES_MAX)
     assert decode_key(encode_key(key)) == key
 
@@ -97,6 +97,6 @@ def test_the_longest_names_make_a_key() -> None:
         pytest.param(Key(b"t", b"b", b"k" * (KEY_BYTES_MAX + 1)), id="key too long"),
     ],
 )
-def test_a_name_that_is_empty_or_too_long_is_refused(key: Key) -> None:
+def test_empty_or_overlong_name_is_rejected(key: Key) -> None:
     with pytest.raises(BadRequest):
         encode_key(key)

@@ -38,7 +38,7 @@ VALUES = [
 
 @pytest.mark.parametrize("value", VALUES, ids=["empty", "expiring", "indexed", "tombstone"])
 @pytest.mark.parametrize("compress", [False, True])
-def test_an_order_changes_nothing_that_a_client_sees(value, compress):
+def test_stamp_does_not_affect_decoded_value(value, compress):
     plain = encode_value(value, compress=compress)
     ordered = with_stamp_and_version(with_stamp_and_version(plain, LOW, Dot(B, 1)), HIGH, VERSION)
     assert (stamp_of(ordered), consistent_version_of(ordered)) == (HIGH, VERSION)
@@ -47,14 +47,14 @@ def test_an_order_changes_nothing_that_a_client_sees(value, compress):
     assert consistent_version_of(plain) is consistent_version_of(without_stamp(ordered)) is None
 
 
-def test_a_body_cannot_pass_for_an_order():
+def test_body_is_not_mistaken_for_stamp():
     order = with_stamp_and_version(encode_value(Value(body=b"")), HIGH, VERSION)[-55:]
     value = Value(body=order, expires_at_ms=1)
     assert consistent_version_of(encode_value(value)) is None
     assert decode_value(encode_value(value)) == value
 
 
-def test_the_tombstone_of_an_expired_object_goes_on_hiding_a_lower_stamp():
+def test_tombstone_of_expired_object_still_hides_lower_stamp():
     expired = with_stamp_and_version(encode_value(Value(body=b"x", expires_at_ms=1)), HIGH, VERSION)
     tombstone = tombstone_for(Siblings({A: (7, (expired,))}))
     stranded = with_stamp_and_version(
@@ -67,7 +67,7 @@ def test_the_tombstone_of_an_expired_object_goes_on_hiding_a_lower_stamp():
 
 
 @pytest.mark.parametrize("content_type", ["", "text/plain"])
-def test_a_dumped_object_with_an_order_needs_level_6(content_type):
+def test_dumped_object_with_stamp_requires_level_6(content_type):
     value = with_stamp_and_version(
         encode_value(Value(body=b"x", content_type=content_type)), HIGH, VERSION
     )

@@ -48,14 +48,14 @@ RECEIPTS = st.builds(Receipt, read=st.none() | ACCOUNTS, write=st.none() | ACCOU
 
 
 @given(RECEIPTS)
-def test_a_receipt_survives_its_encoding(receipt: Receipt) -> None:
+def test_receipt_round_trips(receipt: Receipt) -> None:
     text = encode_receipt(receipt)
     assert decode_receipt(text) == receipt
     assert text.isascii()
     assert text.isprintable()
 
 
-def test_a_receipt_lists_each_node_and_its_answer() -> None:
+def test_receipt_lists_outcome_of_each_replica() -> None:
     account = QuorumTrace(
         coordinator=N1,
         version="00ff00ff00ff",
@@ -120,7 +120,7 @@ def test_equal_versions_have_equal_tags() -> None:
         " " * (RECEIPT_CHARS_MAX + 1),
     ],
 )
-def test_a_malformed_receipt_is_refused(text: str) -> None:
+def test_malformed_receipt_is_rejected(text: str) -> None:
     with pytest.raises(CodecError):
         decode_receipt(text)
 
@@ -138,6 +138,6 @@ _JSON = st.recursive(
 
 
 @given(_JSON)
-def test_any_json_is_a_receipt_or_refused(said: object) -> None:
+def test_arbitrary_json_raises_only_codec_error(said: object) -> None:
     with contextlib.suppress(CodecError):
         decode_receipt(json.dumps(said))

@@ -48,7 +48,7 @@ books = st.builds(
 
 
 @given(books, books, books)
-def test_books_join_in_any_order_to_the_same_bytes(a, b, c):
+def test_config_join_is_order_independent(a, b, c):
     joined = join_configs(join_configs(a, b), c)
     assert joined.to_fact() == join_configs(c, join_configs(b, join_configs(a, a))).to_fact()
     assert joined.to_fact() == join_configs(a, join_configs(b, c)).to_fact()
@@ -67,7 +67,7 @@ def test_books_join_in_any_order_to_the_same_bytes(a, b, c):
         (REGION_CONFIG.with_share(replace(SHARE, origin=b"p")), US, b"\x01tkey"),
     ],
 )
-def test_only_keys_of_a_share_cross_and_only_to_its_linked_regions(region_config, region, key):
+def test_only_shared_keys_replicate_to_linked_regions(region_config, region, key):
     assert REGION_CONFIG.may_replicate_keys(b"o", US, [b"\x01tkey"])
     assert not region_config.may_replicate_keys(b"o", region, [b"\x01tkey", key])
 
@@ -80,12 +80,12 @@ def test_only_keys_of_a_share_cross_and_only_to_its_linked_regions(region_config
         ({"authority": "PEM"}, "eu has no certificates"),
     ],
 )
-def test_a_card_that_does_not_fit_is_refused(changed, why):
+def test_incompatible_card_is_rejected(changed, why):
     with pytest.raises(BadRequest, match=why):
         changes.with_card(REGION_CONFIG, replace(CARD, **changed), 8, has_tls=False)
 
 
-def test_a_region_that_has_left_a_share_comes_back_only_empty():
+def test_region_must_be_empty_to_rejoin_share():
     without = REGION_CONFIG.with_share(replace(SHARE, among=(EU,)))
     with pytest.raises(BadRequest, match="may hold deleted values"):
         changes.with_share(without, SHARE, {US: SHARE}, is_empty=False)
@@ -93,14 +93,14 @@ def test_a_region_that_has_left_a_share_comes_back_only_empty():
     assert changes.with_share(without, SHARE, joining, is_empty=False) == REGION_CONFIG
 
 
-def test_a_region_takes_over_the_claims_only_after_the_others_have_given_them_up():
+def test_claims_move_only_after_other_regions_release_them():
     theirs, mine = replace(SHARE, claims=US), replace(SHARE, claims=EU)
     with pytest.raises(BadRequest, match="decided by us"):
         changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: theirs}, is_empty=False)
     assert changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: mine}, is_empty=False)
 
 
-def test_a_share_without_options_of_level_4_has_the_bytes_of_level_3():
+def test_share_without_level_4_options_uses_level_3_format():
     (stored,) = msgspec.msgpack.decode(REGION_CONFIG.to_fact().body)["entries"].values()
     assert sorted(stored) == [
         *("among", "claims", "conflicts", "datatype", "origin", "prefix"),

@@ -81,7 +81,7 @@ def register(text):
         ([sadd(b"a")], [sadd(b"b"), EXPIRE], None),
     ],
 )
-def test_all_of_both_is_kept_or_the_key_is_a_conflict(old, new, both, live_ms):
+def test_restore_merges_losslessly_or_reports_conflict(old, new, both, live_ms):
     dumped, held = written(A, 10, *old), written(B, live_ms, *new)
     if both is None:
         assert restore(dumped, held) == ("conflict", None)
@@ -91,14 +91,14 @@ def test_all_of_both_is_kept_or_the_key_is_a_conflict(old, new, both, live_ms):
 
 
 @pytest.mark.parametrize("is_own", [False, True])
-def test_a_later_dump_keeps_the_sibling_that_an_earlier_one_had(is_own):
+def test_later_dump_keeps_sibling_from_earlier_dump(is_own):
     monday = written(A, 10, sadd(b"a"))
     tuesday = monday.merge(written(B, 20, sadd(b"b")))
     _, held = restore(monday, EMPTY, is_own=is_own)
     assert shown(restore(tuesday, held, is_own=is_own)[1]) == [b"a", b"b"]
 
 
-def test_copies_of_a_hash_merge_unless_both_have_changed_one_field():
+def test_hashes_merge_unless_same_field_changed():
     first = written(A, 10, hset(a=b"0", b=b"0"))
     dumped = written(A, 20, hset(a=b"1"), state=first)
     _, after = restore(dumped, written(B, 30, hset(b=b"2"), state=first))
@@ -108,7 +108,7 @@ def test_copies_of_a_hash_merge_unless_both_have_changed_one_field():
 
 @pytest.mark.parametrize("actor", [A, B])
 @pytest.mark.parametrize(("old", "new"), [([sadd(b"a")], sadd(b"b")), ([INCR, INCR], INCR)])
-def test_a_key_that_began_anew_in_the_dumps_own_cluster_is_a_conflict(old, new, actor):
+def test_recreated_key_in_own_cluster_conflicts(old, new, actor):
     dumped, held = written(A, 10, *old), written(actor, 20, new)
     assert restore(dumped, held, is_own=True, undelete=False)[0] == "conflict"
     assert restore(dumped, written(actor, 20, new, state=dumped), is_own=True)[0] == "kept"
@@ -127,7 +127,7 @@ def test_plain_objects_merge_only_as_siblings(live_ms):
 
 
 @pytest.mark.parametrize("first", [sadd(b"x"), hset(a=b"x"), PushElements((b"x",)), INCR])
-def test_an_import_leaves_a_key_alone_that_was_written_after_its_read(first):
+def test_import_skips_key_written_after_read(first):
     held = written(B, 10, first)
     for value, is_list in (([b"a"], False), ([b"a"], True), ({b"a": b"1", b"b": b"2"}, False)):
         operations = RedisWrite(value, left_ms=99, is_list=is_list).operations(20)
@@ -145,7 +145,7 @@ def test_an_import_leaves_a_key_alone_that_was_written_after_its_read(first):
         (INCR, Touch(40)),
     ],
 )
-def test_an_emptied_key_excuses_only_the_values_that_it_may_have_had(fill, empty, is_own):
+def test_emptied_key_conflicts_unless_it_covers_dumped_values(fill, empty, is_own):
     dumped, how = written(A, 10, fill), {"is_own": is_own, "undelete": False}
     assert restore(dumped, written(B, 30, empty, state=dumped), **how) == ("deleted", None)
     held = written(B, 30, empty, state=written(B, 20, fill))
@@ -160,7 +160,7 @@ def put(state, actor, at_ms, body, **more):
     return state.write(actor, value, state.version_vector(), 5)
 
 
-def test_a_later_dump_of_the_own_cluster_replaces_only_what_an_earlier_one_has_restored():
+def test_later_own_dump_replaces_only_restored_values():
     def restore_own(dumped, held):
         return restore(dumped, held, Conflicts.LATEST, is_own=True, undelete=False)
 
@@ -171,7 +171,7 @@ def test_a_later_dump_of_the_own_cluster_replaces_only_what_an_earlier_one_has_r
     assert restore_own(tuesday, put(held, B, 20, b"of a client")) == ("conflict", None)
 
 
-def test_a_value_is_not_merged_with_a_newer_one_whose_expiry_would_end_it():
+def test_restore_conflicts_with_newer_expiring_value():
     held = put(EMPTY, B, 20, b"new", expires_at_ms=99, policy=Conflicts.LATEST)
     assert restore(put(EMPTY, A, 10, b"old"), held) == ("conflict", None)
 

@@ -42,26 +42,26 @@ def stored_before(properties, number, by=N1):
 # -- the join ------------------------------------------------------------------------------------
 
 
-def test_simultaneous_changes_of_different_properties_are_all_kept():
+def test_concurrent_changes_to_different_properties_are_kept():
     was = empty_bucket_changes(N1).with_properties({"n_val": 4}, N1)
     one, other = was.with_properties({"r": 1}, N1), was.with_properties({"w": 2, "n_val": 5}, N2)
     assert joined(one, other) == {"n_val": 5, "r": 1, "w": 2}
 
 
-def test_the_later_change_of_a_property_wins():
+def test_later_property_change_wins():
     first = empty_bucket_changes(N3).with_properties({"r": 3}, N3)
     second = first.with_properties({"r": 1}, N1)
     assert joined(second, first) == {"r": 1}
 
 
-def test_a_reset_drops_earlier_changes_only():
+def test_reset_drops_only_earlier_changes():
     was = empty_bucket_changes(N1).with_properties({"r": 1, "w": 1}, N1)
     reset = was.after_reset(N2)
     assert joined(was, reset) == {}
     assert joined(was, reset.with_properties({"w": 2}, N1)) == {"w": 2}
 
 
-def test_two_nodes_that_reuse_a_revision_after_a_lost_disk_agree():
+def test_reused_revision_after_disk_loss_converges():
     one, other = (
         empty_bucket_changes(N1).with_properties({"r": 1}, N1),
         empty_bucket_changes(N1).with_properties({"r": 2, "w": 1}, N1),
@@ -90,7 +90,7 @@ def _facts(draw):
 
 @settings(max_examples=sized(100, thorough=1500))
 @given(_facts(), _facts(), _facts())
-def test_the_join_is_commutative_associative_and_idempotent_to_the_byte(a, b, c):
+def test_join_is_commutative_associative_and_idempotent(a, b, c):
     ab = merge_bucket_change_facts(a, b)
     assert ab == merge_bucket_change_facts(b, a)
     assert merge_bucket_change_facts(ab, c) == merge_bucket_change_facts(
@@ -108,7 +108,7 @@ def test_the_join_is_commutative_associative_and_idempotent_to_the_byte(a, b, c)
 # -- facts of earlier versions -------------------------------------------------------------------
 
 
-def test_facts_of_format_2_are_read():
+def test_format_2_facts_are_decoded():
     stored = stored_before(b'{"n_val":5,"foo":{"bar":[1]}}', 7)
     changes = decode_changes(stored)
     assert changes.properties() == {"n_val": 5, "foo": {"bar": [1]}}
@@ -120,7 +120,7 @@ def test_facts_of_format_2_are_read():
     }
 
 
-def test_properties_replaced_in_format_2_do_not_come_back():
+def test_properties_replaced_in_format_2_stay_removed():
     """In format 2, a reset was a later body without the properties."""
     replaced, later = stored_before(b'{"w":1}', 1), stored_before(b'{"r":1}', 3, N2)
     assert decode_changes(merge_bucket_change_facts(later, replaced)).properties() == {"r": 1}
@@ -145,7 +145,7 @@ def test_joined_changes_are_bounded_and_equal_on_all_nodes():
     assert decode_changes(held[0]).properties()
 
 
-def test_the_size_of_changes_does_not_depend_on_node_names():
+def test_size_is_independent_of_node_names():
     sizes = {
         empty_bucket_changes(by)
         .with_properties({"r": 1}, by)
@@ -160,7 +160,7 @@ def _packed(*body):
     return Fact(NAME, Revision(3, N1).encode(), msgpack.packb(body))
 
 
-def test_a_valid_fact_is_read():
+def test_valid_fact_is_decoded():
     assert decode_changes(_packed([0, "n1"], [3, "n1", {b'"r"': b"1"}])).properties() == {"r": 1}
 
 
@@ -185,18 +185,18 @@ def test_a_valid_fact_is_read():
         stored_before(b"{" * 100_000, 3),
     ],
 )
-def test_an_invalid_fact_is_refused(fact):
+def test_invalid_fact_is_rejected(fact):
     with pytest.raises(CodecError):
         decode_changes(fact).properties()
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_changes_or_refused(body):
+def test_arbitrary_bytes_raise_only_codec_error(body):
     try:
         decode_changes(Fact(NAME, Revision(3, N1).encode(), body)).properties()
     except CodecError:
         return
 
 
-def test_the_name_of_a_fact_contains_the_bucket():
+def test_fact_name_contains_bucket():
     assert bucket_of_fact_name(encode_changes(BUCKET, empty_bucket_changes(N1)).name) == BUCKET

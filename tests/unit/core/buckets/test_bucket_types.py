@@ -26,20 +26,20 @@ def made(**properties: object) -> BucketType:
 GOOD = encode_type(made(n_val=5), N1, None)
 
 
-def test_a_type_survives_its_encoding() -> None:
+def test_type_round_trips() -> None:
     assert decode_type(GOOD) == made(n_val=5)
     active = made(n_val=5).as_active()
     assert decode_type(encode_type(active, N2, GOOD)) == active
 
 
-def test_a_type_has_the_defaults_of_types_where_it_says_nothing() -> None:
+def test_unset_properties_use_type_defaults() -> None:
     everything = made(n_val=5).all_properties
     assert everything == {**TYPE_DEFAULTS, "n_val": 5, "active": False, "claimant": N1}
     assert made(datatype="hll").all_properties["hll_precision"] == 14
     assert made(datatype="hll", hll_precision=9).all_properties["hll_precision"] == 9
 
 
-def test_the_last_creation_wins_until_the_type_is_active() -> None:
+def test_last_creation_wins_until_type_is_active() -> None:
     first = encode_type(made(n_val=1), N1, None)
     anew = encode_type(made(n_val=2), N1, first)
     active = encode_type(made(n_val=1).as_active(), N1, first)
@@ -53,7 +53,7 @@ def test_the_last_creation_wins_until_the_type_is_active() -> None:
 
 
 @pytest.mark.parametrize("name", [b"default", b"any", b"", b"x" * 65, b"\xff"])
-def test_some_names_are_not_allowed_for_types(name: bytes) -> None:
+def test_invalid_type_names_are_rejected(name: bytes) -> None:
     with pytest.raises(BadRequest):
         check_type_name(name)
     with pytest.raises(CodecError):
@@ -61,11 +61,11 @@ def test_some_names_are_not_allowed_for_types(name: bytes) -> None:
 
 
 @pytest.mark.parametrize("name", [b"x", b"x" * 64, "ü/ ".encode()])
-def test_nearly_any_text_can_be_the_name_of_a_type(name: bytes) -> None:
+def test_unusual_type_names_are_accepted(name: bytes) -> None:
     check_type_name(name)
 
 
-def test_properties_that_are_too_large_or_not_json_are_refused() -> None:
+def test_oversized_or_non_json_properties_are_rejected() -> None:
     with pytest.raises(BadRequest):
         encode_type(made(foo="x" * BODY_BYTES_MAX), N1, None)
     with pytest.raises(BadRequest):
@@ -96,7 +96,7 @@ _BODY = b'{"props":{},"active":false,"claimant":"n1"}'
         GOOD._replace(body=_BODY + b" " * BODY_BYTES_MAX),
     ],
 )
-def test_a_malformed_fact_about_a_type_is_refused(fact: Fact) -> None:
+def test_malformed_type_fact_is_rejected(fact: Fact) -> None:
     assert decode_type(GOOD._replace(body=_BODY)) == made()
     with pytest.raises(CodecError):
         decode_type(fact)
@@ -104,7 +104,7 @@ def test_a_malformed_fact_about_a_type_is_refused(fact: Fact) -> None:
 
 @settings(max_examples=100)
 @given(name=st.binary(max_size=6), version=st.binary(max_size=12), body=st.binary(max_size=60))
-def test_any_bytes_are_a_type_or_a_codec_error(name: bytes, version: bytes, body: bytes) -> None:
+def test_arbitrary_bytes_raise_only_codec_error(name: bytes, version: bytes, body: bytes) -> None:
     for fact in (Fact(b"t" + name, version, body), GOOD._replace(body=body)):
         try:
             decode_type(fact)

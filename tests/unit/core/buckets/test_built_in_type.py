@@ -10,7 +10,7 @@ N1 = NodeId("n1")
 DATABASE = Bucket(b"redis", b"0")
 
 
-def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
+def test_redis_type_is_strict_by_default_and_can_be_relaxed():
     registry = PropertyRegistry({}, {"n_val": 2, "r": 1})
     assert registry.properties_of(DATABASE) is None
     registry.add_built_in_redis_type()
@@ -24,7 +24,7 @@ def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
 
 
 @pytest.mark.parametrize("shows", [False, True])
-def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
+def test_redis_type_is_listed_only_if_redis_is_enabled(shows):
     registry = PropertyRegistry({}, {}, shows_built_in=shows)
     registry.add_built_in_redis_type()
     assert (
@@ -34,7 +34,7 @@ def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
     )
 
 
-def test_a_type_of_the_settings_stays_as_it_is():
+def test_configured_type_is_not_overridden():
     registry = PropertyRegistry({"redis": {"n_val": 5}}, {})
     before = registry.properties_of(DATABASE), registry.n_vals(), registry.active_flag_by_type()
     registry.add_built_in_redis_type()
@@ -46,7 +46,7 @@ def test_a_type_of_the_settings_stays_as_it_is():
 
 
 @pytest.mark.parametrize("is_active", [False, True])
-def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
+def test_created_type_is_not_overridden_in_any_fact_order(is_active):
     old, early = PropertyRegistry({}, {}), PropertyRegistry({}, {})
     fact = old.type_creation_fact(b"redis", {"n_val": 5}, N1)
     old.apply(old.decode(fact))

@@ -12,7 +12,7 @@ from dynamo.core.buckets.property_rules import (
 
 
 @pytest.mark.parametrize("policy", EvictionPolicy)
-def test_a_policy_can_be_set(policy):
+def test_valid_policy_is_accepted(policy):
     given = {"eviction": policy.value}
     assert not type_creation_errors(given)
     assert not change_errors(DEFAULTS, given, typed=False)
@@ -20,7 +20,7 @@ def test_a_policy_can_be_set(policy):
 
 
 @pytest.mark.parametrize("wrong", ["allkeys-lru", "", True, None, 1, [], {}])
-def test_any_other_value_is_refused_and_evicts_nothing_if_it_was_stored_before(wrong):
+def test_invalid_policy_is_rejected_and_ignored_if_stored(wrong):
     given = {"eviction": wrong}
     assert "allkeys-random" in type_creation_errors(given)["eviction"]
     assert "eviction" in change_errors(DEFAULTS, given, typed=False)

@@ -48,7 +48,7 @@ def change(kept: PropertyRegistry, bucket: Bucket, changes: dict[str, object]) -
 # -- what a bucket has ---------------------------------------------------------------------------
 
 
-def test_a_bucket_without_a_type_has_riaks_defaults() -> None:
+def test_untyped_bucket_has_riak_defaults() -> None:
     properties = of(registry(), PLAIN)
     assert properties.everything == DEFAULTS
     assert properties.conflicts is Conflicts.LATEST
@@ -56,7 +56,7 @@ def test_a_bucket_without_a_type_has_riaks_defaults() -> None:
     assert properties.write_quorum() == WriteQuorum(n=3, w=2, dw=2)
 
 
-def test_a_bucket_of_a_type_keeps_siblings() -> None:
+def test_typed_bucket_keeps_siblings() -> None:
     properties = of(registry(), TYPED)
     assert properties.everything == TYPE_DEFAULTS
     assert properties.conflicts is Conflicts.SIBLINGS
@@ -70,7 +70,7 @@ def test_a_bucket_of_a_type_keeps_siblings() -> None:
         ({"write_once": True}, Conflicts.LAST_WRITE_WINS),
     ],
 )
-def test_properties_choose_how_conflicts_are_treated(
+def test_properties_select_conflict_policy(
     changes: dict[str, object], conflicts: Conflicts
 ) -> None:
     assert of(registry({"t": changes}), TYPED).conflicts is conflicts
@@ -80,7 +80,7 @@ def test_an_unknown_type_has_no_properties() -> None:
     assert registry().properties_of(Bucket(b"nosuch", b"b")) is None
 
 
-def test_a_type_that_is_not_active_is_unknown() -> None:
+def test_inactive_type_has_no_properties() -> None:
     assert registry({"t": {"active": False}}).properties_of(TYPED) is None
 
 
@@ -102,7 +102,7 @@ def test_settings_define_types_and_defaults() -> None:
         ({"t": {"datatype": "set", "allow_mult": False}}, {}, "allow_mult"),
     ],
 )
-def test_wrong_settings_are_named(types, defaults, name) -> None:
+def test_config_error_names_invalid_setting(types, defaults, name) -> None:
     with pytest.raises(ConfigError, match=name):
         registry(types, defaults)
 
@@ -120,7 +120,7 @@ def test_changes_keep_other_properties() -> None:
     assert of(kept, Bucket(b"default", b"other")).n_val == 3
 
 
-def test_a_reset_bucket_has_the_properties_of_its_type() -> None:
+def test_reset_restores_type_properties() -> None:
     kept = registry({"t": {"n_val": 4}})
     change(kept, TYPED, {"n_val": 5})
     fact = kept.reset_fact(TYPED, N1)
@@ -130,7 +130,7 @@ def test_a_reset_bucket_has_the_properties_of_its_type() -> None:
     assert kept.reset_fact(TYPED, N1) is None
 
 
-def test_a_change_of_a_type_applies_to_buckets_that_did_not_set_the_property() -> None:
+def test_type_change_applies_to_buckets_without_override() -> None:
     kept = registry()
     change(kept, TYPED, {"n_val": 5})
     change(kept, TYPE, {"n_val": 4, "r": "all"})
@@ -140,7 +140,7 @@ def test_a_change_of_a_type_applies_to_buckets_that_did_not_set_the_property() -
     assert of(kept, PLAIN).n_val == 3
 
 
-def test_a_change_of_a_bucket_keeps_what_its_type_changed_before() -> None:
+def test_bucket_change_keeps_earlier_type_changes() -> None:
     kept = registry()
     change(kept, TYPE, {"n_val": 4})
     change(kept, TYPED, {"r": 1})
@@ -170,7 +170,7 @@ def test_all_properties_can_be_written_back() -> None:
         ("hll_precision", 17, "hll_precision must be an integer between 4 and 16"),
     ],
 )
-def test_an_invalid_value_has_riaks_error(name: str, value: object, reason: str) -> None:
+def test_invalid_value_returns_riak_error(name: str, value: object, reason: str) -> None:
     assert registry().validate_changes(PLAIN, {name: value, "n_val_too": 1}) == {name: reason}
 
 
@@ -188,7 +188,7 @@ def test_an_invalid_value_has_riaks_error(name: str, value: object, reason: str)
         ("r", 9),
     ],
 )
-def test_a_bucket_without_a_type_accepts_nearly_anything(name: str, value: object) -> None:
+def test_untyped_bucket_accepts_arbitrary_properties(name: str, value: object) -> None:
     assert registry().validate_changes(PLAIN, {name: value}) == {}
 
 
@@ -204,7 +204,7 @@ def test_a_bucket_without_a_type_accepts_nearly_anything(name: str, value: objec
         ({"r": "zzz", "w": "zzz"}, {"r", "w"}),
     ],
 )
-def test_a_type_refuses_changes_of_properties_fixed_at_creation(
+def test_immutable_properties_cannot_be_changed(
     changes: dict[str, object], names: set[str]
 ) -> None:
     kept = registry()
@@ -212,7 +212,7 @@ def test_a_type_refuses_changes_of_properties_fixed_at_creation(
     assert set(kept.validate_changes(TYPED, changes)) == names
 
 
-def test_a_data_type_cannot_change_and_keeps_siblings() -> None:
+def test_datatype_and_allow_mult_cannot_be_changed() -> None:
     kept = registry({"t": {"datatype": "hll", "hll_precision": 14}})
     assert set(kept.validate_changes(TYPED, {"datatype": "set"})) == {"datatype"}
     assert set(kept.validate_changes(TYPED, {"allow_mult": False})) == {"allow_mult"}
@@ -220,16 +220,16 @@ def test_a_data_type_cannot_change_and_keeps_siblings() -> None:
     assert kept.validate_changes(TYPED, {"hll_precision": 13, "datatype": "hll"}) == {}
 
 
-def test_changes_to_an_unknown_type_are_refused() -> None:
+def test_changes_to_unknown_type_are_rejected() -> None:
     assert registry().validate_changes(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
 
 
-def test_refused_changes_make_no_fact() -> None:
+def test_change_fact_raises_on_invalid_changes() -> None:
     with pytest.raises(BadRequest):
         registry().change_fact(PLAIN, {"n_val": 0}, N1)
 
 
-def test_changes_that_are_too_large_or_not_json_are_refused() -> None:
+def test_oversized_or_non_json_changes_are_rejected() -> None:
     with pytest.raises(BadRequest):
         registry().change_fact(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
     with pytest.raises(BadRequest):
@@ -299,7 +299,7 @@ def test_a_full_registry_accepts_facts_from_other_nodes() -> None:
 # -- facts ---------------------------------------------------------------------------------------
 
 
-def test_the_name_of_a_fact_tells_type_and_bucket_apart() -> None:
+def test_fact_names_are_unique_per_type_and_bucket() -> None:
     kept = registry({"t": {}, "tb": {}})
     names = {
         kept.change_fact(bucket, {"n_val": 4}, N1).name
@@ -320,7 +320,7 @@ _STEPS = st.lists(
 
 @settings(max_examples=60)
 @given(steps=_STEPS, shuffled=st.randoms(use_true_random=False))
-def test_books_with_the_same_facts_are_equal(
+def test_registries_with_same_facts_converge(
     steps: list[tuple[NodeId, Bucket, dict[str, object]]], shuffled: random.Random
 ) -> None:
     """Two nodes change properties at the same time; a third gets the facts in another order."""
@@ -344,7 +344,7 @@ def test_books_with_the_same_facts_are_equal(
                 assert changes.keys() <= everything[0].keys(), node
 
 
-def test_a_fact_about_a_type_that_is_not_in_the_settings_changes_nothing_here() -> None:
+def test_fact_for_unconfigured_type_has_no_effect() -> None:
     kept = registry({})
     for bucket in (TYPED, TYPE):
         kept.apply(kept.decode(registry().change_fact(bucket, {"n_val": 4}, N1)))
@@ -382,7 +382,7 @@ def test_the_number_of_remembered_buckets_is_bounded(
     kept.change_fact(TYPE, {"n_val": 4}, N1)
 
 
-def test_properties_written_back_unchanged_are_no_change() -> None:
+def test_writing_back_unchanged_properties_is_noop() -> None:
     """Clients of Riak read all properties, change one, and write the whole set back."""
     kept = registry()
     change(kept, TYPED, {"n_val": 4})
@@ -396,7 +396,7 @@ def test_properties_written_back_unchanged_are_no_change() -> None:
     assert properties.delete_quorums()[1].w == 4
 
 
-def test_a_bucket_that_contradicts_its_changed_type_can_still_be_changed() -> None:
+def test_bucket_that_conflicts_with_its_type_can_still_be_changed() -> None:
     kept = registry()
     kept.apply(kept.decode(kept.change_fact(TYPED, {"dvv_enabled": True}, N1)))
     whole = {"last_write_wins": True, "dvv_enabled": False}
@@ -407,7 +407,7 @@ def test_a_bucket_that_contradicts_its_changed_type_can_still_be_changed() -> No
 
 
 @pytest.mark.parametrize("deep", [1, 16, DEPTH_MAX, DEPTH_MAX + 1, 500, 960])
-def test_the_nesting_of_values_is_limited(deep: int) -> None:
+def test_value_nesting_depth_is_limited(deep: int) -> None:
     value: object = 1
     for level in range(deep):
         value = [value] if level % 2 else {"a": value}
@@ -446,7 +446,7 @@ _GOOD = Fact(b"p\1tb", b"\0\0\0\0\0\1n1", b'{"n_val":4}')
         _GOOD._replace(body=b'{"foo":"' + b"x" * BODY_BYTES_MAX + b'"}'),
     ],
 )
-def test_a_malformed_fact_about_properties_is_refused(fact: Fact) -> None:
+def test_malformed_properties_fact_is_rejected(fact: Fact) -> None:
     registry().decode(_GOOD)
     with pytest.raises(CodecError):
         registry().decode(fact)
@@ -454,7 +454,7 @@ def test_a_malformed_fact_about_properties_is_refused(fact: Fact) -> None:
 
 @settings(max_examples=100)
 @given(name=st.binary(max_size=12), version=st.binary(max_size=12), body=st.binary(max_size=30))
-def test_any_bytes_are_a_fact_or_a_codec_error(name: bytes, version: bytes, body: bytes) -> None:
+def test_arbitrary_bytes_raise_only_codec_error(name: bytes, version: bytes, body: bytes) -> None:
     fact = Fact(b"p" + name, version, body)
     kept = registry()
     try:
@@ -485,7 +485,7 @@ def test_any_bytes_are_a_fact_or_a_codec_error(name: bytes, version: bytes, body
         (RequestOptions(sloppy_quorum=False), ReadQuorum(n=3, r=2, sloppy=False)),
     ],
 )
-def test_options_of_a_read_set_its_quorum(asked: RequestOptions, quorum: ReadQuorum) -> None:
+def test_request_options_set_read_quorum(asked: RequestOptions, quorum: ReadQuorum) -> None:
     assert of(registry(), PLAIN).read_quorum(asked) == quorum
 
 
@@ -501,14 +501,14 @@ def test_options_of_a_read_set_its_quorum(asked: RequestOptions, quorum: ReadQuo
         (RequestOptions(sloppy_quorum=False), WriteQuorum(n=3, w=2, dw=2, sloppy=False)),
     ],
 )
-def test_options_of_a_write_set_its_quorum(asked: RequestOptions, quorum: WriteQuorum) -> None:
+def test_request_options_set_write_quorum(asked: RequestOptions, quorum: WriteQuorum) -> None:
     assert of(registry(), PLAIN).write_quorum(asked) == quorum
 
 
 @pytest.mark.parametrize(
     "asked", [RequestOptions(r=4), RequestOptions(pr=4), RequestOptions(node_confirms=4)]
 )
-def test_a_read_cannot_need_more_than_n_replicas(asked: RequestOptions) -> None:
+def test_read_quorum_above_n_is_rejected(asked: RequestOptions) -> None:
     with pytest.raises(BadRequest):
         of(registry(), PLAIN).read_quorum(asked)
 
@@ -522,7 +522,7 @@ def test_a_read_cannot_need_more_than_n_replicas(asked: RequestOptions) -> None:
         RequestOptions(node_confirms=4),
     ],
 )
-def test_a_write_cannot_need_more_than_n_replicas(asked: RequestOptions) -> None:
+def test_write_quorum_above_n_is_rejected(asked: RequestOptions) -> None:
     with pytest.raises(BadRequest):
         of(registry(), PLAIN).write_quorum(asked)
 
@@ -550,7 +550,7 @@ def test_rw_applies_to_deletes_without_r_and_w(asked: RequestOptions, r: int, w:
     assert (read.r, write.w) == (r, w)
 
 
-def test_a_delete_has_the_quorums_of_reads_and_writes() -> None:
+def test_delete_uses_read_and_write_quorums() -> None:
     properties = of(registry({}, {"r": "one", "w": "all", "pw": 1, "dw": "all"}), PLAIN)
     assert properties.delete_quorums() == (properties.read_quorum(), properties.write_quorum())
     assert properties.delete_quorums()[1] == WriteQuorum(n=3, w=3, pw=1, dw=3)
@@ -558,7 +558,7 @@ def test_a_delete_has_the_quorums_of_reads_and_writes() -> None:
 
 
 @pytest.mark.parametrize("where", ["bucket", "type", "settings", "created type"])
-def test_the_rw_of_a_bucket_applies_to_deletes_once_it_is_set(where: str) -> None:
+def test_explicit_rw_applies_to_deletes(where: str) -> None:
     kept = registry({"t": {"w": "all"} | ({"rw": "quorum"} if where == "settings" else {})})
     if where == "created type":
         kept = registry({})
@@ -573,7 +573,7 @@ def test_the_rw_of_a_bucket_applies_to_deletes_once_it_is_set(where: str) -> Non
 
 
 @given(n=st.integers(1, 9))
-def test_quorum_words_depend_on_n(n: int) -> None:
+def test_symbolic_quorums_depend_on_n(n: int) -> None:
     properties = of(registry({}, {"n_val": n}), PLAIN)
     counts = [properties.read_quorum(RequestOptions(r=word)).r for word in ("one", "quorum", "all")]
     assert counts == [1, n // 2 + 1, n]

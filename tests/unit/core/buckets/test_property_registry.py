@@ -43,7 +43,7 @@ def n_val(registry: PropertyRegistry, bucket: Bucket) -> int | None:
 # -- creation and activation ---------------------------------------------------------------------
 
 
-def test_a_created_type_is_known_but_not_active() -> None:
+def test_created_type_is_inactive() -> None:
     registry = created(n_val=5)
     assert (registry.properties_of(TYPE), registry.properties_of(BUCKET)) == (None, None)
     known = registry.properties_even_if_inactive(BUCKET)
@@ -53,7 +53,7 @@ def test_a_created_type_is_known_but_not_active() -> None:
     assert registry.validate_changes(BUCKET, {"n_val": 2}) == {"": "no_type"}
 
 
-def test_an_activated_type_has_the_properties_of_its_creation() -> None:
+def test_activated_type_keeps_creation_properties() -> None:
     registry = activated(n_val=5, allow_mult="false")
     properties = registry.properties_of(BUCKET)
     assert properties is not None
@@ -68,7 +68,7 @@ def test_an_activated_type_has_the_properties_of_its_creation() -> None:
     assert registry.active_flag_by_type() == {b"default": True, CARTS: True}
 
 
-def test_a_type_can_be_created_anew_until_it_is_active() -> None:
+def test_inactive_type_can_be_recreated() -> None:
     registry = created(n_val=5)
     taken(registry, registry.type_creation_fact(CARTS, {"r": 1}, N2))
     known = registry.properties_even_if_inactive(TYPE)
@@ -79,7 +79,7 @@ def test_a_type_can_be_created_anew_until_it_is_active() -> None:
         registry.type_creation_fact(CARTS, {}, N1)
 
 
-def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
+def test_type_changes_apply_to_its_buckets() -> None:
     registry = activated(n_val=5)
     taken(registry, registry.change_fact(BUCKET, {"r": 1}, N1))
     taken(registry, registry.change_fact(TYPE, {"n_val": 4, "r": 2}, N1))
@@ -89,7 +89,7 @@ def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
     assert n_val(registry, Bucket(CARTS, b"other")) == 4
 
 
-def test_changes_that_arrive_before_their_type_apply_later() -> None:
+def test_changes_received_before_type_apply_after_activation() -> None:
     told = activated(n_val=5)
     change = taken(told, told.change_fact(TYPE, {"r": 1}, N1))
     of_bucket = taken(told, told.change_fact(BUCKET, {"w": 1}, N1))
@@ -103,7 +103,7 @@ def test_changes_that_arrive_before_their_type_apply_later() -> None:
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)
 
 
-def test_a_type_in_the_settings_takes_precedence() -> None:
+def test_configured_type_takes_precedence() -> None:
     registry = PropertyRegistry({"carts": {"n_val": 2}}, {}, claimant=N2)
     taken(registry, activated(n_val=5).type_activation_fact(CARTS, N1))
     properties = registry.properties_of(TYPE)
@@ -136,7 +136,7 @@ def test_a_type_in_the_settings_takes_precedence() -> None:
         ({"consistent": "maybe", "n_val": -1}, {"consistent", "n_val"}),
     ],
 )
-def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
+def test_type_creation_reports_each_invalid_property(
     given: dict[str, object], names: set[str]
 ) -> None:
     assert type_creation_errors(given).keys() == names
@@ -144,7 +144,7 @@ def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
         PropertyRegistry({}, {}).type_creation_fact(CARTS, given, N1)
 
 
-def test_a_consistent_type_is_strict_and_stays_so() -> None:
+def test_consistent_type_cannot_be_relaxed() -> None:
     registry, bucket = PropertyRegistry({"t": {"consistent": True}}, {}), Bucket(b"t", b"b")
     properties = registry.properties_of(bucket)
     assert properties.consistent
@@ -157,12 +157,12 @@ def test_a_consistent_type_is_strict_and_stays_so() -> None:
 
 
 @pytest.mark.parametrize("name", [b"default", b"any"])
-def test_a_reserved_name_is_refused(name: bytes) -> None:
+def test_reserved_type_name_is_rejected(name: bytes) -> None:
     with pytest.raises(BadRequest):
         PropertyRegistry({}, {}).type_creation_fact(name, {}, N1)
 
 
-def test_a_type_in_the_settings_cannot_be_created_or_activated() -> None:
+def test_configured_type_cannot_be_created_or_activated() -> None:
     registry = PropertyRegistry({"carts": {"active": False}}, {})
     with pytest.raises(BadRequest):
         registry.type_creation_fact(CARTS, {}, N1)
@@ -175,7 +175,7 @@ def test_an_unknown_type_cannot_be_activated() -> None:
         PropertyRegistry({}, {}).created_type_fact(b"\xffo")
 
 
-def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> None:
+def test_type_limit_does_not_prevent_recreation() -> None:
     registry = PropertyRegistry({}, {})
     for i in range(TYPES_MAX):
         taken(registry, registry.type_creation_fact(b"t%d" % i, {}, N1))
@@ -185,7 +185,7 @@ def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> No
 
 
 @pytest.mark.parametrize("name", ["write_once", "consistent"])
-def test_properties_fixed_at_creation_cannot_be_set_without_a_type(name: str) -> None:
+def test_immutable_properties_cannot_be_set_on_untyped_bucket(name: str) -> None:
     registry = PropertyRegistry({}, {})
     plain = Bucket(b"default", b"b")
     assert registry.validate_changes(plain, {name: True}) == {
@@ -216,7 +216,7 @@ _STEPS = st.lists(
 
 @settings(max_examples=80)
 @given(steps=_STEPS, shuffled=st.randoms(use_true_random=False))
-def test_books_with_the_same_facts_have_the_same_types(
+def test_registries_with_same_facts_have_same_types(
     steps: list[tuple[str, NodeId, dict[str, object]]], shuffled: random.Random
 ) -> None:
     """A type that was active anywhere is active at the end."""
@@ -254,7 +254,7 @@ def test_books_with_the_same_facts_have_the_same_types(
 
 @settings(max_examples=60)
 @given(name=st.binary(max_size=8), version=st.binary(max_size=12), body=st.binary(max_size=60))
-def test_any_bytes_are_a_type_or_refused(name: bytes, version: bytes, body: bytes) -> None:
+def test_arbitrary_bytes_raise_only_codec_error(name: bytes, version: bytes, body: bytes) -> None:
     registry = PropertyRegistry({}, {})
     fact = Fact(b"t" + name, version, body)
     try:

@@ -71,14 +71,14 @@ def ten_members(monkeypatch):
         (ZSET, [op.Trim(op.Ranks(0, 15))]),
     ],
 )
-def test_no_member_beyond_the_budget_is_loaded(filling, operations):
+def test_members_beyond_budget_are_not_loaded(filling, operations):
     key = Key(filling)
     with pytest.raises(BadRequest, match="fewer"):
         key.apply(*operations)
     assert len(key.loaded) == 10
 
 
-def test_the_commands_of_an_update_share_its_work(monkeypatch):
+def test_operations_in_one_update_share_budget(monkeypatch):
     key, draw = Key(ENTRANTS), op.ReadKey(AtRandom(None, 100, repeats=True, seed=1))
     monkeypatch.setattr(budget, "STEPS_MAX", 5000)
     key.apply(draw)
@@ -87,7 +87,7 @@ def test_the_commands_of_an_update_share_its_work(monkeypatch):
 
 
 @pytest.mark.parametrize("may_pause", [True, False])
-def test_a_long_removal_is_not_refused(monkeypatch, may_pause):
+def test_large_removal_is_exempt_from_budget(monkeypatch, may_pause):
     hashed, listed = Key(HASH), Key(LIST)
     monkeypatch.setattr(budget, "STEPS_MAX", 1000)
     hashed.apply(op.Remove(Kind.HASH, NAMES[:90]), may_pause=may_pause)
@@ -95,7 +95,7 @@ def test_a_long_removal_is_not_refused(monkeypatch, may_pause):
     assert len(hashed.root.children) == len(listed.root.children) == 10
 
 
-def test_a_join_is_not_refused():
+def test_join_is_exempt_from_budget():
     key = Key(HASH)
     before = key.state
     key.apply(op.Delete(), actor=b"replica1")
@@ -107,7 +107,7 @@ def test_a_join_is_not_refused():
 
 
 @pytest.mark.parametrize("at_end", [True, False])
-def test_many_single_pushes_cost_as_much_as_one_of_many(monkeypatch, at_end):
+def test_many_single_pushes_fit_in_budget(monkeypatch, at_end):
     key, texts = Key(op.PushElements((TEXT,))), NAMES * 5
     monkeypatch.setattr(budget, "STEPS_MAX", 10_000)
     pushes = [op.PushElements((text,), at_end) for text in texts]
@@ -117,25 +117,25 @@ def test_many_single_pushes_cost_as_much_as_one_of_many(monkeypatch, at_end):
     assert found[:: 1 if at_end else -1] == [b"other", TEXT, *texts]
 
 
-def test_a_repeated_search_loads_no_large_match_again():
+def test_repeated_search_does_not_reload_large_matches():
     key, query = Key(LIST), EqualTo(None, TEXT, is_reversed=True)
     [result] = key.apply(op.ReadKey(query))
     assert (result.selected_members(query).ranks, key.loaded) == ((*range(100),)[::-1], set())
 
 
-def test_a_small_member_does_not_copy_its_large_neighbour():
+def test_adding_small_member_does_not_copy_large_neighbour():
     key = Key(SET)
     key.apply(op.Add(Kind.SET, NAMES))
     assert max(len(data) for data, _ in key.workspace.made.values()) < len(TEXT)
 
 
-def test_a_read_goes_on_although_each_member_fills_a_slice(monkeypatch):
+def test_read_makes_progress_if_each_member_fills_slice(monkeypatch):
     reading = selector.MemberSelector(Key(LIST).root, Kind.LIST, InRange(None, count=3))
     monkeypatch.setattr(workspace_module, "SLICE_STEPS", 1)
     assert [reading.advance(pauses=True) for _ in range(3)] == [False, False, True]
 
 
-def test_no_line_runs_for_each_digit_of_a_long_common_beginning():
+def test_edit_cost_is_independent_of_common_prefix_length():
     def trace(*_):
         lines.append(None)
         return trace
@@ -150,7 +150,7 @@ def test_no_line_runs_for_each_digit_of_a_long_common_beginning():
 
 
 @pytest.mark.parametrize("count", [10, 100])
-def test_each_pop_of_a_set_draws_other_members_that_are_no_neighbours(count):
+def test_set_pop_returns_random_non_adjacent_members(count):
     draws = set()
     for actor in b"replica1", b"replica2", b"replica3":
         order = [*(key := Key(ENTRANTS)).root.children]

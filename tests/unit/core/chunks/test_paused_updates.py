@@ -17,7 +17,7 @@ def adding(numbers):
     return op.Add(Kind.SET, tuple(b"m%d" % number for number in numbers))
 
 
-def test_it_does_not_continue_from_the_members_of_a_key_that_has_expired_meanwhile():
+def test_paused_update_ignores_members_of_expired_key():
     workspace = ChunkWorkspace(ChunksInMemory())
 
     def after(state, now_ms, *operations):

@@ -31,7 +31,7 @@ def contains_chunk(source, root, chunk_id, path):
 
 
 @given(st.lists(CHANGES, max_size=5), KEYS)
-def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
+def test_trie_matches_sorted_dict_and_has_canonical_shape(batches, probe):
     workspace, root, items = ChunkWorkspace(ChunksInMemory(), 20), None, {}
     for changes in batches:
         old_root, old = root, items
@@ -54,14 +54,14 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
 
 
 @given(st.sets(KEYS), st.sets(KEYS))
-def test_removing_keys_gives_the_trie_of_the_rest(held, removed):
+def test_removal_matches_trie_built_from_remaining_keys(held, removed):
     workspace = ChunkWorkspace(ChunksInMemory(), 20)
     root = edit_trie(workspace, None, dict.fromkeys(held, b"a"))
     root = edit_trie(workspace, root, dict.fromkeys(removed))
     assert root == edit_trie(workspace, None, dict.fromkeys(held - removed, b"a"))
 
 
-def test_removing_huge_keys_computes_none_of_their_whole_paths():
+def test_removing_huge_keys_uses_bounded_memory():
     workspace = ChunkWorkspace(ChunksInMemory())
     keys = [bytes([at]) * 2**20 for at in range(16)]
     root = edit_trie(workspace, None, dict.fromkeys(keys, b""))
@@ -74,7 +74,7 @@ def test_removing_huge_keys_computes_none_of_their_whole_paths():
 
 
 @pytest.mark.slow
-def test_keys_that_are_prefixes_of_each_other_need_no_deep_stack():
+def test_nested_prefixes_do_not_overflow_stack():
     workspace, items = (
         ChunkWorkspace(ChunksInMemory(), 20),
         {b"a" * length: b"" for length in range(1100)},
@@ -82,7 +82,7 @@ def test_keys_that_are_prefixes_of_each_other_need_no_deep_stack():
     assert dict(trie.items_from(workspace, edit_trie(workspace, None, items))) == items
 
 
-def test_the_roots_of_a_state_reach_all_its_chunks():
+def test_all_chunks_are_reachable_from_roots():
     state, chunks = chunked_hash({b"%d" % at: b"text" for at in range(100)})
     reached = root_chunk_ids_in_encoded(encode_siblings(state))
     for chunk_id in reached:
@@ -91,7 +91,7 @@ def test_the_roots_of_a_state_reach_all_its_chunks():
     assert sorted(reached) == sorted(chunks)
 
 
-def test_a_plain_object_with_the_content_type_of_a_head_has_no_roots():
+def test_plain_object_with_chunked_content_type_has_no_roots():
     value = Value(body=b"x", content_type=CHUNKED, expires_at_ms=5)
     assert (
         root_chunk_ids_in_encoded(

@@ -15,7 +15,7 @@ from tests.unit.core.chunks import twins
 from tests.unit.core.datatypes import model
 
 
-def test_the_twins_agree():
+def test_chunked_key_matches_inline_key():
     for seed in range(sized(25, thorough=3000)):
         twins.run(Random(seed))
 
@@ -34,7 +34,7 @@ def test_the_twins_agree():
         (bugs.an_outline_is_empty, "counts as dead"),
     ],
 )
-def test_a_wrong_rule_is_found(bug, rule):
+def test_model_detects_planted_bug(bug, rule):
     def search():
         for seed in range(300):
             twins.run(Random(seed))
@@ -43,7 +43,7 @@ def test_a_wrong_rule_is_found(bug, rule):
         search()
 
 
-def test_removals_leave_the_chunks_that_the_rest_would_have_had():
+def test_removal_merges_leaves():
     def is_the_same():
         workspace, keys = ChunkWorkspace(ChunksInMemory(), 20), [b"%d" % at for at in range(9)]
         whole, rest = (
@@ -56,7 +56,7 @@ def test_removals_leave_the_chunks_that_the_rest_would_have_had():
         assert not is_the_same()
 
 
-def test_a_member_that_the_join_skips_keeps_the_expiry_of_each_sibling_in_force():
+def test_shared_member_keeps_expiry_of_each_sibling():
     """Only the rule of level 2 asks which siblings hold a member."""
     actors = itertools.count(1)
     one, other = model.Replica(actors, 0, 2), model.Replica(actors, 0, 2)

@@ -15,7 +15,7 @@ def matcher(text):
 @given(
     st.lists(st.sampled_from([b"a", b"b", b".", b"*", b"?", b"[a-b]", b"[.a]"])), st.text("ab.\n")
 )
-def test_a_pattern_matches_as_in_a_shell(parts, name):
+def test_pattern_matches_like_fnmatch(parts, name):
     pattern = b"".join(parts)
     assert bool(matcher(pattern)(name.encode())) == fnmatchcase(name.encode(), pattern)
 
@@ -31,15 +31,15 @@ def test_a_pattern_matches_as_in_a_shell(parts, name):
         (b"[ab", b"b", b"[ab"),
     ],
 )
-def test_quotes_and_odd_classes_are_those_of_redis(pattern, yes, no):
+def test_escapes_and_character_classes_match_redis(pattern, yes, no):
     assert matcher(pattern)(yes)
     assert not matcher(pattern)(no)
 
 
 @given(st.text("[]^-\\*?a(").map(str.encode) | st.binary())
-def test_any_bytes_are_a_pattern(pattern):
+def test_matcher_accepts_arbitrary_bytes(pattern):
     assert matcher(b"x" + pattern)(b"y" * 64) == []
 
 
-def test_many_stars_take_no_exponential_time():
+def test_many_stars_do_not_cause_exponential_backtracking():
     assert not matcher(b"a*" * 400 + b"b")(b"a" * 8192)

@@ -33,7 +33,7 @@ def shown(*states):
     return content_of(decoded_siblings_of(states[0].merge(states[1])), 0).value
 
 
-def test_a_loser_cannot_release_the_lock_of_a_winner_that_has_not_confirmed_yet():
+def test_loser_cannot_release_lock_of_unconfirmed_winner():
     winner, loser = update(EMPTY, b"a", swap(b"", b"A"), 1), update(EMPTY, b"b", swap(b"", b"B"), 2)
     assert shown(winner.state, loser.state) == b"B"
     both = winner.state.merge(loser.state)
@@ -46,7 +46,7 @@ def test_a_loser_cannot_release_the_lock_of_a_winner_that_has_not_confirmed_yet(
     assert update(both, b"b", swap(b"B"), too_late_ms).results[0].packed == b":1\r\n"
 
 
-def test_a_loser_that_was_delayed_does_not_outrank_what_followed_the_winner():
+def test_delayed_loser_does_not_override_later_update():
     winner = update(EMPTY, b"a", swap(b"", b"A"), 10)
     confirmed = update(winner.state, b"a", winner.confirm, 11).state
     pending = update(confirmed, b"a", swap(b"A", b"A2"), 20).state
@@ -72,7 +72,7 @@ def script(*commands):
         (("zincrby k 1 a", "zadd k gt incr 5 b"), True),
     ],
 )
-def test_a_script_has_one_winner_unless_it_only_counts(commands, has_decided):
+def test_script_makes_claim_unless_it_only_counts(commands, has_decided):
     assert update(EMPTY, b"a", script(*commands), 10).has_won == has_decided
 
 
@@ -83,7 +83,7 @@ def test_a_script_has_one_winner_unless_it_only_counts(commands, has_decided):
         (Add(Kind.SET, (b"x", b"y")), "srem k x", Add(Kind.SET, (b"z",)), [b"x", b"y", b"z"]),
     ],
 )
-def test_a_script_that_fails_keeps_what_had_expired(first, undone, last, kept):
+def test_failed_script_keeps_expired_data(first, undone, last, kept):
     expired = update(update(EMPTY, b"a", first, 10).state, b"a", Touch(100), 20).state
     extended = update(expired, b"b", Touch(9000), 50).state
     failing = script(undone, "incrby k no-number")

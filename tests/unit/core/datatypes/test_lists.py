@@ -32,22 +32,22 @@ def element(text):
 
 
 @given(st.lists(st.integers(-3, 40)))
-def test_names_sort_as_they_were_inserted(places):
+def test_names_sort_in_list_order(places):
     assert (names := inserted(places)) == sorted(set(names))
 
 
 @pytest.mark.parametrize("index", [0, -1])
-def test_a_run_of_insertions_keeps_names_short(index):
+def test_repeated_insertion_keeps_names_short(index):
     assert max(map(len, inserted([index] * 5000))) == 11
 
 
-def test_halving_one_gap_ends_with_a_refusal():
+def test_repeated_gap_halving_is_eventually_rejected():
     assert (names := inserted(at // 2 for at in range(3000))) == sorted(set(names))
     with pytest.raises(BadRequest):
         inserted(at // 2 for at in count())
 
 
-def test_a_long_search_pauses_and_then_sees_what_has_changed():
+def test_paused_search_sees_concurrent_changes():
     workspace, query = ChunkWorkspace(ChunksInMemory(), 64), EqualTo(Kind.LIST, b"1900")
     children = {at.to_bytes(8): element(b"%d" % at) for at in range(2000)}
     root = ContentNode((), as_chunked(children, Kind.LIST, workspace))
@@ -62,7 +62,7 @@ def test_a_long_search_pauses_and_then_sees_what_has_changed():
 
 
 @given(st.integers(1, 30), st.lists(st.tuples(st.sampled_from("++--f"), st.booleans())))
-def test_the_ends_of_a_large_list_are_found_without_making_chunks(length, changes):
+def test_large_list_ends_are_found_without_creating_chunks(length, changes):
     names = [(1000 + at).to_bytes(8) for at in range(length)]
     workspace = ChunkWorkspace(ChunksInMemory(), 20)
     members = as_chunked({name: element(b"x") for name in names}, Kind.LIST, workspace)

@@ -29,7 +29,7 @@ from tests.unit.core.datatypes import model, outages
         outages.leases,
     ],
 )
-def test_no_rule_is_broken(world):
+def test_invariants_hold(world):
     for seed in range(sized(60 if world.__module__ == model.__name__ else 20, thorough=5000)):
         world(Random(seed))
 
@@ -54,7 +54,7 @@ def test_no_rule_is_broken(world):
         (bugs.a_confirmed_claim_drops_pending_ones, outages.leases, "no winner"),
     ],
 )
-def test_a_wrong_rule_is_found(bug, world, rule):
+def test_model_detects_planted_bug(bug, world, rule):
     def search():
         for seed in range(1000):
             world(Random(seed))

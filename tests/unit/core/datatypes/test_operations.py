@@ -108,13 +108,13 @@ class Copy:
         ([SetText(b"a", expires_at_ms=-1)], [1], None),
     ],
 )
-def test_operations_of_one_update_answer_as_they_do_one_by_one(operations, results, value):
+def test_batched_operations_match_individual_operations(operations, results, value):
     together, apart = Copy(), Copy()
     assert (together.run(*operations), together.value) == (results, value)
     assert ([apart.run(operation)[0] for operation in operations], apart.value) == (results, value)
 
 
-def test_a_claim_that_is_never_confirmed_is_shown_and_yields_to_any_concurrent_assignment():
+def test_unconfirmed_claim_is_visible_but_loses_to_concurrent_set():
     def after(actor, update, now_ms):
         moment = updates.UpdateContext(now_ms, now_ms, 0, 3)
         return updates.state_after_update(EMPTY, actor * 8, 0, update, moment, 2**20)
@@ -126,7 +126,7 @@ def test_a_claim_that_is_never_confirmed_is_shown_and_yields_to_any_concurrent_a
     assert model.read(filled.state.merge(assigned.state), 10_000).value == b"assigned"
 
 
-def test_an_expiry_stays_until_the_key_is_touched_or_replaced():
+def test_expiry_persists_until_touch_or_replace():
     copy = Copy()
     copy.run(SetText(b"1", expires_at_ms=5000))
     copy.run(AddInteger(STRING, 1), SetText(b"2", keeps_expiry=True))
@@ -138,7 +138,7 @@ def test_an_expiry_stays_until_the_key_is_touched_or_replaced():
     assert copy.content.expires_at_ms is None
 
 
-def test_a_look_shows_the_key_between_two_operations():
+def test_read_key_sees_intermediate_state():
     copy = Copy()
     copy.run(ReadKey(), Add(SET, (b"a",)), ReadKey(), Add(SET, (b"b",)))
     assert [result.found and result.found.value for result in copy.updated.results[::2]] == [
@@ -147,19 +147,19 @@ def test_a_look_shows_the_key_between_two_operations():
     ]
 
 
-def test_an_atomic_update_with_a_refused_operation_changes_nothing():
+def test_atomic_update_rolls_back_on_rejected_operation():
     copy = Copy()
     copy.run(Add(SET, (b"a",)), AddInteger(STRING, 1), is_atomic=True)
     assert copy.state is EMPTY
 
 
 @pytest.mark.parametrize("claim", [SetText(b"", "missing"), Assign(HASH, {b"f": b""}, (), True)])
-def test_only_a_claim_that_succeeds_has_to_be_confirmed(claim):
+def test_only_successful_claim_needs_confirmation(claim):
     copy = Copy()
     assert [copy.run(claim) and copy.updated.has_won for _ in range(2)] == [True, False]
 
 
-def test_a_removal_with_a_context_spares_what_was_added_since():
+def test_remove_with_context_keeps_later_additions():
     copy = Copy()
     copy.run(Add(MAP, (b"old", b"again"), (b"s_set",)))
     context = copy.state.version_vector()
@@ -168,7 +168,7 @@ def test_a_removal_with_a_context_spares_what_was_added_since():
     assert copy.value == {b"s_set": [b"again", b"new"]}
 
 
-def test_a_restored_copy_survives_a_delete_that_has_seen_the_dots_of_its_original():
+def test_restored_copy_survives_delete_of_original_dots():
     original, target = Copy(), Copy()
     original.run(Assign(HASH, {b"n": b"1"}), AddInteger(HASH, 1, (b"n",)), Touch(5000))
     target.run(SetText(b"old"))
@@ -179,7 +179,7 @@ def test_a_restored_copy_survives_a_delete_that_has_seen_the_dots_of_its_origina
     assert (joined.value, joined.expires_at_ms) == ({b"n": b"2"}, 5000)
 
 
-def test_a_plain_object_is_replaced_only_by_operations_that_replace_any_kind():
+def test_plain_object_rejects_typed_operations_but_allows_delete():
     copy = Copy(state=EMPTY.write(b"p" * 8, encode_value(Value(body=b"plain")), {}, 0))
     counter = Copy(b"c")
     counter.run(AddInteger(Kind.COUNTER, 1))
@@ -208,7 +208,7 @@ def test_metadata_does_not_grow_with_the_number_of_updates():
     assert copies[0].merged(copies[1]).merged(copies[2]).value[b"n_counter"] == 400
 
 
-def test_a_key_beyond_the_limit_of_members_can_shrink_but_not_grow():
+def test_key_over_member_limit_can_shrink_but_not_grow():
     one, other = Copy(b"a"), Copy(b"b")
     one.run(Add(SET, tuple(b"%d" % number for number in range(MEMBERS_MAX))))
     other.run(Add(SET, (b"x", b"y")))
@@ -218,7 +218,7 @@ def test_a_key_beyond_the_limit_of_members_can_shrink_but_not_grow():
     assert one.run(Remove(SET, (b"x",))) == [1]
 
 
-def test_values_and_answers_beyond_the_limit_of_bytes_are_refused():
+def test_oversized_values_and_results_are_rejected():
     copy = Copy()
     with pytest.raises(BadRequest, match="value"):
         copy.run(SetText(bytes(200)), bytes_max=100)
@@ -227,12 +227,12 @@ def test_values_and_answers_beyond_the_limit_of_bytes_are_refused():
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 300, 3000, 30_000])
-def test_a_sketch_estimates_within_three_standard_errors(count):
+def test_hll_estimate_is_within_three_standard_errors(count):
     registers = hyperloglog.add_members(b"", (b"%d" % number for number in range(count)), 10)
     assert abs(hyperloglog.estimate_cardinality(registers) - count) <= 3 * 1.04 / 2**5 * count
 
 
-def test_concurrent_sketches_of_any_precision_join_to_the_sketch_of_all_members():
+def test_concurrent_hlls_merge_across_precisions():
     members = tuple(b"%d" % number for number in range(900))
     first, apart, whole = Copy(b"a"), Copy(b"c"), Copy()
     first.run(HllAdd(members[:100], 12))
@@ -245,11 +245,11 @@ def test_concurrent_sketches_of_any_precision_join_to_the_sketch_of_all_members(
 
 
 @pytest.mark.parametrize("text", [b"", b"+1", b"-0", b" 1", b"1\n", b"1_0", b"%d" % 2**63])
-def test_only_the_shortest_form_of_a_number_is_one(text):
+def test_parse_number_rejects_non_canonical_forms(text):
     assert parse_number(text) is None
 
 
-def test_damaged_content_is_a_codec_error_or_other_content():
+def test_damaged_content_raises_only_codec_error():
     copy, rng = Copy(), Random(2)
     copy.run(Add(MAP, (b"x",), (b"s_set",)), AddInteger(MAP, 1, (b"n_counter",)), level=2)
     [value] = decoded_siblings_of(copy.state)
@@ -264,7 +264,7 @@ def test_damaged_content_is_a_codec_error_or_other_content():
     assert 0 < refused < 500
 
 
-def test_the_delete_of_an_expired_key_holds_against_a_touch_and_a_slower_clock():
+def test_delete_of_expired_key_survives_touch_and_clock_skew():
     deleting = Copy()
     deleting.run(SetText(b"session", expires_at_ms=NOW_MS + 1))
     touching = Copy(b"b", deleting.state)
@@ -276,7 +276,7 @@ def test_the_delete_of_an_expired_key_holds_against_a_touch_and_a_slower_clock()
     assert deleting.state is deleted
 
 
-def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
+def test_plain_write_keeps_expired_sibling_with_removal():
     removing = Copy()
     removing.run(Add(SET, (b"removed", b"kept")))
     adding = Copy(b"b", removing.state)
@@ -288,12 +288,12 @@ def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
 
 
 @pytest.mark.parametrize("condition", ["later", "sooner"])
-def test_an_equal_instant_is_neither_later_nor_sooner(condition):
+def test_conditional_touch_ignores_equal_expiry(condition):
     assert Copy().run(SetText(b"", expires_at_ms=5000), Touch(5000, (condition,))) == [1, 0]
 
 
 @pytest.mark.parametrize("level", [2, 3])
-def test_a_text_from_a_slow_clock_is_later_than_the_one_it_replaces(level):
+def test_overwrite_with_slow_clock_outranks_replaced_value(level):
     """So it also hides what that one hid."""
     hidden, fast = Copy(b"a"), Copy(b"b")
     hidden.run(Assign(HASH, {b"f": b"hidden"}), now_ms=NOW_MS, level=level)
@@ -303,7 +303,7 @@ def test_a_text_from_a_slow_clock_is_later_than_the_one_it_replaces(level):
     assert slow.merged(hidden).value == {b"f": b"last"}
 
 
-def test_at_level_2_nothing_is_stored_that_its_nodes_cannot_read():
+def test_level_2_writes_use_level_2_format():
     copy = Copy()
     copy.run(SetText(b"1", "missing", NOW_MS + 1), level=2)
     copy.run(AddInteger(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
@@ -313,7 +313,7 @@ def test_at_level_2_nothing_is_stored_that_its_nodes_cannot_read():
     assert msgpack.unpackb(value.datatype_state) == {copy.actor: 2}
 
 
-def test_siblings_of_level_2_keep_their_values_and_expiry():
+def test_level_2_siblings_keep_values_and_expiry():
     """There an entry expires with the last sibling that has it."""
     setting, counting = Copy(b"a"), Copy(b"b")
     setting.run(SetText(b"10", expires_at_ms=5000), level=2)
@@ -323,7 +323,7 @@ def test_siblings_of_level_2_keep_their_values_and_expiry():
     assert [(one.value, one.expires_at_ms) for one in shown] == [(b"11", None), (b"1", None)]
 
 
-def test_an_assignment_beside_a_claim_replaces_it():
+def test_set_replaces_concurrent_claim():
     claiming, setting = Copy(b"a"), Copy(b"b")
     claiming.run(SetText(b"claimed", "missing"), now_ms=NOW_MS + 5)
     claiming.run(claiming.updated.confirm)
@@ -331,7 +331,7 @@ def test_an_assignment_beside_a_claim_replaces_it():
     assert claiming.merged(setting).value == b"set"
 
 
-def test_a_touch_of_a_replaced_value_leaves_the_new_one_its_expiry():
+def test_touch_of_replaced_value_does_not_affect_new_expiry():
     setting = Copy()
     setting.run(SetText(b"old", expires_at_ms=9000))
     touching = Copy(b"b", setting.state)
@@ -341,7 +341,7 @@ def test_a_touch_of_a_replaced_value_leaves_the_new_one_its_expiry():
 
 
 @pytest.mark.parametrize(("add_at_ms", "left"), [(1999, None), (2000, [b"new"])])
-def test_an_add_beside_a_ttl_expires_with_the_key_unless_it_comes_after(add_at_ms, left):
+def test_add_concurrent_with_ttl_survives_only_if_after_expiry(add_at_ms, left):
     expiring = Copy()
     expiring.run(Add(SET, (b"old",)))
     adding = Copy(b"b", expiring.state)
@@ -351,7 +351,7 @@ def test_an_add_beside_a_ttl_expires_with_the_key_unless_it_comes_after(add_at_m
     assert (content and content.value) == left
 
 
-def test_increments_after_an_expiry_that_they_have_missed_count():
+def test_increments_after_unseen_expiry_are_counted():
     counting = Copy()
     counting.run(AddInteger(STRING, 1))
     expiring = Copy(b"b", counting.state)
@@ -372,7 +372,7 @@ def test_increments_after_an_expiry_that_they_have_missed_count():
         ),
     ],
 )
-def test_a_late_extension_of_the_old_value_does_not_replace_a_claim_that_has_won(old, claim, value):
+def test_late_ttl_extension_does_not_replace_winning_claim(old, claim, value):
     claiming = Copy()
     claiming.run(old, Touch(2000))
     extending = Copy(b"b", claiming.state)
@@ -382,7 +382,7 @@ def test_a_late_extension_of_the_old_value_does_not_replace_a_claim_that_has_won
     assert content_of(decoded_siblings_of(claiming.merged(extending).state), 2003).value == value
 
 
-def test_the_longest_ttl_counts_although_the_only_field_is_replaced():
+def test_longest_ttl_wins_even_if_only_field_is_replaced():
     longer = Copy()
     longer.run(Assign(HASH, {b"f": b"1"}))
     shorter = Copy(b"b", longer.state)
@@ -391,7 +391,7 @@ def test_the_longest_ttl_counts_although_the_only_field_is_replaced():
     assert longer.merged(shorter).content.expires_at_ms == 9000
 
 
-def test_a_set_that_loses_has_no_say_although_an_increment_of_it_is_left():
+def test_losing_set_is_ignored_but_its_increment_is_kept():
     losing, winning = Copy(), Copy(b"b")
     losing.run(SetText(b"100"), AddInteger(STRING, 1))
     winning.run(SetText(b"5", expires_at_ms=9000), now_ms=NOW_MS + 1)
@@ -399,7 +399,7 @@ def test_a_set_that_loses_has_no_say_although_an_increment_of_it_is_left():
     assert (content.value, content.expires_at_ms) == (b"6", 9000)
 
 
-def test_a_ttl_from_level_2_holds_beside_a_concurrent_creation():
+def test_level_2_ttl_survives_concurrent_creation():
     old, new = Copy(), Copy(b"b")
     old.run(Add(SET, (b"a",)), Touch(9000), level=2)
     old.run(Add(SET, (b"b",)))

@@ -43,7 +43,7 @@ def resets(replica):
     return [reset for value in decoded_siblings_of(replica.state) for reset in resets_of(value)]
 
 
-def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
+def test_resets_are_dropped_once_actor_has_seen_them():
     counting, removing = regions()
     for number in range(50):
         counting.run(AddInteger(Kind.HASH, 1, (b"%d" % number,)), 1000)
@@ -53,7 +53,7 @@ def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
         assert len(resets(removing)) == 1
 
 
-def test_the_reset_of_an_actor_that_has_gone_stays_until_long_after_it_is_settled():
+def test_reset_of_departed_actor_is_kept_for_retention_period():
     gone, removing = regions()
     gone.run(AddInteger(Kind.STRING, 1), 1000)
     removing.take(gone.state)
@@ -64,7 +64,7 @@ def test_the_reset_of_an_actor_that_has_gone_stays_until_long_after_it_is_settle
         assert len(resets(removing)) == kept
 
 
-def test_a_run_whose_total_no_longer_fits_is_removed_whole():
+def test_overflowing_run_is_removed_entirely():
     counting, removing = regions()
     counting.run(AddInteger(Kind.STRING, 2**62), 1000)
     for _ in range(5):
@@ -76,7 +76,7 @@ def test_a_run_whose_total_no_longer_fits_is_removed_whole():
         counting.run(AddInteger(Kind.STRING, 2**62), 1000)
 
 
-def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
+def test_winning_delete_survives_eviction_of_next_session():
     saving, leaving = regions()
     leaving.deletes_win = True
     leaving.run(SetText(b"ann"), 1000)
@@ -91,7 +91,7 @@ def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
     assert read(saving.state, 9000) is None
 
 
-def test_a_tombstone_that_is_not_collected_everywhere_hides_no_new_key():
+def test_partly_collected_tombstone_does_not_hide_new_key():
     eu, us = regions(deletes_win=True)
     ahead_ms = 300_000
     eu.run(Delete(), 1000 + ahead_ms)
@@ -105,7 +105,7 @@ def test_a_tombstone_that_is_not_collected_everywhere_hides_no_new_key():
 
 
 @pytest.mark.slow
-def test_a_reset_of_a_large_key_spares_all_concurrent_increments():
+def test_large_key_reset_keeps_concurrent_increments():
     eu, us, asia = regions(3)
     scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(6000)), increments=True)
     for one in us, asia:
@@ -117,7 +117,7 @@ def test_a_reset_of_a_large_key_spares_all_concurrent_increments():
     assert len(read(eu.state, 3000).value) == 6000
 
 
-def test_a_reset_that_must_stay_does_not_make_each_update_read_all_primaries():
+def test_required_reset_is_not_reported_as_droppable():
     counting, removing = regions()
     counting.run(AddInteger(Kind.STRING, 1), 1000)
     removing.take(counting.state)
@@ -129,7 +129,7 @@ def test_a_reset_that_must_stay_does_not_make_each_update_read_all_primaries():
 
 
 @pytest.mark.parametrize("expires_at_ms", [None, 14 * 86_400_000])
-def test_a_session_that_a_logout_has_ended_can_be_collected(expires_at_ms):
+def test_session_ended_by_winning_delete_is_collectable(expires_at_ms):
     eu, us = regions(deletes_win=True)
     eu.run(SetText(b"ann", None, expires_at_ms), 1000)
     us.take(eu.state)
@@ -140,7 +140,7 @@ def test_a_session_that_a_logout_has_ended_can_be_collected(expires_at_ms):
     assert is_dead(encode_siblings(us.state), 4000)
 
 
-def test_no_order_of_the_siblings_extends_an_incarnation_that_the_extension_has_not_seen():
+def test_extension_skips_unseen_incarnation_in_any_sibling_order():
     a, b = regions()
 
     def hit(by):
@@ -157,7 +157,7 @@ def test_no_order_of_the_siblings_extends_an_incarnation_that_the_extension_has_
     assert content_of(values, 17_002).value == content_of(values[::-1], 17_002).value == b"4353"
 
 
-def test_a_logout_ends_a_session_from_before_level_4():
+def test_winning_delete_applies_to_key_from_level_3():
     eu, us = regions(deletes_win=True)
     eu.level = 3
     eu.run(Assign(Kind.HASH, {b"user": b"ann"}), 1000)
@@ -169,7 +169,7 @@ def test_a_logout_ends_a_session_from_before_level_4():
     assert read(us.state, 4000) is None
 
 
-def test_an_end_beyond_all_times_is_malformed():
+def test_out_of_range_end_time_is_rejected():
     with pytest.raises(CodecError):
         decode_version(
             encode_version(DatatypeVersion({}, level=4, ended=KeyCreations([], 2**64 - 1)), 0)

@@ -41,7 +41,7 @@ def replicas_after(*operations):
         (score(1e308, increments=True), score(1e308, increments=True), math.inf),
     ],
 )
-def test_concurrent_scores(one, other, shown):
+def test_concurrent_scores_merge(one, other, shown):
     for first, second in ((one, other), (other, one)):
         replicas = replicas_after(score(10))
         replicas[0].run(first, 1001)
@@ -49,27 +49,27 @@ def test_concurrent_scores(one, other, shown):
         assert read(merged(replicas), 1003).value == {b"m": shown}
 
 
-def test_a_late_extension_brings_back_no_member_or_score_that_a_client_has_replaced():
+def test_late_ttl_extension_does_not_restore_replaced_members():
     replicas = replicas_after(score(1, b"old"), score(9), score(8, b"kept"), Touch(1100))
     replicas[0].run(Touch(5000), 1090)
     replicas[1].run(Trim(Scores(0, 2)), 1200, touch=[score(3)])
     assert read(merged(replicas), 1300).value == {b"m": 3, b"kept": 8}
 
 
-def test_one_update_ranks_a_large_key_only_so_often(monkeypatch):
+def test_ranking_work_per_update_is_limited(monkeypatch):
     monkeypatch.setattr(updates, "RANKED_MAX", 5)
     at, *_ = replicas_after(score(1, b"a"), score(2, b"b"))
     with pytest.raises(BadRequest, match="too many"):
         at.run(Pop(Kind.ZSET, 0), 1001, touch=[Trim(Ranks(5, 6))] * 2)
 
 
-def test_json_has_the_members_by_rank_and_infinity_as_a_text():
+def test_json_orders_members_by_rank_and_quotes_infinity():
     at, *_ = replicas_after(score(math.inf, b"a"), score(2, b"b"), score(0.1, b"c"))
     assert to_json(as_json_value(read(at.state, 1000).value)) == b'{"c":0.1,"b":2,"a":"inf"}'
 
 
 @pytest.mark.parametrize("increments", [False, True])
-def test_a_stored_score_that_is_no_number_does_not_decode(increments):
+def test_stored_nan_score_is_rejected(increments):
     at, *_ = replicas_after(score(1.5, increments=increments))
     with pytest.raises(CodecError):
         unpack_content(pack(read(at.state, 1000)).replace(pack(1.5), pack(math.nan)))

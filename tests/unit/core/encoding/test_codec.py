@@ -76,34 +76,32 @@ anything = st.one_of(
 
 
 @given(states)
-def test_siblings_survive_their_encoding(state: Siblings) -> None:
+def test_siblings_round_trip(state: Siblings) -> None:
     encoded = encode_siblings(state)
     assert decode_siblings(encoded) == state
     assert decode_clock(clock_of(encoded)) == state.clock()
 
 
 @given(contexts, st.sampled_from([dict, ShortContext]))
-def test_a_context_survives_its_encoding(context: dict[Actor, int], kind: type) -> None:
+def test_context_round_trips(context: dict[Actor, int], kind: type) -> None:
     decoded = decode_context(encode_context(kind(context)))
     assert decoded == context
     assert type(decoded) is kind
 
 
 @given(states, st.sampled_from([b"", b"key hash"]))
-def test_the_context_of_a_state_is_encoded_as_any_other(state, key_hash):
+def test_encoded_context_of_matches_encode_context(state, key_hash):
     expected = bind_context_to_key(encode_context(state.context()), key_hash)
     assert encoded_context_of(state, key_hash) == expected
 
 
 @given(values)
-def test_a_value_survives_its_encoding(value: Value) -> None:
+def test_value_round_trips(value: Value) -> None:
     assert decode_value(encode_value(value)) == value
 
 
 @given(states, st.randoms(use_true_random=False))
-def test_equal_states_have_equal_bytes_whatever_their_history(
-    state: Siblings, rng: random.Random
-) -> None:
+def test_encoding_is_independent_of_entry_order(state: Siblings, rng: random.Random) -> None:
     shuffled = list(state.entries.items())
     rng.shuffle(shuffled)
     again = Siblings(entries=dict(shuffled))
@@ -117,13 +115,13 @@ def test_clocks_have_equal_bytes_if_and_only_if_they_are_equal(a: Siblings, b: S
     assert same is (a.clock() == b.clock())
 
 
-def test_the_empty_state_is_encoded_as_no_bytes_like_a_missing_key() -> None:
+def test_empty_state_encodes_like_missing_key() -> None:
     assert encode_siblings(EMPTY) == clock_of(b"") == MISSING == b""
     assert decode_siblings(b"") == EMPTY
     assert decode_clock(b"") == DottedVersionVector(entries={})
 
 
-def test_the_bytes_of_siblings_never_change() -> None:
+def test_siblings_encoding_is_stable() -> None:
     state = Siblings(entries={B: (2**40, (b"new", b"")), A: (3, ())})
     clock = (
         b"actor--a" + b"\0\0\0\0\0\0\0\x03" + b"\0\0\0\0"
@@ -134,7 +132,7 @@ def test_the_bytes_of_siblings_never_change() -> None:
     assert clock_of(encoded) == clock
 
 
-def test_the_bytes_of_a_context_never_change() -> None:
+def test_context_encoding_is_stable() -> None:
     assert encode_context({B: 258, A: 1}).hex() == (
         "01" + b"actor--a".hex() + "0000000000000001" + b"actor--b".hex() + "0000000000000102"
         "c5dbb4b1"
@@ -145,7 +143,7 @@ def test_the_bytes_of_a_context_never_change() -> None:
     )
 
 
-def test_the_bytes_of_a_value_never_change() -> None:
+def test_value_encoding_is_stable() -> None:
     value = Value(
         body=b"body",
         content_type="text/plain",
@@ -163,7 +161,7 @@ def test_the_bytes_of_a_value_never_change() -> None:
     assert encode_value(value) == len(head).to_bytes(4) + head + b"body"
 
 
-def test_the_bytes_of_a_value_of_level_2_never_change() -> None:
+def test_level_2_value_encoding_is_stable() -> None:
     value = Value(
         body=b"b", content_type="", modified_at_ms=1, expires_at_ms=2, datatype_state=b"s"
     )
@@ -171,7 +169,7 @@ def test_the_bytes_of_a_value_of_level_2_never_change() -> None:
 
 
 @pytest.mark.parametrize(("instant", "length"), [(-1, 0), ("1", 0), (2**60, 0), (1, -1), (1, 99)])
-def test_an_impossible_instant_or_length_of_a_state_is_refused(instant, length) -> None:
+def test_invalid_expiry_or_state_length_is_rejected(instant, length) -> None:
     with pytest.raises(CodecError):
         decode_value(value_bytes("", "", (), (), (), 0, instant, length, False))
 
@@ -181,7 +179,7 @@ def test_an_impossible_instant_or_length_of_a_state_is_refused(instant, length) 
 
 @settings(max_examples=300)
 @given(anything)
-def test_every_decoder_accepts_any_bytes_or_raises_codec_error(data: bytes) -> None:
+def test_decoders_raise_only_codec_error_on_arbitrary_bytes(data: bytes) -> None:
     for decode in DECODERS:
         try:
             decode(data)
@@ -199,7 +197,7 @@ def test_siblings_and_contexts_have_only_one_encoding(data: bytes) -> None:
 
 
 @given(states)
-def test_truncated_or_extended_siblings_are_refused(state: Siblings) -> None:
+def test_truncated_or_padded_siblings_are_rejected(state: Siblings) -> None:
     encoded = encode_siblings(state)
     for end in range(1, len(encoded)):
         with pytest.raises(CodecError):
@@ -224,14 +222,14 @@ def clock_bytes(*clock: tuple[bytes, int, int]) -> bytes:
     ],
 )
 @pytest.mark.parametrize("values", [0, 2])
-def test_an_impossible_clock_is_refused(clock: bytes, values: int) -> None:
+def test_invalid_clock_is_rejected(clock: bytes, values: int) -> None:
     with pytest.raises(CodecError):
         decode_clock(clock)
     with pytest.raises(CodecError):
         decode_siblings(len(clock).to_bytes(4) + clock + b"\0\0\0\0" * values)
 
 
-def test_a_clock_may_claim_any_number_of_live_values_without_filling_memory() -> None:
+def test_huge_live_count_in_clock_does_not_allocate() -> None:
     clock = clock_bytes((A, 2**32, 2**32 - 1))
     assert decode_clock(clock).count_unseen_by(DottedVersionVector(entries={})) == 2**32 - 1
     with pytest.raises(CodecError):
@@ -239,7 +237,7 @@ def test_a_clock_may_claim_any_number_of_live_values_without_filling_memory() ->
 
 
 @pytest.mark.parametrize("encoded", [b"\0", b"\0\0\0\0", b"\0\0\0\0\0", b"\0\0\0\x15" + b"x" * 20])
-def test_malformed_siblings_have_no_clock(encoded: bytes) -> None:
+def test_clock_of_rejects_malformed_siblings(encoded: bytes) -> None:
     with pytest.raises(CodecError):
         clock_of(encoded)
 
@@ -255,7 +253,7 @@ def context_bytes(*context: tuple[bytes, int]) -> bytes:
     return sealed(b"\x01" + b"".join(struct.pack(">8sQ", *entry) for entry in context))
 
 
-def test_the_highest_counter_and_the_most_actors_a_context_may_have() -> None:
+def test_context_accepts_maximum_counter_and_actor_count() -> None:
     highest = [(A, CONTEXT_COUNTER_MAX)]
     assert decode_context(context_bytes(*highest)) == dict(highest)
     most = [(Actor(n.to_bytes(8)), 1) for n in range(CONTEXT_ACTORS_MAX)]
@@ -280,12 +278,12 @@ def test_the_highest_counter_and_the_most_actors_a_context_may_have() -> None:
         pytest.param(bytes.fromhex("6bce60606060cc60ca05521c4ab6"), id="of another store"),
     ],
 )
-def test_a_context_of_another_store_is_refused(data: bytes) -> None:
+def test_foreign_context_is_rejected(data: bytes) -> None:
     with pytest.raises(CodecError):
         decode_context(data)
 
 
-def test_a_context_with_a_flipped_bit_or_cut_short_is_refused() -> None:
+def test_corrupt_or_truncated_context_is_rejected() -> None:
     data = encode_context({A: 5, B: 77})
     for position in range(len(data) * 8):
         turned = bytearray(data)
@@ -334,7 +332,7 @@ def test_a_value_with_a_valid_head_is_decoded() -> None:
         (6, msgpack.Timestamp(1)),
     ],
 )
-def test_a_head_with_a_field_of_another_type_is_refused(field: int, wrong: object) -> None:
+def test_head_with_wrong_field_type_is_rejected(field: int, wrong: object) -> None:
     with pytest.raises(CodecError):
         decode_value(value_bytes(*[*FIELDS[:field], wrong, *FIELDS[field + 1 :]]))
 
@@ -356,13 +354,13 @@ def test_a_head_with_a_field_of_another_type_is_refused(field: int, wrong: objec
         b"\x81\x90\x90",
     ],
 )
-def test_a_malformed_head_is_refused(head: bytes) -> None:
+def test_malformed_head_is_rejected(head: bytes) -> None:
     with pytest.raises(CodecError):
         decode_value(len(head).to_bytes(4) + head)
 
 
 @pytest.mark.parametrize("length", [1, VALUE_ENTRIES_MAX, 40_000, 2**32 - 1])
-def test_nested_arrays_in_a_head_are_refused_with_bounded_memory(length: int) -> None:
+def test_nested_arrays_in_head_are_rejected_with_bounded_memory(length: int) -> None:
     head = (b"\xdd" + length.to_bytes(4)) * 20_000
     data = len(head).to_bytes(4) + head
     tracemalloc.start()
@@ -375,13 +373,13 @@ def test_nested_arrays_in_a_head_are_refused_with_bounded_memory(length: int) ->
     assert peak_bytes < 40_000_000
 
 
-def test_a_head_longer_than_the_value_is_refused() -> None:
+def test_head_longer_than_value_is_rejected() -> None:
     with pytest.raises(CodecError):
         decode_value(b"\xff\xff\xff\xff" + msgpack.packb(FIELDS))
 
 
 @pytest.mark.parametrize("sort", ["meta", "links", "indexes"])
-def test_a_value_with_more_entries_than_could_be_read_back_is_refused(sort: str) -> None:
+def test_value_with_too_many_entries_is_rejected(sort: str) -> None:
     entry: tuple[object, ...] = (b"b", b"k", b"t") if sort == "links" else ("name", "text")
     most = Value(body=b"", **{sort: (entry,) * VALUE_ENTRIES_MAX})  # type: ignore[arg-type]
     assert decode_value(encode_value(most)) == most
@@ -390,7 +388,7 @@ def test_a_value_with_more_entries_than_could_be_read_back_is_refused(sort: str)
         encode_value(more)
 
 
-def test_a_value_that_cannot_be_packed_does_not_affect_the_next() -> None:
+def test_failed_encode_does_not_affect_next_value() -> None:
     with pytest.raises(UnicodeEncodeError):
         encode_value(Value(body=b"", content_type="begun", content_encoding="\ud800"))
     value = Value(body=b"next")
@@ -419,7 +417,7 @@ valued_states = st.dictionaries(actors, valued_entries, max_size=3).map(
 
 
 @given(valued_states)
-def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
+def test_stored_expiry_matches_decoded_values(state: Siblings) -> None:
     values = [decode_value(value) for _, value in state.dots()]
     instants = [value.expires_at_ms for value in values if not value.deleted]
     wanted = None if None in instants or not values else max([1, *instants]) * bool(instants)
@@ -433,19 +431,19 @@ def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
 
 
 @given(st.one_of(anything, damaged(valued_states.map(encode_siblings))))
-def test_the_written_death_never_raises(data: bytes) -> None:
+def test_stored_expiry_accepts_arbitrary_bytes(data: bytes) -> None:
     assert isinstance(latest_stored_expiry_ms(data), int | None)
 
 
 @given(states)
-def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
+def test_malformed_values_are_not_tombstones(state: Siblings) -> None:
     if latest_stored_expiry_ms(encode_siblings(state)) == 0:
         with contextlib.suppress(CodecError):
             assert all(decode_value(value).deleted for _, value in state.dots())
 
 
 @given(valued_states.map(encode_siblings) | damaged(single_states) | single_states)
-def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) -> None:
+def test_plain_state_has_no_expiry_indexes_or_chunks(data: bytes) -> None:
     if is_single_plain_value(data):
         assert (
             latest_stored_expiry_ms(data),
@@ -459,7 +457,7 @@ def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) 
 
 
 @pytest.mark.parametrize("usual", [Value(body=b"x", content_type="text/plain"), STAMPED_VALUE])
-def test_a_usual_value_is_plain_until_it_needs_another_table(usual: Value) -> None:
+def test_deleted_expiring_indexed_or_chunked_value_is_not_plain(usual: Value) -> None:
     assert is_single_plain_value(state_with(usual))
     for field in (
         {"deleted": True},
@@ -470,7 +468,7 @@ def test_a_usual_value_is_plain_until_it_needs_another_table(usual: Value) -> No
         assert not is_single_plain_value(state_with(replace(usual, **field)))
 
 
-def test_a_state_without_values_never_dies() -> None:
+def test_state_without_values_never_expires() -> None:
     assert latest_stored_expiry_ms(b"") is None
     assert latest_stored_expiry_ms(encode_siblings(EMPTY.supersede({A: 3}))) is None
 
@@ -489,7 +487,7 @@ def small_states():
     ]
 
 
-def test_a_state_supersedes_another_of_the_same_actors_if_it_is_their_merge_with_one_writer():
+def test_supersedes_matches_merge_for_single_writer():
     for newer in small_states():
         for held in small_states():
             is_merge = held.merge(newer).entries == newer.entries != held.entries
@@ -499,13 +497,13 @@ def test_a_state_supersedes_another_of_the_same_actors_if_it_is_their_merge_with
 
 
 @given(damaged(st.just(encode_siblings(Siblings(entries={A: (9, (b"x", b"y")), B: (9, ())})))))
-def test_only_what_decodes_supersedes(newer):
+def test_malformed_state_does_not_supersede(newer):
     held = Siblings(entries={A: (2, (b"old",)), B: (1, ())})
     if supersedes(newer, encode_siblings(held)):
         assert encode_siblings(held.merge(decode_siblings(newer))) == newer
 
 
-def test_a_decoded_value_is_a_frozen_value():
+def test_decoded_value_is_immutable():
     value = decode_value(encode_value(Value(body=b"x")))
     assert (type(value), hash(value)) == (Value, hash(Value(body=b"x")))
     with pytest.raises(AttributeError):
@@ -520,7 +518,7 @@ def test_a_decoded_value_is_a_frozen_value():
         (Value(body=b"", deleted=True), UNDECIDED),
     ],
 )
-def test_concurrent_writes_must_be_decoded_for_their_death_only_if_one_dies(winner, wanted):
+def test_concurrent_expiry_is_undecided_only_if_one_value_expires(winner, wanted):
     x, y = (encode_value(one, policy=Conflicts.LATEST) for one in (Value(body=b"x"), winner))
     state = EMPTY.write(A, x, {}, 0).write(B, y, {}, 0)
     assert latest_stored_expiry_ms(encode_siblings(state)) == wanted

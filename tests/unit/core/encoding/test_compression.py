@@ -57,7 +57,7 @@ def with_body(frame, size_bytes):
 
 
 @given(repetitive)
-def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(value):
+def test_compressed_value_reads_like_plain_value(value):
     plain, small = encode_value(value), encode_value(value, compress=True)
     assert decode_value(small) == decode_value(memoryview(small)) == value
     assert (
@@ -70,7 +70,7 @@ def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(v
 
 
 @given(repetitive, st.booleans(), st.integers(0, 2**53), st.none() | st.integers(0, 2**53))
-def test_new_times_change_nothing_else(value, compress, now_ms, at_ms):
+def test_changing_times_preserves_other_fields(value, compress, now_ms, at_ms):
     changed = replace(value, modified_at_ms=now_ms, expires_at_ms=at_ms)
     encoded = codec.with_write_and_expiry_times(
         encode_value(value, compress=compress), now_ms, at_ms
@@ -90,14 +90,14 @@ def test_new_times_change_nothing_else(value, compress, now_ms, at_ms):
     ],
     ids=range(6),
 )
-def test_only_what_pays_is_compressed(body, pays):
+def test_value_is_compressed_only_if_beneficial(body, pays):
     encoded = encode_value(value := Value(body=body), compress=True)
     assert (encoded != encode_value(value)) == pays
     assert decode_value(encoded) == value
 
 
 @given(st.integers(0, len(SMALL)), st.integers(0, 4), st.binary(max_size=4))
-def test_damage_raises_only_codec_errors(at, count, noise):
+def test_corruption_raises_only_codec_error(at, count, noise):
     damaged = SMALL[:at] + noise + SMALL[at + count :]
     assert uncompressed_bytes(damaged) >= len(damaged)
     with contextlib.suppress(CodecError):
@@ -106,7 +106,7 @@ def test_damage_raises_only_codec_errors(at, count, noise):
 
 @pytest.mark.parametrize("states_size", [True, False])
 @pytest.mark.parametrize("claimed_bytes", [2000, 2**22])
-def test_a_bomb_is_refused_before_it_takes_memory(claimed_bytes, states_size):
+def test_decompression_bomb_is_rejected_before_allocation(claimed_bytes, states_size):
     frame = zstandard.ZstdCompressor(write_content_size=states_size).compress(bytes(2**22))
     tracemalloc.start()
     try:
@@ -117,13 +117,13 @@ def test_a_bomb_is_refused_before_it_takes_memory(claimed_bytes, states_size):
         tracemalloc.stop()
 
 
-def test_a_write_that_gets_a_later_time_stays_compressed():
+def test_value_stays_compressed_when_timestamp_is_raised():
     raised, _ = apply_conflict_policy(state_of(SMALL), SMALL, {}, Conflicts.LAST_WRITE_WINS)
     assert (len(raised), decode_value(raised)) == (len(SMALL), replace(TEXT, modified_at_ms=6))
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_dumped_value_is_checked_and_restored_as_it_is(count):
+def test_dumped_value_is_validated_and_restored_unchanged(count):
     encoded = encode_siblings(state_of(*[SMALL] * count))
     with pytest.raises(BadRequest, match="level 5"):
         validate_states([KEY], [encoded], 4)
@@ -134,13 +134,13 @@ def test_a_dumped_value_is_checked_and_restored_as_it_is(count):
     assert [one for _, one in codec.decode_siblings(state).dots()] == [SMALL] * count
 
 
-def test_a_dumped_key_may_not_expand_beyond_a_page():
+def test_dumped_key_cannot_expand_beyond_page_limit():
     large = encode_value(Value(body=bytes(BODY_BYTES_MAX)), compress=True)
     with pytest.raises(BadRequest, match="bytes"):
         validate_states([KEY], [encode_siblings(state_of(*[large] * 1025))], 5)
 
 
-def test_a_damaged_body_does_not_harm_the_next_one():
+def test_corrupt_body_does_not_affect_next_decompression():
     """The decompressor is kept from one body to the next."""
     stored = compress_body(TEXT.body)
     with pytest.raises(CodecError):

@@ -37,18 +37,18 @@ def test_a_token_keeps_the_last_16_keys_within_2000_characters(actors):
     assert isinstance(session.entry(keys[-1]).context, ShortContext) is (actors == 99)
 
 
-def test_a_key_with_many_siblings_pushes_older_keys_out():
+def test_key_with_many_siblings_evicts_older_keys():
     session = session_of(written_by(*ACTORS), 2, [b"old", b"new"])
     assert (session.entry(b"old"), len(session.entry(b"new").context)) == (None, 100)
 
 
-def test_a_write_that_has_not_seen_the_session_entry_is_added_to_it():
+def test_concurrent_write_is_merged_into_session_entry():
     session = session_of(written_by(A), 1)
     session.record_write(b"k", written_by(B), 2)
     assert session.entry(b"k") == SessionEntry({A: 1, B: 1}, 1)
 
 
-def test_a_read_of_the_same_state_keeps_the_higher_count_and_one_of_nothing_drops_the_key():
+def test_read_keeps_higher_count_and_missing_key_drops_entry():
     session = session_of(written_by(A), 2)
     session.record_read(b"k", written_by(A), 0)
     assert session.entry(b"k") == SessionEntry({A: 1}, 2)
@@ -63,7 +63,7 @@ def test_tokens_of_parallel_requests_are_merged():
     )
 
 
-def test_what_is_no_token_is_a_bad_request():
+def test_invalid_token_raises_bad_request():
     token, rng = session_of(written_by(A, B), 2, [b"k", b"l"]).to_token(), random.Random(1)
     for wrong in ["ä", "new,", token + "AAAA", *(token[:end] for end in range(len(token)))]:
         with pytest.raises(BadRequest):
@@ -75,7 +75,7 @@ def test_what_is_no_token_is_a_bad_request():
             ).to_token()
 
 
-def test_tokens_cannot_be_merged_into_one_of_any_size():
+def test_merged_token_size_is_limited():
     actors = [Actor(number.to_bytes(8)) for number in range(1100)]
     tokens = [session_of(written_by(*actors[at::11]), 2).to_token() for at in range(11)]
     with pytest.raises(BadRequest, match="1024"):

@@ -108,20 +108,20 @@ def collect(rng, replicas, now_ms):
             one.state = rng.choice([EMPTY, EMPTY, one.state])
 
 
-def test_nothing_replaced_or_collected_comes_back_whatever_the_clocks_say():
+def test_values_are_not_resurrected_under_clock_skew():
     for seed in range(sized(60, thorough=5000)):
         play(seed)
 
 
 @pytest.mark.parametrize("bug", [expiry_bugs.expires_then_chooses, expiry_bugs.touch_is_a_write])
-def test_the_model_catches_a_wrong_rule(bug):
+def test_model_detects_planted_bug(bug):
     with bug(), pytest.raises(AssertionError, match="seed"):
         [play(seed) for seed in range(300)]
 
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("body", [None, b"new"])
-def test_a_touch_undoes_no_delete_or_write_from_a_slow_clock(policy, body):
+def test_touch_does_not_undo_write_or_delete_from_slow_clock(policy, body):
     one, other = pair(policy)
     other.write(body, 1, None, one.state.version_vector())
     one.touch(60, None)
@@ -130,7 +130,7 @@ def test_a_touch_undoes_no_delete_or_write_from_a_slow_clock(policy, body):
 
 
 @pytest.mark.parametrize(("first_ms", "second_ms"), [(200, 70), (70, None), (None, 70)])
-def test_the_later_touch_counts_and_of_concurrent_ones_the_longer(first_ms, second_ms):
+def test_later_touch_wins_and_longer_wins_if_concurrent(first_ms, second_ms):
     one, other = pair()
     one.touch(60, first_ms)
     other.touch(60, second_ms)
@@ -141,7 +141,7 @@ def test_the_later_touch_counts_and_of_concurrent_ones_the_longer(first_ms, seco
     assert death_ms(encode_siblings(one.state)) == second_ms
 
 
-def test_touches_do_not_pile_up():
+def test_touches_do_not_accumulate():
     one, other = pair()
     for at_ms in range(200, 220):
         for replica, asked in ((one, other), (other, one)):
@@ -150,7 +150,7 @@ def test_touches_do_not_pile_up():
     assert (len(other.state), len(other.state.entries)) == (2, 3)
 
 
-def test_a_touch_does_not_revive_a_sibling_that_an_earlier_touch_cut_short():
+def test_touch_does_not_revive_expired_sibling():
     one, _ = pair()
     one.touch(60, 70)
     one.write(b"new", 65)
@@ -158,7 +158,7 @@ def test_a_touch_does_not_revive_a_sibling_that_an_earlier_touch_cut_short():
     assert one.shown(80) == {b"new"}
 
 
-def test_a_touch_after_a_collection_leaves_the_touch_that_a_slower_replica_holds():
+def test_touch_after_collection_keeps_touch_of_lagging_replica():
     one, other = pair()
     other.touch(60, 70)
     one.take(other)
@@ -169,14 +169,14 @@ def test_a_touch_after_a_collection_leaves_the_touch_that_a_slower_replica_holds
     assert one.shown(90) == {b"new"}
 
 
-def test_a_replica_that_is_behind_the_read_makes_no_touch():
+def test_touch_on_stale_replica_raises_not_ready():
     one, other = pair()
     one.write(b"new", 60)
     with pytest.raises(NotReady):
         other.touch(60, 500, one.state.version_vector())
 
 
-def test_siblings_expire_alone_and_a_write_drops_the_expired():
+def test_siblings_expire_independently_and_write_drops_expired():
     one, _ = pair()
     one.write(b"long", 60, 300)
     assert [one.shown(at_ms) for at_ms in (99, 100, 300)] == [{b"v", b"long"}, {b"long"}, set()]

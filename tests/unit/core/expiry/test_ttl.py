@@ -21,13 +21,13 @@ def test_jitter_spreads_a_ttl_in_both_directions():
     assert instants == [55_000, 61_000, 67_000]
 
 
-def test_a_ttl_of_0_never_expires_and_any_other_lasts_a_millisecond():
+def test_zero_ttl_never_expires_and_minimum_is_one_millisecond():
     assert Lifetime(0, 0.5).expires_at_ms(1000, 0.3) is None
     assert Lifetime(0.001, 0.99).expires_at_ms(1000, 0) == 1001
 
 
 @pytest.mark.parametrize("given", BAD)
-def test_an_invalid_property_is_refused_when_it_is_set(given):
+def test_invalid_ttl_property_is_rejected(given):
     assert type_creation_errors(given).keys() == given.keys()
     assert (
         PropertyRegistry({}, {}).validate_changes(Bucket(b"default", b"b"), given).keys()
@@ -55,7 +55,7 @@ def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
         ([0, 0, 900, 900], 4, ((-1, 901), 898, -1)),
     ],
 )
-def test_only_a_majority_of_the_votes_limits_the_own_clock(votes_ms, machines, agreed):
+def test_clock_agreement_requires_majority(votes_ms, machines, agreed):
     assert (
         compute_clock_agreement([ClockOffset(one - 1, one + 1) for one in votes_ms], machines)
         == agreed

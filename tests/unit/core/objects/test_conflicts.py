@@ -36,13 +36,13 @@ def names(state: Siblings, conflicts: Conflicts) -> list[str]:
     return [entry.body.decode() for _, entry in visible_values(state, conflicts)]
 
 
-def test_with_siblings_a_blind_write_is_kept_beside_the_others() -> None:
+def test_blind_write_adds_sibling() -> None:
     state = write(EMPTY, A, "x", Conflicts.SIBLINGS, at_ms=1)
     state = write(state, A, "y", Conflicts.SIBLINGS, at_ms=2)
     assert sorted(names(state, Conflicts.SIBLINGS)) == ["x", "y"]
 
 
-def test_with_siblings_a_context_replaces_what_it_covers() -> None:
+def test_write_with_context_replaces_covered_siblings() -> None:
     first = write(EMPTY, A, "x", Conflicts.SIBLINGS, at_ms=1)
     state = write(first, B, "y", Conflicts.SIBLINGS, at_ms=2)
     state = write(state, A, "z", Conflicts.SIBLINGS, at_ms=3, context=first.context())
@@ -59,7 +59,7 @@ def test_without_siblings_blind_writes_do_not_accumulate(conflicts: Conflicts) -
 
 
 @pytest.mark.parametrize("conflicts", ONE_VALUE)
-def test_without_siblings_writes_through_two_nodes_are_both_kept_until_the_next(
+def test_concurrent_writes_without_siblings_are_stored_until_next_write(
     conflicts: Conflicts,
 ) -> None:
     here = write(EMPTY, A, "here", conflicts, at_ms=10)
@@ -72,13 +72,13 @@ def test_without_siblings_writes_through_two_nodes_are_both_kept_until_the_next(
 
 
 @pytest.mark.parametrize("conflicts", list(Conflicts))
-def test_a_write_replaces_what_its_client_saw_whatever_the_clocks_say(conflicts):
+def test_write_with_context_wins_despite_clock_skew(conflicts):
     elsewhere = write(EMPTY, B, "seen", conflicts, at_ms=50)
     here = write(EMPTY, A, "x", conflicts, at_ms=1, context=elsewhere.context())
     assert names(here.merge(elsewhere), Conflicts.SIBLINGS) == ["x"]
 
 
-def test_last_write_wins_raises_the_time_of_a_slow_clock() -> None:
+def test_last_write_wins_raises_timestamp_of_slow_clock() -> None:
     """A node with a fast clock wrote first; the write that came after it must still win."""
     fast = write(EMPTY, A, "first", Conflicts.LAST_WRITE_WINS, at_ms=9000)
     slow = write(fast, B, "second", Conflicts.LAST_WRITE_WINS, at_ms=10)
@@ -98,7 +98,7 @@ def test_last_write_wins_keeps_a_later_time() -> None:
     assert [stored for _, stored in new.dots()] == [encoded]
 
 
-def test_only_the_time_is_changed_when_it_is_raised() -> None:
+def test_raising_timestamp_preserves_other_fields() -> None:
     old = write(EMPTY, A, "x", Conflicts.LAST_WRITE_WINS, at_ms=5)
     whole = Value(
         body=b"b",
@@ -184,7 +184,7 @@ def test_a_key_is_live_if_a_read_returns_a_value(
 
 
 @pytest.mark.parametrize("conflicts", Conflicts)
-def test_a_state_without_values_is_not_live(conflicts: Conflicts) -> None:
+def test_state_without_values_is_dead(conflicts: Conflicts) -> None:
     state = EMPTY.write(A, value("v", 1), {}, 0)
     bare = state.supersede(state.context())
     assert bare.entries

@@ -5,7 +5,7 @@ from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.core.regions.facts import RegionFacts
 
 
-def test_keys_may_be_dropped_only_once_their_flush_is_on_disk():
+def test_keys_are_droppable_only_after_flush_is_durable():
     generations, bucket = (
         GenerationRegistry(RegionFacts()),
         encode_bucket(Bucket(b"default", b"fruit")),

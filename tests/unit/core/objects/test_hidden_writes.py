@@ -54,13 +54,13 @@ def test_a_write_without_a_context_hides_nothing():
     assert by_write(SECOND, {}) == []
 
 
-def test_a_write_does_not_count_what_a_merge_has_hidden_before():
+def test_write_does_not_recount_value_hidden_by_merge():
     both = SECOND.merge(BESIDE_SECOND)
     assert by_write(both, BESIDE_SECOND.context()) == []
     assert by_write(both, FIRST.context()) == [3]
 
 
-def test_the_older_of_two_concurrent_versions_is_hidden_whichever_was_held():
+def test_merge_hides_older_concurrent_version_in_either_order():
     assert by_merge(SECOND, BESIDE_SECOND) == by_merge(BESIDE_SECOND, SECOND) == [2]
     assert by_merge(FIRST, SECOND.merge(BESIDE_SECOND)) == [2]
 
@@ -89,12 +89,12 @@ def test_a_delete_is_hidden_by_a_value_but_not_by_another_delete():
 @pytest.mark.parametrize(
     "value", [Value(body=b"v", expires_at_ms=NOW_MS), Value(body=b"", datatype_state=b"state")]
 )
-def test_expired_values_and_data_types_do_not_count(value):
+def test_expired_values_and_data_types_are_not_counted(value):
     state = written(FIRST, A, 2, value)
     assert by_merge(state, BESIDE_SECOND) == by_write(state, FIRST.context()) == []
 
 
-def test_a_touch_is_no_write():
+def test_touch_is_not_counted_as_write():
     touch = encoded(make_touch_marker(5000))
     touched = state_after_touch(FIRST, B, 0, touch, {}, Conflicts.LATEST, NOW_MS)
     assert by_merge(FIRST, touched) == by_merge(touched, SECOND) == []

@@ -44,7 +44,7 @@ def shown(state, policy, now_ms=60):
 @pytest.mark.parametrize("end", [DELETED, EXPIRES])
 @pytest.mark.parametrize("then", [LATEST, LAST_WRITE_WINS])
 @pytest.mark.parametrize("older", [LATEST, None])
-def test_a_beaten_value_ends_with_the_winner(older, then, end, now):
+def test_losing_value_disappears_with_winner(older, then, end, now):
     state = concurrent((older, {}), (then, end))
     assert shown(state, now) == []
     assert liveness_of(encode_siblings(state), now, 60) is Liveness.DEAD
@@ -54,12 +54,12 @@ def test_a_beaten_value_ends_with_the_winner(older, then, end, now):
 @pytest.mark.parametrize("now", Conflicts)
 @pytest.mark.parametrize("end", [DELETED, EXPIRES])
 @pytest.mark.parametrize(("older", "then"), [(SIBLINGS, LATEST), (LATEST, SIBLINGS)])
-def test_a_write_with_siblings_neither_beats_nor_is_beaten(older, then, end, now):
+def test_sibling_write_is_exempt_from_timestamp_ordering(older, then, end, now):
     state = concurrent((older, {}), (then, end))
     assert shown(state, now) == shown(state, now, now_ms=40)[:1] == [0]
 
 
-def test_without_a_recorded_policy_the_bucket_decides():
+def test_bucket_policy_applies_if_none_is_recorded():
     state = concurrent((None, {}), (None, DELETED))
     assert (shown(state, LATEST), shown(state, SIBLINGS)) == ([], [0])
     assert death_ms(encode_siblings(state)) is None
@@ -70,12 +70,12 @@ def test_without_a_recorded_policy_the_bucket_decides():
     assert context_of_hidden_values(concurrent((None, {}), (None, EXPIRES)), LATEST, 40) == {}
 
 
-def test_siblings_show_a_conflict_of_live_values_and_a_write_after_the_delete():
+def test_siblings_policy_shows_live_conflicts_and_write_after_delete():
     assert shown(concurrent((LATEST, {}), (LATEST, EXPIRES)), SIBLINGS, now_ms=40) == [0, 1]
     assert shown(concurrent((LATEST, {}), (LATEST, DELETED), (LATEST, {})), SIBLINGS) == [2]
 
 
-def test_a_value_that_arrives_late_is_beaten_by_a_touched_or_evicted_one():
+def test_late_value_loses_to_touched_or_evicted_value():
     both = concurrent((LATEST, {}), (LATEST, {}))
     newer = Siblings({b"actor__8": both.entries[b"actor__8"]})
     touch = encode_value(make_touch_marker(50))
@@ -88,7 +88,7 @@ ENDS = st.sampled_from([{}, DELETED, EXPIRES, {"expires_at_ms": 70}])
 
 
 @given(st.lists(st.tuples(st.sampled_from(Conflicts), ENDS), min_size=1, max_size=5))
-def test_all_policies_agree_on_whether_a_key_exists_and_keep_what_siblings_promise(writes):
+def test_policies_agree_on_existence_and_keep_siblings(writes):
     state = concurrent(*writes)
     for now_ms in (40, 60, 80):
         is_gone = is_collectable(encode_siblings(state), now_ms)
@@ -102,7 +102,7 @@ def test_all_policies_agree_on_whether_a_key_exists_and_keep_what_siblings_promi
 
 @pytest.mark.parametrize("policy", [SIBLINGS, LATEST, None])
 @pytest.mark.parametrize("size", [0, 31, 32, 255, 256, 70_000])
-def test_the_policy_changes_no_field_that_an_earlier_release_decodes(policy, size):
+def test_policy_encoding_is_backward_compatible(policy, size):
     value = Value(body=b"", content_type="t" * size, expires_at_ms=5)
     encoded = encode_value(value, policy=policy)
     assert msgpack.unpackb(encoded[4:]) == msgpack.unpackb(encode_value(value)[4:])

@@ -22,7 +22,7 @@ def found(pattern, term):
     return TermPattern(pattern).is_found_in(term)
 
 
-def test_what_re2_accepts_finds_the_same_terms():
+def test_matches_agree_with_re2():
     rng, options, differences = Random(SEARCH.seed), re2.Options(), []
     options.log_errors = False
     for _ in range(sized(1500, thorough=20_000)):
@@ -58,12 +58,12 @@ def test_what_re2_accepts_finds_the_same_terms():
         (b"^\xff.$", b"\xff\xfe"),
     ],
 )
-def test_a_pattern_matches_characters_unless_it_names_bytes(pattern, term):
+def test_pattern_matches_characters_unless_it_uses_byte_escapes(pattern, term):
     assert found(pattern, term)
 
 
 @pytest.mark.parametrize("group", [b"(a*)", b"(?P<name>a*)"])
-def test_groups_capture_nothing(group, monkeypatch):
+def test_groups_are_non_capturing(group, monkeypatch):
     """With captures, 250 such groups take seconds on a long term."""
     schema = Mock(wraps=core_schema.str_schema)
     monkeypatch.setattr(core_schema, "str_schema", schema)
@@ -85,11 +85,11 @@ def test_groups_capture_nothing(group, monkeypatch):
     ],
     ids=lambda pattern: pattern[:20].decode(),
 )
-def test_a_pattern_that_is_malformed_or_too_large_is_refused_in_one_line(pattern):
+def test_invalid_or_oversized_pattern_gives_one_line_error(pattern):
     with pytest.raises(BadRequest, match=r'\AInvalid term regular expression ".*" : .+\Z'):
         TermPattern(pattern)
 
 
-def test_a_lookaround_is_refused_by_name():
+def test_lookaround_is_rejected_with_specific_error():
     with pytest.raises(BadRequest, match="no lookarounds"):
         TermPattern(b"(?<=a)b")

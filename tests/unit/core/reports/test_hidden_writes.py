@@ -7,7 +7,7 @@ def count(bucket, key, writes=1, age_ms=0, bucket_type="default"):
     return NodeHiddenWrites(name=(bucket_type, bucket, key), writes=writes, age_ms=age_ms)
 
 
-def test_the_counts_of_nodes_add_up_and_the_latest_key_is_the_example():
+def test_node_counts_are_summed_with_latest_key_as_example():
     reports = {"n1": [count("a", "x"), count("b", "new", 2, 5)], "n2": [count("b", "old", 3, 9)]}
     report = add_up_hidden_writes(reports | {"n3": None, "n4": []}, 100)
     assert [(one.bucket, one.key, one.writes, one.last_at_ms) for one in report.buckets] == [
@@ -20,12 +20,12 @@ def test_the_counts_of_nodes_add_up_and_the_latest_key_is_the_example():
         assert remedy in report.to_do
 
 
-def test_without_a_hidden_write_nothing_is_said():
+def test_report_is_empty_without_hidden_writes():
     report = add_up_hidden_writes({"n1": []}, 0)
     assert (report.sentence, report.to_do) == ("", "")
 
 
-def test_many_long_and_unprintable_names_give_a_short_printable_sentence():
+def test_summary_is_short_and_printable_for_hostile_names():
     counts = [count(f"b{at}\n", "\x1b[2J\udcff\u202e" + "k" * 8000) for at in range(40)]
     report = add_up_hidden_writes({"n1": counts}, 0)
     assert len(report.buckets) == BUCKETS_MAX
@@ -33,7 +33,7 @@ def test_many_long_and_unprintable_names_give_a_short_printable_sentence():
     assert len(report.sentence) < 600
 
 
-def test_a_key_that_may_not_be_listed_is_also_not_in_the_sentence():
+def test_summary_omits_keys_without_list_permission():
     counts = [count("open", "shown"), count("closed", "secret"), count("\ud800", "secret")]
     report = add_up_hidden_writes({"n1": counts}, 0)
     shown = report.with_permitted_keys(lambda bucket: bucket != (b"default", b"closed"))

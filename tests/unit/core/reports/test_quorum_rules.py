@@ -14,18 +14,18 @@ from tests.unit.core.reports.situations import needing, replicas_of, situation
 USUAL = {needing(3, 2): ["type default"]}
 
 
-def test_one_of_three_down_cannot_wait_because_the_next_failure_stops_all_requests():
+def test_one_of_three_nodes_down_is_urgent():
     verdict = judge_health(situation(3, down=["n3"]))
     assert (verdict.tone, verdict.presses, verdict.can_wait[:2]) == ("warn", True, "No")
     assert "all reads and writes" in verdict.next_failure
 
 
-def test_one_of_four_down_can_wait_because_a_stand_in_is_left():
+def test_one_of_four_nodes_down_is_not_urgent():
     verdict = judge_health(situation(4, down=["n3"]))
     assert (verdict.presses, "still meet" in verdict.next_failure) == (False, True)
 
 
-def test_requests_that_must_fail_are_told_before_any_was_sent():
+def test_unsatisfiable_quorums_are_predicted():
     quorums = USUAL | {needing(3, 3, 3): ["type strict"]}
     verdict = judge_health(situation(4, down=["n3"], quorums=quorums))
     assert verdict.tone == "bad"
@@ -35,17 +35,17 @@ def test_requests_that_must_fail_are_told_before_any_was_sent():
     assert ("type default" in working, "type default" in failing) == (True, False)
 
 
-def test_a_node_that_refills_takes_writes_and_counts_for_no_read():
+def test_refilling_node_counts_for_writes_but_not_reads():
     now = QuorumOutlook(HealthSummary(situation(3, down=["n3"], n2={"refills": True}))).now
     assert ("all reads" in now, "writes" in now) == (True, False)
 
 
-def test_a_full_node_answers_reads_and_takes_no_write():
+def test_full_node_counts_for_reads_but_not_writes():
     now = QuorumOutlook(HealthSummary(situation(3, down=["n3"], n2={"room_bytes": 0}))).now
     assert ("all writes" in now, "reads" in now) == (True, False)
 
 
-def test_a_node_that_is_cut_off_one_way_is_named():
+def test_one_way_isolated_node_is_reported():
     assert "at n2" in judge_health(situation(3, n2={"unreached": ["n1", "n3"]})).clients
 
 
@@ -68,7 +68,7 @@ def failing(names, down, refilling, quorums):
 
 
 @given(data=st.data(), count=st.integers(1, 6), n=st.integers(1, 4), sloppy=st.booleans())
-def test_the_outlook_agrees_with_the_tallies_of_requests(data, count, n, sloppy):
+def test_outlook_matches_request_tallies(data, count, n, sloppy):
     names = [f"n{i + 1}" for i in range(count)]
     down = data.draw(st.sets(st.sampled_from(names))) - {"n1"}
     refilling = data.draw(st.sets(st.sampled_from(names), max_size=2))
@@ -89,13 +89,13 @@ def on_machines(count, machines):
     return {f"n{i + 1}": f"m{i % machines + 1}" for i in range(count)}
 
 
-def test_a_machine_that_is_down_is_named_and_the_next_failure_is_a_machines():
+def test_failures_are_reported_per_machine():
     verdict = judge_health(situation(6, machines=on_machines(6, 3), down=["n3", "n6"]))
     assert "machine m3" in verdict.sentence
     assert "machine" in verdict.next_failure
 
 
-def test_three_replicas_on_one_machine_are_not_called_safe():
+def test_three_replicas_on_one_machine_cause_warning():
     verdict = judge_health(situation(4, machines=on_machines(4, 1)))
     assert verdict.tone == "warn"
     assert "all reads and writes" in verdict.next_failure
@@ -126,7 +126,7 @@ def failing_on_machines(machines, down, quorums):
 
 
 @given(data=st.data(), count=st.integers(1, 8), n=st.integers(1, 4), sloppy=st.booleans())
-def test_the_outlook_agrees_with_the_tallies_where_nodes_share_machines(data, count, n, sloppy):
+def test_outlook_matches_tallies_with_shared_machines(data, count, n, sloppy):
     machines = {f"n{i + 1}": data.draw(st.sampled_from("abcd")) for i in range(count)}
     down = data.draw(st.sets(st.sampled_from([*machines]), max_size=3)) - {"n1"}
     nodes, confirms = data.draw(st.integers(1, n)), data.draw(st.integers(0, n))

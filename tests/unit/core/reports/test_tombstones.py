@@ -9,7 +9,7 @@ def keys(count: int) -> list[bytes]:
     return [encode_key(Key(b"default", b"b", b"%d" % number)) for number in range(count)]
 
 
-def test_the_tally_has_the_number_and_the_oldest() -> None:
+def test_tally_tracks_count_and_oldest() -> None:
     waiting = TombstoneTally()
     assert (waiting.owned, waiting.oldest_ms) == (0, None)
     waiting.add_uncollected(2, 5)
@@ -17,7 +17,7 @@ def test_the_tally_has_the_number_and_the_oldest() -> None:
     assert (waiting.owned, waiting.oldest_ms) == (3, 5)
 
 
-def test_reasons_are_ordered_by_frequency_with_some_keys_each() -> None:
+def test_reasons_are_sorted_by_frequency_with_sample_keys() -> None:
     waiting = TombstoneTally()
     waiting.add_waiting(keys(1), "rare")
     waiting.add_waiting(keys(8), "frequent")

@@ -8,7 +8,7 @@ from dynamo.core.reports.traffic import (
 )
 
 
-def test_a_hot_key_is_found_among_any_number_of_others_in_bounded_memory():
+def test_hot_key_is_detected_with_bounded_memory():
     keys = FrequentKeyCounter()
     for number in range(20_000):
         keys.add("hot" if number % 20 == 0 else number)
@@ -16,7 +16,7 @@ def test_a_hot_key_is_found_among_any_number_of_others_in_bounded_memory():
     assert 1000 - 20_000 / COUNTED_KEYS_MAX <= keys.counts["hot"] <= 1000
 
 
-def test_rates_add_up_and_slow_requests_do_not_displace_a_failure():
+def test_rates_are_summed_and_slow_requests_do_not_displace_failure():
     name = ("t", "b", "k")
     slow = [NodeNotableRequest(age, name, "get", 60, None, "{}") for age in range(30)]
     failed = NodeNotableRequest(900, name, "put", 1, "timeout", "no receipt")

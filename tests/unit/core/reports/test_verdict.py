@@ -75,33 +75,33 @@ CASES = {
 
 
 @pytest.mark.parametrize(("now", "tone", "facts"), CASES.values(), ids=CASES)
-def test_the_sentence_has_the_urgency_and_the_facts(now, tone, facts):
+def test_verdict_has_expected_tone_and_facts(now, tone, facts):
     verdict = judge_health(now)
     assert verdict.tone == tone
     assert [fact for fact in facts if fact not in verdict.sentence] == []
 
 
 @pytest.mark.parametrize("now", [case[0] for case in CASES.values()], ids=CASES)
-def test_what_is_bad_or_is_said_not_to_wait_presses(now):
+def test_urgency_is_consistent_with_tone_and_can_wait(now):
     verdict = judge_health(now)
     for finding in (verdict, *verdict.also):
         assert finding.presses == finding.can_wait.startswith(("No.", "No:"))
         assert (finding.tone, finding.presses) not in {("bad", False), ("ok", True)}
 
 
-def test_the_worst_finding_comes_first_and_hides_no_other():
+def test_all_findings_are_listed_worst_first():
     verdict = judge_health(situation(down=["n3"], n2={"room_bytes": 0}))
     assert [finding.sentence[:2] for finding in (verdict, *verdict.also)] == ["n2", "n3"]
     assert "n3" in verdict.unknown
 
 
-def test_a_node_that_is_down_cannot_wait_if_the_disk_of_another_fills_up():
+def test_down_node_is_urgent_if_another_disk_is_filling():
     assert not judge_health(situation(down=["n3"])).presses
     verdict = judge_health(situation(down=["n3"], n2={"room_bytes": 10**8}))
     assert (verdict.presses, "n3" in verdict.sentence, "n2" in verdict.can_wait) == (True,) * 3
 
 
-def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
+def test_minor_finding_does_not_call_single_copy_safe():
     now = situation(2, ns=(1,), joining=["n2"], moving=MoveSummary(partitions=9))
     assert "safe" not in judge_health(now).meaning
 
@@ -111,7 +111,7 @@ def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
     ns=st.lists(st.integers(1, 5), min_size=1, unique=True),
     down=st.sets(st.sampled_from([f"n{i}" for i in range(2, 8)])),
 )
-def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count, ns, down):
+def test_data_is_not_called_safe_with_one_replica_left(count, ns, down):
     names = [f"n{i + 1}" for i in range(count)]
     any_one = {needing(n, 1): ["type"] for n in ns}
     verdict = judge_health(situation(count, down=sorted(down), ns=ns, quorums=any_one))
@@ -123,7 +123,7 @@ def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count,
 
 
 @pytest.mark.parametrize("name", ["writes_unmet", "http_shed", "commits_failed", "hints_refused"])
-def test_failures_count_only_while_they_go_on(name):
+def test_past_failures_do_not_affect_verdict(name):
     recent, well = EventCounts(node_puts=1000, **{name: 900}), EventCounts(node_puts=9)
     failing = judge_health(
         situation(n2={"recent": recent, "current": replace(well, **{name: 900})})

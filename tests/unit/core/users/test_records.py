@@ -56,7 +56,7 @@ def test_the_join_is_commutative_associative_and_idempotent(a, b, c):
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_are_a_record_or_a_codec_error(body):
+def test_arbitrary_bytes_raise_only_codec_error(body):
     try:
         _, record = decode_user(Fact(b"uapp", b"", body))
     except CodecError:
@@ -64,12 +64,12 @@ def test_any_bytes_are_a_record_or_a_codec_error(body):
     assert isinstance(record, UserRecord)
 
 
-def test_a_revocation_survives_any_other_change_at_the_same_time():
+def test_revocation_survives_concurrent_change():
     user = joined(changed(revoke=[READ]), changed(password=b"second", grant=[READ, WRITE]))
     assert (user.info.grants, user.passwords) == ([WRITE], [b"second"])
 
 
-def test_a_removal_wins_and_a_user_made_anew_has_no_old_rights():
+def test_removal_wins_and_recreated_user_has_no_old_grants():
     removal, granted = (
         registry_of(MADE).removal_fact("app"),
         changed(changed(grant=[WRITE]), b"second"),
@@ -79,7 +79,7 @@ def test_a_removal_wins_and_a_user_made_anew_has_no_old_rights():
     assert (user.info.grants, user.passwords) == ([], [b"third"])
 
 
-def test_a_password_that_one_side_revoked_is_not_kept_by_the_other():
+def test_revoked_password_is_not_kept_by_concurrent_change():
     user = joined(changed(password=b"a"), changed(password=b"b", keep_old_password=True))
     assert b"first" not in user.passwords
 
@@ -90,7 +90,7 @@ def test_an_old_password_is_valid_until_it_is_dropped():
     assert registry_of(changed(both, drop_old_password=True)).user("app").passwords == [b"second"]
 
 
-def test_a_grant_covers_its_scope_and_what_is_in_it():
+def test_grant_covers_nested_scopes():
     user = registry_of(changed(grant=[WRITE])).user("app")
     scopes = [(b"t", b"b"), (b"t", b"c"), (b"t", b""), (b"u", b"b"), ANY]
     assert [user.has_permission(Permission.GET, scope) for scope in scopes] == [True] * 3 + [
@@ -110,19 +110,19 @@ def test_a_grant_covers_its_scope_and_what_is_in_it():
         {"keep_old_password": True},
     ],
 )
-def test_a_change_that_would_not_do_what_it_says_is_refused(change):
+def test_invalid_change_is_rejected(change):
     with pytest.raises(BadRequest):
         changed(**change)
 
 
 @pytest.mark.parametrize("name", ["app", "", "a:b", "a\n", "local-admin", "x" * 65])
-def test_a_name_must_be_free_and_fit_a_login(name):
+def test_duplicate_or_invalid_name_is_rejected(name):
     with pytest.raises(BadRequest):
         registry_of(MADE).creation_fact(name, b"1", UserChange(), b"p")
 
 
 @pytest.mark.parametrize("count", [1, 3, 1000])
-def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
+def test_rate_limiter_allows_burst_then_steady_rate(count):
     rates = RateLimiter(1.0)
     assert [rates.acquire_or_get_wait_s("a", count, 5.0) for _ in range(count)] == [0.0] * count
     assert rates.acquire_or_get_wait_s("a", count, 5.0) == pytest.approx(1 / count)
@@ -133,7 +133,7 @@ def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
     assert allowed == 2 * count
 
 
-def test_rates_keep_a_bounded_number_of_subjects():
+def test_rate_limiter_tracks_bounded_number_of_subjects():
     rates = RateLimiter(1.0)
     for subject in range(SUBJECTS_MAX + 1):
         rates.acquire_or_get_wait_s(subject, 1, 0.0)
