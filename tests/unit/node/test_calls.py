@@ -26,7 +26,7 @@ def fail(on_commit):
 @pytest.mark.parametrize(
     "failing", [lambda page: call(lose, "n2", page, 1), lambda _: await_commit(fail)]
 )
-async def test_the_error_of_a_call_keeps_nothing_of_its_caller(failing):
+async def test_call_error_does_not_keep_caller_alive(failing):
     async def send(page):
         await failing(page)
 

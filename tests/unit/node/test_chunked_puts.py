@@ -11,7 +11,7 @@ from tests.unit.node.replicas import N1, N2, Replicas
 from tests.unit.storage.samples import Opened
 
 
-async def test_a_refusal_of_the_second_message_does_not_undo_the_first():
+async def test_rejected_resend_keeps_outcome_of_first_attempt():
     replicas, replies = Replicas(), asyncio.Queue()
     tasks = SimpleNamespace(spawn=lambda work, _name: asyncio.create_task(work))
     copier = SimpleNamespace(

@@ -29,7 +29,7 @@ def put(node, key=KEY):
 
 
 @pytest.mark.parametrize("first", [None, OutcomeUnknown("lost"), Overloaded("busy")], ids=repr)
-async def test_a_refused_retry_is_definite_only_if_the_first_attempt_was_refused_too(first):
+async def test_rejected_retry_is_definite_only_if_first_attempt_was(first):
     def refuse(again):
         again.error = Overloaded("busy")
         again.on_done(again)
@@ -43,7 +43,7 @@ async def test_a_refused_retry_is_definite_only_if_the_first_attempt_was_refused
         assert request.error.definite is isinstance(first, Overloaded)
 
 
-async def test_a_flushed_write_is_not_acknowledged_to_a_peer_that_cannot_be_told_of_the_flush():
+async def test_flushed_write_is_not_acknowledged_if_peer_misses_flush():
     reply = asyncio.get_running_loop().create_future()
     async with running() as node:
         node.view.generations.apply(FLUSH.to_fact())
@@ -55,7 +55,7 @@ async def test_a_flushed_write_is_not_acknowledged_to_a_peer_that_cannot_be_told
             assert isinstance(await reply, OutcomeUnknown)
 
 
-async def test_a_sweep_stops_when_its_bucket_begins_again_at_generation_0():
+async def test_sweep_stops_if_generation_resets_to_zero():
     async with running() as node:
         generations, drop_page = node.view.generations, sweeper.drop_page_of_objects
 

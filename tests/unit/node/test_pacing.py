@@ -39,7 +39,7 @@ async def _window(pacer: Pacer, latency_s: float, *, works: bool) -> None:
     await pacer.adapt_rate_after_window()
 
 
-def test_the_rate_is_the_number_of_units_per_second() -> None:
+def test_admit_enforces_rate() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         for _ in range(int(RATE_START)):
@@ -49,7 +49,7 @@ def test_the_rate_is_the_number_of_units_per_second() -> None:
     assert simulate(main) == pytest.approx(1.0, rel=0.06)
 
 
-def test_there_is_no_burst_after_a_pause() -> None:
+def test_no_burst_after_idle_period() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         await asyncio.sleep(100.0)
@@ -60,7 +60,7 @@ def test_there_is_no_burst_after_a_pause() -> None:
     assert simulate(main) == pytest.approx(1.0, rel=0.06)
 
 
-def test_background_work_slows_down_while_requests_are_slow_and_never_ends() -> None:
+def test_rate_drops_to_minimum_while_requests_are_slow() -> None:
     async def main(loop: VirtualLoop) -> list[float]:
         pacer = _pacer(loop)
         await _window(pacer, 0.01, works=False)
@@ -75,7 +75,7 @@ def test_background_work_slows_down_while_requests_are_slow_and_never_ends() -> 
     assert min(rates) == RATE_MIN
 
 
-def test_background_work_speeds_up_again_when_requests_are_fast() -> None:
+def test_rate_recovers_when_requests_are_fast() -> None:
     async def main(loop: VirtualLoop) -> tuple[float, float]:
         pacer = _pacer(loop)
         await _window(pacer, 0.01, works=False)
@@ -88,7 +88,7 @@ def test_background_work_speeds_up_again_when_requests_are_fast() -> None:
     assert fast == GROWTH * slow
 
 
-def test_without_requests_the_rate_is_the_maximum() -> None:
+def test_rate_reaches_maximum_without_requests() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         for _ in range(20):
@@ -98,7 +98,7 @@ def test_without_requests_the_rate_is_the_maximum() -> None:
     assert simulate(main) == RATE_MAX
 
 
-def test_a_window_continues_until_there_are_enough_requests() -> None:
+def test_window_extends_until_enough_samples() -> None:
     async def main(loop: VirtualLoop) -> tuple[float, float]:
         pacer = _pacer(loop)
         await _window(pacer, 0.01, works=False)
@@ -116,7 +116,7 @@ def test_a_window_continues_until_there_are_enough_requests() -> None:
 
 
 @pytest.mark.parametrize("latencies_s", [[0.01] * SAMPLES_MIN, [0.11]])
-def test_many_requests_or_a_very_slow_one_reset_the_rate_at_once(latencies_s):
+def test_burst_or_very_slow_request_resets_rate(latencies_s):
     async def main(loop):
         pacer = _pacer(loop)
         for _ in range(20):
@@ -131,7 +131,7 @@ def test_many_requests_or_a_very_slow_one_reset_the_rate_at_once(latencies_s):
 
 @pytest.mark.parametrize(("latency_s", "rate"), [(0.01, RATE_MAX), (0.11, RATE_MIN)])
 @pytest.mark.parametrize("requests", [1, 7])
-def test_light_traffic_leaves_the_maximum_rate_unless_it_is_very_slow(requests, latency_s, rate):
+def test_light_traffic_keeps_maximum_rate_unless_very_slow(requests, latency_s, rate):
     async def main(loop):
         pacer, rates = _pacer(loop), []
         for _ in range(5 * CYCLE_WINDOWS):
@@ -145,7 +145,7 @@ def test_light_traffic_leaves_the_maximum_rate_unless_it_is_very_slow(requests, 
     assert simulate(main) == {rate}
 
 
-def test_the_rate_does_not_rise_if_it_is_not_used() -> None:
+def test_unused_rate_does_not_increase() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         await _window(pacer, 0.01, works=False)
@@ -158,7 +158,7 @@ def test_the_rate_does_not_rise_if_it_is_not_used() -> None:
     assert simulate(main) == RATE_START
 
 
-def test_the_target_follows_the_quiet_latency_within_bounds() -> None:
+def test_target_follows_baseline_latency_within_bounds() -> None:
     async def main(loop: VirtualLoop) -> list[float]:
         targets = []
         for quiet_s in (0.0001, 0.02, 3.0):
@@ -171,7 +171,7 @@ def test_the_target_follows_the_quiet_latency_within_bounds() -> None:
 
 
 @pytest.mark.parametrize(("p99_s_min", "is_faster"), [(TARGET_S_MIN, False), (0.02, True)])
-def test_work_speeds_up_while_latencies_are_below_what_the_operator_allows(p99_s_min, is_faster):
+def test_rate_increases_while_latency_is_below_configured_minimum(p99_s_min, is_faster):
     async def main(loop):
         pacer = Pacer(loop.time, p99_s_min=p99_s_min, p99_s_max=0.1)
         await _window(pacer, 0.002, works=False)
@@ -187,7 +187,7 @@ async def _cycles(pacer, count, latency_s):
         await _window(pacer, latency_s, works=True)
 
 
-def test_one_stall_does_not_raise_the_target():
+def test_single_stall_does_not_raise_target():
     async def main(loop):
         pacer = _pacer(loop)
         await _cycles(pacer, 1, 0.01)
@@ -199,7 +199,7 @@ def test_one_stall_does_not_raise_the_target():
 
 
 @pytest.mark.parametrize("latency_s", [0.005, 0.05])
-def test_the_target_follows_a_change_of_the_load(latency_s):
+def test_target_follows_load_change(latency_s):
     async def main(loop):
         pacer = _pacer(loop)
         await _cycles(pacer, 10, 0.01)
@@ -211,7 +211,7 @@ def test_the_target_follows_a_change_of_the_load(latency_s):
     assert rate > RATE_START
 
 
-def test_a_pause_in_the_work_costs_little_of_the_rate():
+def test_short_pause_reduces_rate_only_slightly():
     async def main(loop):
         pacer = _pacer(loop)
         await _cycles(pacer, 2, 0.01)
@@ -225,7 +225,7 @@ def test_a_pause_in_the_work_costs_little_of_the_rate():
     assert simulate(main) == (pytest.approx(GROWTH), RATE_START)
 
 
-def test_a_move_keeps_its_rate_between_two_waves():
+def test_move_keeps_rate_between_waves():
     async def main(loop):
         pacer = _pacer(loop)
         await _cycles(pacer, 2, 0.01)
@@ -238,7 +238,7 @@ def test_a_move_keeps_its_rate_between_two_waves():
     simulate(main)
 
 
-def test_large_work_in_a_lull_is_slow_only_until_its_end():
+def test_lull_rate_applies_only_until_lull_ends():
     async def main(loop):
         pacer = _pacer(loop)
         for _ in range(CYCLE_WINDOWS - LULL_WINDOWS):
@@ -250,7 +250,7 @@ def test_large_work_in_a_lull_is_slow_only_until_its_end():
     assert simulate(main) == pytest.approx((500, 2000), abs=60)
 
 
-def test_a_node_without_requests_has_no_lulls():
+def test_idle_node_has_no_lulls():
     async def main(loop):
         pacer = _pacer(loop)
         pauses_ms = []
@@ -262,7 +262,7 @@ def test_a_node_without_requests_has_no_lulls():
     assert not any(simulate(main))
 
 
-def test_work_that_delays_nobody_is_fast_with_few_requests_and_a_long_tail():
+def test_rate_stays_high_with_sparse_long_tail_latencies():
     async def main(loop):
         pacer, rng, rates = _pacer(loop), Random(1), []
         for _ in range(200 * CYCLE_WINDOWS):
@@ -327,7 +327,7 @@ class SharedMachine:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_nodes_that_slow_each_other_down_hold_the_target_together(seed):
+def test_nodes_sharing_machine_meet_target_together(seed):
     async def main(loop):
         machine = SharedMachine(loop, seed)
         machine.begin(Pacer.adapt_rate_after_window)
@@ -359,7 +359,7 @@ def test_work_with_a_guaranteed_rate_does_not_delay_other_work() -> None:
     assert units < RATE_START + 200, "guaranteed work does not count"
 
 
-def test_a_guarantee_below_the_rate_changes_nothing() -> None:
+def test_guaranteed_rate_below_current_rate_has_no_effect() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         for _ in range(int(RATE_START)):
@@ -369,7 +369,7 @@ def test_a_guarantee_below_the_rate_changes_nothing() -> None:
     assert simulate(main) == pytest.approx(1.0, rel=0.06)
 
 
-def test_an_allowance_follows_the_rate_of_events() -> None:
+def test_minimum_rate_follows_event_rate() -> None:
     now_s, events = 0.0, 1000
     allowance = EventDrivenMinimumRate(lambda: now_s, lambda: events, units_each=2.0, spread_s=10.0)
     assert allowance.rate == 0.0
@@ -381,6 +381,6 @@ def test_an_allowance_follows_the_rate_of_events() -> None:
     assert allowance.rate < 0.01
 
 
-async def test_the_setting_for_the_lowest_target_reaches_the_pacer():
+async def test_foreground_p99_setting_configures_pacer():
     async with running(foreground_p99_ms_min=20.0) as node:
         assert node.maintenance.pacer.target_p99_s == 0.02

@@ -28,7 +28,7 @@ def _histogram(stats: Stats, name: str) -> Histogram:
     return next(f for f in stats.metrics if isinstance(f, Histogram) and f.name == name)
 
 
-def test_every_count_is_a_metric_with_a_help_of_its_own() -> None:
+def test_every_counter_is_metric_with_unique_help() -> None:
     metrics = Counters().metrics()
     assert [metric.name for metric in metrics] == [field.name for field in fields(Counters)]
     assert all(isinstance(metric, CounterMetric) and " " in metric.help for metric in metrics)
@@ -44,7 +44,7 @@ def test_metrics_show_the_current_counts() -> None:
     assert {name for name in after if after[name] != before[name]} == {"hints_rehomed_total"}
 
 
-def test_reading_changes_no_count() -> None:
+def test_reading_metrics_has_no_side_effects() -> None:
     stats = Stats(_Clock())
     stats.get_latency.add(0.25)
     stats.record_read_sizes([_state(b"value")])
@@ -55,7 +55,7 @@ def test_reading_changes_no_count() -> None:
     assert stats.counters == counted
 
 
-def test_what_happened_in_the_last_minute_has_names_without_total() -> None:
+def test_recent_counts_cover_last_minute() -> None:
     clock = _Clock()
     stats = Stats(clock)
     stats.gets.add()
@@ -67,7 +67,7 @@ def test_what_happened_in_the_last_minute_has_names_without_total() -> None:
     assert stats.recent_counts() == {"node_gets": 1, "node_puts": 0}
 
 
-def test_latencies_are_in_seconds_since_the_start_and_in_microseconds_recently() -> None:
+def test_histogram_uses_seconds_and_recent_latency_microseconds() -> None:
     stats = Stats(_Clock())
     for _ in range(4):
         stats.get_latency.add(0.0005)
@@ -83,7 +83,7 @@ def test_latencies_are_in_seconds_since_the_start_and_in_microseconds_recently()
     assert recent["node_put_fsm_time_100"] == 0
 
 
-def test_rounding_errors_move_no_latency_to_another_bucket() -> None:
+def test_rounding_error_does_not_change_latency_bucket() -> None:
     latency = RecentLatency(_Clock())
     for started_s in range(1000):
         latency.add((started_s / 7 + 0.005) - started_s / 7)
@@ -109,14 +109,14 @@ def test_siblings_and_sizes_of_reads_are_counted() -> None:
     assert recent["node_get_fsm_objsize_100"] in range(595, 606)
 
 
-def test_riak_s_names_for_distributions_are_all_there() -> None:
+def test_riak_distribution_names_are_present() -> None:
     names = values_by_name(Stats(_Clock()).metrics).keys()
     for what in ("get_fsm_time", "put_fsm_time", "get_fsm_siblings", "get_fsm_objsize"):
         for how in ("mean", "median", "95", "99", "100"):
             assert f"node_{what}_{how}" in names
 
 
-def test_a_minute_later_nothing_is_recent_and_nothing_is_forgotten() -> None:
+def test_recent_latency_expires_but_histogram_persists() -> None:
     clock = _Clock()
     latency = RecentLatency(clock)
     latency.add(0.1)
@@ -144,7 +144,7 @@ def test_buckets_count_every_value_once(values: Sequence[int]) -> None:
 
 
 @given(st.lists(st.integers(0, 10**9), min_size=1))
-def test_the_recent_largest_is_right_within_a_hundredth(values: Sequence[int]) -> None:
+def test_recent_maximum_is_within_one_percent(values: Sequence[int]) -> None:
     distribution = Distribution(_Clock(), ())
     for value in values:
         distribution.add(value)

@@ -6,7 +6,7 @@ import inspect
 from dynamo.node.tasks import Tasks
 
 
-async def test_a_task_that_is_cancelled_before_its_start_closes_its_coroutine():
+async def test_task_cancelled_before_start_closes_coroutine():
     tasks = Tasks(tasks_max=1)
     work = asyncio.sleep(0)
     tasks.spawn(work, "work")

@@ -111,7 +111,7 @@ class Three:
         return [name async for page in pages for name in page]
 
 
-async def test_only_what_replicas_disagree_about_is_read():
+async def test_only_disputed_keys_are_read():
     three = Three()
     await three.hold(b"agreed", LIVE, LIVE)
     await three.hold(b"known to one", LIVE)
@@ -128,7 +128,7 @@ async def test_only_what_replicas_disagree_about_is_read():
     assert sorted(three.read) == [b"gone, says one", b"revived, says one"]
 
 
-async def test_buckets_are_listed_that_hold_a_live_key():
+async def test_buckets_with_live_key_are_listed():
     three = Three()
     await three.hold(b"k", LIVE, LIVE, b"agreed")
     await three.hold(b"k", DEAD, DEAD, b"gone")
@@ -138,7 +138,7 @@ async def test_buckets_are_listed_that_hold_a_live_key():
     assert sorted(await three.buckets()) == [b"agreed", b"revived, says one"]
 
 
-async def test_a_bucket_is_listed_though_its_first_key_is_one_that_only_some_know_to_be_gone():
+async def test_bucket_is_listed_if_first_key_is_disputed_and_deleted():
     """Who thinks it live has jumped on, and said nothing of the key that is."""
     three = Three()
     await three.hold(b"1k", LIVE, DEAD)
@@ -146,14 +146,14 @@ async def test_a_bucket_is_listed_though_its_first_key_is_one_that_only_some_kno
     assert await three.buckets() == [b"b"]
 
 
-async def test_a_bucket_is_not_listed_for_a_key_that_another_jumped_over():
+async def test_bucket_is_not_listed_for_skipped_deleted_key():
     three = Three()
     await three.hold(b"1k", DEAD, LIVE)
     await three.hold(b"2k", LIVE, DEAD)
     assert await three.buckets() == []
 
 
-async def test_no_more_is_asked_ahead_than_a_few_partitions():
+async def test_look_ahead_is_bounded():
     three = Three()
     for number in range(PARTITIONS):
         await three.hold(bytes([number]), LIVE, LIVE)
@@ -164,7 +164,7 @@ async def test_no_more_is_asked_ahead_than_a_few_partitions():
     assert len(first) + len([name async for page in pages for name in page]) == PARTITIONS
 
 
-async def test_no_more_listings_are_at_work_than_may_be(monkeypatch):
+async def test_concurrent_listings_are_limited(monkeypatch):
     monkeypatch.setattr(listings, "LISTINGS_MAX", 1)
     three = Three()
     await three.hold(b"k", LIVE, LIVE)
@@ -180,7 +180,7 @@ def _written_at(time_ms, *, deleted=False):
     return encode_value(Value(body=b"", modified_at_ms=time_ms, deleted=deleted))
 
 
-async def test_where_the_newest_counts_a_copy_that_holds_a_value_and_a_tombstone_is_settled():
+async def test_copy_with_value_and_tombstone_is_resolved_by_timestamp():
     """By itself each shows the opposite of what both together show."""
     value = EMPTY.write(A, _written_at(5), {}, 0)
     tombstone = EMPTY.write(B, _written_at(8, deleted=True), {}, 0)

@@ -138,7 +138,7 @@ COPIES = st.dictionaries(st.sampled_from(NAMES), st.booleans())
     limit=st.integers(1, 4),
     reachable=st.sampled_from([NODES, (N1, N2, N5), (N1, N5), (N4, N5)]),
 )
-async def test_what_two_replicas_hold_is_told_once(one, other, limit, reachable):
+async def test_scan_merges_two_replicas_without_duplicates(one, other, limit, reachable):
     """Whoever they are: this node before others, primaries before stand-ins."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scans, "PAGE_KEYS", limit)
@@ -158,7 +158,7 @@ async def test_what_two_replicas_hold_is_told_once(one, other, limit, reachable)
     limit=st.integers(1, 3),
     answers_left=st.dictionaries(st.sampled_from((N1, N2, N3)), st.integers(0, 5), max_size=1),
 )
-async def test_a_replica_that_fails_is_followed_by_one_that_goes_on(copy, limit, answers_left):
+async def test_scan_fails_over_to_next_replica(copy, limit, answers_left):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scans, "PAGE_KEYS", limit)
         others = Others(dict.fromkeys((N1, N2, N3), copy), answers_left)
@@ -166,7 +166,7 @@ async def test_a_replica_that_fails_is_followed_by_one_that_goes_on(copy, limit,
     assert found == (sorted(name for name, is_live in copy.items() if is_live), [])
 
 
-async def test_a_stand_in_is_asked_for_whom_it_stands_in_and_only_where_it_must():
+async def test_stand_in_is_queried_only_for_missing_primary():
     others = Others({})
     await told(PartitionScan(0, coverage(others, reachable=(N1, N4, N5))))
     assert [(node, request.stands_in_for) for node, request in others.asked] == [
@@ -184,9 +184,7 @@ async def test_a_stand_in_is_asked_for_whom_it_stands_in_and_only_where_it_must(
         (ReadQuorum(n=3, r=3), (), "R", 0),
     ],
 )
-async def test_too_few_who_could_be_asked_is_an_error_before_anybody_is(
-    quorum, reachable, what, got
-):
+async def test_scan_fails_before_sending_with_too_few_replicas(quorum, reachable, what, got):
     others = Others({})
     with pytest.raises(QuorumError) as caught:
         PartitionScan(0, coverage(others, reachable=reachable, quorum=quorum)).begin()
@@ -194,20 +192,20 @@ async def test_too_few_who_could_be_asked_is_an_error_before_anybody_is(
     assert others.asked == []
 
 
-async def test_too_few_who_last_is_an_error():
+async def test_scan_fails_if_too_many_replicas_fail():
     others = Others({}, {N1: 0, N2: 0})
     with pytest.raises(QuorumError):
         await told(PartitionScan(0, coverage(others)))
 
 
-async def test_why_replicas_cannot_be_scanned_is_told():
+async def test_quorum_error_includes_replica_errors():
     others = Others({}, dict.fromkeys(NODES, 0), StorageError("the disk is on fire"))
     with pytest.raises(QuorumError) as caught:
         await told(PartitionScan(0, coverage(others, reachable=(N1, N2))))
     assert caught.value.reason == "n1: the disk is on fire; n2: the disk is on fire"
 
 
-async def test_whoever_failed_once_is_not_asked_for_the_next_partition():
+async def test_failed_replica_is_skipped_for_next_partition():
     others = Others({}, {N2: 0})
     of_all = coverage(others)
     await told(PartitionScan(0, of_all))
@@ -216,7 +214,7 @@ async def test_whoever_failed_once_is_not_asked_for_the_next_partition():
     assert [node for node, _ in others.asked] == [N1, N3]
 
 
-async def test_a_scan_has_a_deadline():
+async def test_scan_raises_after_deadline():
     now_s = 0.0
     scan = PartitionScan(
         0, coverage(Others({N1: dict.fromkeys(NAMES, True)}), clock_s=lambda: now_s)
@@ -237,7 +235,7 @@ async def test_a_scan_has_a_deadline():
     ],
 )
 @pytest.mark.parametrize("reachable", [NODES, (N1, N4, N5)])
-async def test_an_answer_that_makes_no_sense_is_a_failure(reply, reachable):
+async def test_invalid_reply_counts_as_failure(reply, reachable):
     others = Others({node: {NAMES[0]: True} for node in NODES})
 
     def send(node, request, timeout_s, on_reply):
@@ -252,7 +250,7 @@ async def test_an_answer_that_makes_no_sense_is_a_failure(reply, reachable):
     assert of_all.failed
 
 
-async def test_a_stand_in_with_too_many_hints_for_one_partition_fails(
+async def test_stand_in_fails_if_hints_exceed_limit(
     monkeypatch,
 ):
     monkeypatch.setattr(replica_scans, "HINTED_BYTES_MAX", 1000)
@@ -261,7 +259,7 @@ async def test_a_stand_in_with_too_many_hints_for_one_partition_fails(
         await told(PartitionScan(0, coverage(others, reachable=(N1, N4))))
 
 
-async def test_others_have_their_turn_while_a_node_asks_itself_for_many_hints(
+async def test_local_hint_scan_yields_to_event_loop(
     monkeypatch,
 ):
     monkeypatch.setattr(scans, "PAGE_KEYS", 1)
@@ -288,7 +286,7 @@ async def test_others_have_their_turn_while_a_node_asks_itself_for_many_hints(
     assert most <= 4
 
 
-async def test_a_page_may_be_full_of_keys_that_are_live_and_dead(
+async def test_full_page_of_disputed_keys_is_accepted(
     monkeypatch,
 ):
     monkeypatch.setattr(scans, "PAGE_KEYS", len(NAMES))
@@ -311,7 +309,7 @@ def while_moving(others):
 
 @pytest.mark.parametrize("holders", [(N2, N3), (N4, N5)])
 @pytest.mark.parametrize("failing", NODES)
-async def test_a_moving_partition_shows_what_a_quorum_of_either_set_holds(holders, failing):
+async def test_moving_partition_lists_keys_from_either_replica_set(holders, failing):
     others = Others(dict.fromkeys(holders, dict.fromkeys(NAMES, True)), {failing: 0})
     assert await told(PartitionScan(0, while_moving(others))) == (sorted(NAMES), [])
 
@@ -323,7 +321,7 @@ async def test_a_moving_partition_needs_a_quorum_of_each_set(failing):
     assert (caught.value.got, caught.value.needed) == (1, 2)
 
 
-async def test_a_scan_that_is_refused_half_way_goes_on_with_the_new_replicas(monkeypatch):
+async def test_scan_resumes_on_new_replicas_after_stale_epoch(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", 3)
     copies = dict.fromkeys(NODES, dict.fromkeys(NAMES, True))
     others = Others(copies, {N1: 1, N2: 1}, StaleEpoch("moved"))
@@ -340,7 +338,7 @@ async def test_a_scan_that_is_refused_half_way_goes_on_with_the_new_replicas(mon
 
 
 @pytest.mark.parametrize("reachable", [(N1, N2), (N2, N3), (N3, N4), (N4, N5)])
-async def test_any_two_nodes_scan_a_moving_partition_only_for_a_sloppy_quorum(reachable):
+async def test_only_sloppy_scan_accepts_any_two_nodes_during_move(reachable):
     of_all = while_moving(Others({reachable[1]: dict.fromkeys(NAMES, True)}))
     of_all.view.reachable = set(reachable)
     with pytest.raises(QuorumError):
@@ -349,7 +347,7 @@ async def test_any_two_nodes_scan_a_moving_partition_only_for_a_sloppy_quorum(re
     assert await told(PartitionScan(0, of_all)) == (sorted(NAMES), [])
 
 
-async def test_a_sloppy_scan_needs_a_quorum_of_each_set_that_it_can_reach():
+async def test_sloppy_scan_needs_quorum_of_each_reachable_set():
     of_all = while_moving(Others({}, {N2: 0, N3: 0}))
     of_all.quorum = ReadQuorum(n=3, r=2)
     with pytest.raises(QuorumError):
@@ -364,7 +362,7 @@ async def test_new_replicas_alone_do_not_meet_pr():
     assert (caught.value.what, caught.value.got, caught.value.needed) == ("PR", 0, 1)
 
 
-async def test_a_scan_pauses_while_its_node_lacks_the_placement_that_replicas_demand():
+async def test_scan_backs_off_while_placement_is_stale():
     of_all, asked = while_moving(Others({})), []
 
     def refuse(node, request, timeout_s, on_reply):

@@ -42,20 +42,20 @@ class Node:
 
 
 @given(st.sets(STARTS), STARTS, st.integers(1, 4))
-def test_joined_starts_are_a_set(starts, sought, head_bytes):
+def test_encoded_term_set_behaves_like_set(starts, sought, head_bytes):
     joined, head = EncodedTermSet(starts), sought[:head_bytes]
     assert (sought in joined) == (sought in starts)
     assert set(joined.terms_beginning_with(head)) == {one for one in starts if one.startswith(head)}
 
 
-def test_rows_follow_the_state_and_the_time():
+def test_rows_reflect_state_and_expiry():
     node, both = Node(), state(abcd=10, efgh=20)
     assert (node.shown(state(bcde=None)), node.shown(both)) == ("bcde", "abcdefgh")
     for node.now_ms, shown in ((9, "abcdefgh"), (10, "efgh"), (20, None), (19, "efgh")):
         assert node.shown(both) == shown
 
 
-def test_a_full_cache_keeps_what_is_used_and_then_makes_space(monkeypatch):
+def test_full_cache_evicts_only_unused_entries(monkeypatch):
     def hits(keys):
         node.cache.drop_unused()
         first = [node.rows(held, key) for key in keys]

@@ -39,12 +39,12 @@ class Sender(Replicas):
         return self
 
 
-async def test_a_node_that_is_still_behind_is_told_again_but_not_for_ever():
+async def test_placement_is_resent_limited_number_of_times():
     assert Sender().ask(N2, AHEAD, Done(), AHEAD, Done(), Done()).replies == [Done()]
     assert Sender().ask(N2, *[AHEAD, Done()] * epochs.PLACEMENT_SENDS_MAX, AHEAD).replies == [AHEAD]
 
 
-async def test_a_request_waits_for_a_node_to_learn_only_until_its_deadline():
+async def test_wait_for_lagging_peer_ends_at_deadline():
     sender, answered = Sender(), asyncio.get_running_loop().create_future()
     sender.epochs.send(N2, REQUEST, 0.001, lambda _, reply: answered.set_result(reply))
     sender.answer(N2, AHEAD)
@@ -53,13 +53,13 @@ async def test_a_request_waits_for_a_node_to_learn_only_until_its_deadline():
     assert not sender.asked
 
 
-async def test_a_node_that_overtakes_its_teacher_is_asked_for_the_placement():
+async def test_placement_is_fetched_from_peer_that_moved_ahead():
     sender = Sender().ask(N2, AHEAD, Done(), PASSED)
     assert sender.replies == [PASSED]
     assert type(sender.request_to(N2)) is ReadPlacement
 
 
-async def test_the_placement_is_asked_for_until_it_has_arrived():
+async def test_placement_fetch_is_retried_until_it_succeeds():
     sender = Sender().ask(N2, PASSED).ask(N2, PASSED).ask(N3, PASSED)
     assert sender.names() == [N2, N3]
     sender.answer(N2, PeerLost("gone"))
@@ -67,7 +67,7 @@ async def test_the_placement_is_asked_for_until_it_has_arrived():
     assert sender.names() == [N3]
 
 
-async def test_few_requests_wait_for_a_node_to_learn(monkeypatch):
+async def test_requests_waiting_for_lagging_peer_are_limited(monkeypatch):
     monkeypatch.setattr(epochs, "BEHIND_REQUESTS_MAX", 2)
     sender = Sender().ask(N2, AHEAD).ask(N2, AHEAD).ask(N2, AHEAD)
     assert [*map(type, sender.replies)] == [UnknownEpoch]
@@ -75,7 +75,7 @@ async def test_few_requests_wait_for_a_node_to_learn(monkeypatch):
     assert [request for _, request, _ in sender.asked] == [REQUEST] * 2
 
 
-async def test_only_the_last_lesson_of_a_peer_waits_for_the_disk():
+async def test_only_latest_learn_request_waits_for_disk():
     node, replies = Sender().epochs, []
     for _ in range(3):
         ask(node, LearnPlacement(encode_fact(NEXT)), replies.append)

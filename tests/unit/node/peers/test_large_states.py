@@ -74,7 +74,7 @@ class Peer(Replicas):
             self.answer(N1, *replies)
 
 
-async def test_a_large_state_is_stored_once_and_whole():
+async def test_large_state_is_reassembled_and_stored_once():
     sender, receiver = Peer(), Peer()
     sender.ask(ReplicaPut(b"key", LARGE, "n9"))
     sender.is_answered_by(receiver)
@@ -101,14 +101,14 @@ async def test_a_large_state_is_read_part_by_part(may_lack):
     assert asking.replies == [CopyReply(LARGE, may_lack)]
 
 
-async def test_only_the_clock_of_a_large_state_goes_in_one_message():
+async def test_clock_only_read_uses_single_message():
     replies = []
     ask(Peer(part_bytes_max=10).answers, ReplicaGet(b"key", "", True), replies.append)
     assert replies == [CopyReply(LARGE)]
 
 
 @pytest.mark.parametrize("other", [OTHER, SMALL, b""])
-async def test_a_state_that_changes_during_the_read_is_read_anew(other):
+async def test_read_restarts_if_state_changes(other):
     asking, asked = Peer(), Peer()
 
     def change(request):
@@ -120,7 +120,7 @@ async def test_a_state_that_changes_during_the_read_is_read_anew(other):
     assert asking.replies == [CopyReply(other)]
 
 
-async def test_a_state_that_changes_all_the_time_is_given_up():
+async def test_read_fails_if_state_keeps_changing():
     asking = Peer()
     asking.ask(ReplicaGet(b"key", "", False))
     asking.answer(N1, LargeCopyReply(200))
@@ -134,7 +134,7 @@ def part(offset, data, *, size_bytes=200, transfer=1):
     return ReplicaPutPart(b"key", "", transfer, offset, size_bytes, data)
 
 
-async def test_a_part_without_those_before_it_is_refused():
+async def test_out_of_order_part_is_rejected():
     receiver = Peer().answers
     with pytest.raises(BadRequest):
         ask(receiver, part(100, b"x" * 100))
@@ -144,7 +144,7 @@ async def test_a_part_without_those_before_it_is_refused():
             ask(receiver, wrong)
 
 
-async def test_states_that_arrive_in_parts_are_bounded_together(monkeypatch):
+async def test_total_size_of_incoming_transfers_is_limited(monkeypatch):
     monkeypatch.setattr(module, "INCOMING_BYTES_MAX", 300)
     peer = Peer()
     now_s = asyncio.get_running_loop().time()
@@ -160,7 +160,7 @@ async def test_states_that_arrive_in_parts_are_bounded_together(monkeypatch):
         ask(peer.answers, part(0, b"x", size_bytes=module.STATE_BYTES_MAX + 1, transfer=3))
 
 
-async def test_a_state_that_has_arrived_takes_no_memory_until_its_deadline():
+async def test_completed_transfer_releases_memory():
     receiver = Peer()
     half = bytes(2**20)
     tracemalloc.start()
@@ -175,7 +175,7 @@ async def test_a_state_that_has_arrived_takes_no_memory_until_its_deadline():
         tracemalloc.stop()
 
 
-async def test_a_large_state_gets_more_time_but_never_too_much():
+async def test_timeout_grows_with_state_size_up_to_limit():
     state = encode_siblings(EMPTY.write(A, bytes(BYTES_PER_S_MIN), {}, 0))
     peer = Peer(part_bytes_max=len(state) // 2)
     peer.ask(ReplicaPut(b"key", state, ""), timeout_s=2.0)

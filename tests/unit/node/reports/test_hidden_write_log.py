@@ -21,7 +21,7 @@ def log_of(eviction, clock_s, *, consistent=False):
     return HiddenWriteLog(view, clock_s, lambda: 0)
 
 
-def test_a_bucket_leaves_the_report_a_day_after_its_last_hidden_write():
+def test_bucket_is_dropped_from_report_after_one_day():
     now_s = 0
     log = log_of(EvictionPolicy.NONE, lambda: now_s)
     log.count_hidden_writes(KEY, [VALUE, TOMBSTONE])
@@ -34,7 +34,7 @@ def test_a_bucket_leaves_the_report_a_day_after_its_last_hidden_write():
     assert log.metrics()[0].read() == 3
 
 
-def test_in_a_cache_a_hidden_tombstone_may_be_an_eviction_and_does_not_count():
+def test_hidden_tombstone_is_not_counted_in_cache_bucket():
     log = log_of(EvictionPolicy("allkeys-random"), lambda: 0)
     log.count_hidden_writes(KEY, [TOMBSTONE])
     assert log.report() == []
@@ -42,7 +42,7 @@ def test_in_a_cache_a_hidden_tombstone_may_be_an_eviction_and_does_not_count():
     assert [one.writes for one in log.report()] == [1]
 
 
-def test_a_consistent_bucket_counts_nothing_since_what_it_hides_was_outranked():
+def test_consistent_bucket_counts_no_hidden_writes():
     log = log_of(EvictionPolicy.NONE, lambda: 0, consistent=True)
     log.count_hidden_writes(KEY, [VALUE])
     assert (log.report(), log.metrics()[0].read()) == ([], 0)

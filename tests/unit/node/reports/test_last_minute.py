@@ -21,11 +21,11 @@ class Counted:
             self.minute.take_sample(self.now_s)
 
 
-def test_what_was_counted_before_the_first_look_is_not_of_the_last_minute():
+def test_counts_before_first_sample_are_excluded():
     assert Counted().minute.increases() == {"reads": 0}
 
 
-def test_a_count_is_of_the_last_minute_for_a_minute():
+def test_increase_expires_after_one_minute():
     counted = Counted()
     counted.pass_by(10)
     counted.count += 5
@@ -39,7 +39,7 @@ def test_a_count_is_of_the_last_minute_for_a_minute():
     assert counted.minute.increases() == {"reads": 0}
 
 
-def test_what_is_counted_while_nobody_looks_is_taken_to_be_new():
+def test_increase_during_sampling_gap_counts_as_recent():
     counted = Counted()
     counted.pass_by(5)
     counted.count += 9

@@ -5,13 +5,13 @@ from dynamo.node.reports import machine
 from dynamo.node.reports.machine import machine_metrics
 
 
-def test_load_is_told_in_parts_of_256(monkeypatch):
+def test_load_average_is_scaled_by_256(monkeypatch):
     monkeypatch.setattr(os, "getloadavg", lambda: (0.5, 1.0, 2.25))
     told = machine_metrics(Path("/"))
     assert [told[f"cpu_avg{minutes}"] for minutes in (1, 5, 15)] == [128, 256, 576]
 
 
-def test_a_disk_is_told_in_kib_and_percent(tmp_path):
+def test_disk_usage_is_reported_in_kib_and_percent(tmp_path):
     disks = machine_metrics(tmp_path)["disk"]
     assert isinstance(disks, list)
     [disk] = disks
@@ -24,7 +24,7 @@ def test_a_disk_is_told_in_kib_and_percent(tmp_path):
     assert 0 <= used <= 100
 
 
-def test_what_cannot_be_had_is_nothing(monkeypatch):
+def test_unavailable_metrics_default_to_zero(monkeypatch):
     def fails():
         raise OSError
 

@@ -7,7 +7,7 @@ from tests.support.http_client import serving_client
 from tests.support.redis_client import front_end
 
 
-def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_metric():
+def test_cpu_cores_is_cpu_time_per_second_or_none():
     now = {"s": 0, "cpu_seconds": 0}
     recorder = MetricsRecorder(Stats(int), lambda: now["s"], int)
     assert recorder.cpu_cores(60) is None
@@ -16,7 +16,7 @@ def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_
     assert recorder.cpu_cores(60) == 0.25
 
 
-async def test_every_metric_that_the_reports_read_by_name_exists():
+async def test_metrics_used_by_reports_exist():
     async with front_end() as redis, serving_client(node := redis.node) as talk:
         node.statistics.add(process_metrics())
         names = set()

@@ -5,7 +5,7 @@ from dynamo.errors import NotReady
 from dynamo.node.reports.single_flight import SingleFlight
 
 
-async def test_callers_share_an_answer_or_a_failure_until_the_stamp_changes():
+async def test_result_or_error_is_shared_until_stamp_changes():
     failure, stamps = NotReady("joining"), []
     shared = SingleFlight(AsyncMock(side_effect=[1, failure, 2]), 60, lambda: len(stamps))
     for expected in (1, failure, 2):
@@ -16,12 +16,12 @@ async def test_callers_share_an_answer_or_a_failure_until_the_stamp_changes():
         stamps.append(expected)
 
 
-async def test_an_old_answer_is_made_anew():
+async def test_expired_result_is_recomputed():
     shared = SingleFlight(AsyncMock(side_effect=[1, 2]), 0, int)
     assert [await shared.get(), await shared.get()] == [1, 2]
 
 
-async def test_a_caller_that_leaves_does_not_take_the_answer_from_the_others():
+async def test_cancelled_caller_does_not_affect_other_callers():
     ready = asyncio.Event()
     shared = SingleFlight(ready.wait, 60, int)
     first, second = asyncio.create_task(shared.get()), asyncio.create_task(shared.get())

@@ -13,7 +13,7 @@ from dynamo.node.requests.observers import SlowOrFailedRequest
     ("kind", "definite", "is_open"),
     [("put", False, True), ("delete", False, True), ("put", True, False), ("get", False, False)],
 )
-def test_a_failed_write_says_if_it_may_have_taken_effect(kind, definite, is_open):
+def test_failed_write_reports_unknown_outcome(kind, definite, is_open):
     log, error = TrafficLog(lambda: 0.0), DeadlineExceeded(definite=definite)
     log.record_slow_or_failed(
         SlowOrFailedRequest(Key(b"default", b"b", b"k"), kind, 1.0, error, Receipt())

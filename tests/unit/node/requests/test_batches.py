@@ -55,7 +55,7 @@ async def sent(*puts, timeout_s=60.0):
     return replicas, replies
 
 
-async def test_a_write_that_fails_does_not_affect_the_others():
+async def test_failed_write_does_not_affect_rest_of_batch():
     answers = answering()
     replicas, replies = await sent((A, STATE, 1), (B, b"bad", 1), (C, STATE, 1))
     replicas.answer(N2, await stored(answers, replicas.request_to(N2)))
@@ -65,12 +65,12 @@ async def test_a_write_that_fails_does_not_affect_the_others():
     assert held == CopiesReply([clock_of(STATE), b"", clock_of(STATE)], [])
 
 
-async def test_a_node_that_leaves_refuses_a_batch_of_writes():
+async def test_leaving_node_rejects_write_batch():
     with pytest.raises(NotReady):
         await stored(answering(takes_writes=False), ReplicaPuts([A, B], [STATE] * 2, 1))
 
 
-async def test_a_batch_has_one_epoch_and_fits_into_a_message():
+async def test_batches_are_split_by_epoch():
     replicas, _ = await sent((A, STATE, 1), (A, STATE, 2), (B, STATE, 2), (C, STATE, 2))
     assert [request for _, request, _ in replicas.asked] == [
         ReplicaPut(A, STATE, "", 1),
@@ -79,13 +79,13 @@ async def test_a_batch_has_one_epoch_and_fits_into_a_message():
     ]
 
 
-async def test_writes_whose_time_is_up_are_not_sent():
+async def test_expired_writes_are_not_sent():
     replicas, replies = await sent((A, STATE, 1), timeout_s=0.0)
     await asyncio.sleep(0)
     assert (replicas.asked, replies[0].definite) == ([], True)
 
 
-async def test_copies_that_do_not_fit_into_the_answer_are_skipped():
+async def test_copies_exceeding_reply_size_are_skipped():
     answers = answering()
     await stored(answers, ReplicaPuts([A, B], [STATE] * 2, 1))
     assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == CopiesReply(
@@ -94,7 +94,7 @@ async def test_copies_that_do_not_fit_into_the_answer_are_skipped():
 
 
 @pytest.mark.parametrize("reply", [PutsFailed([2], [0], [""], [True]), PutsFailed([0], [], [], [])])
-async def test_an_answer_that_makes_no_sense_acknowledges_nothing(reply):
+async def test_invalid_reply_fails_all_writes(reply):
     replicas, replies = await sent((A, STATE, 1), (B, STATE, 1))
     replicas.answer(N2, reply)
     assert [*map(type, replies)] == [PeerLost] * 2
@@ -108,6 +108,6 @@ async def test_an_answer_that_makes_no_sense_acknowledges_nothing(reply):
         ReplicaGets([A] * 2 * KEYS_MAX, [True] * 2 * KEYS_MAX, 1),
     ],
 )
-async def test_a_malformed_batch_is_refused(batch):
+async def test_malformed_batch_is_rejected(batch):
     with pytest.raises(BadRequest):
         ask(answering(), batch)

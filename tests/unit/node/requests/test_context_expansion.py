@@ -132,7 +132,7 @@ class Clients:
         self.world.collect()
 
 
-async def test_heads_cover_the_same_as_the_complete_context_in_random_histories() -> None:
+async def test_heads_are_equivalent_to_full_context_in_random_histories() -> None:
     compared = 0
     for seed in range(100):
         clients = Clients(random.Random(seed))
@@ -155,37 +155,37 @@ NEW = OLD.write(B, b"new", OLD.version_vector(), 0)
 LATER = NEW.write(C, b"later", NEW.version_vector(), 0)
 
 
-async def test_nobody_is_asked_where_the_own_copy_has_seen_the_heads() -> None:
+async def test_no_replica_is_queried_if_local_copy_covers_heads() -> None:
     replicas = Replicas(LATER, [OLD, OLD])
     assert await replicas.expand(heads_of(NEW)) == {A: 1, B: 1}
     assert not replicas.asked
 
 
-async def test_a_replica_that_has_seen_the_heads_tells_what_they_replaced() -> None:
+async def test_context_is_expanded_from_replica_that_covers_heads() -> None:
     replicas = Replicas(OLD, [OLD, NEW])
     assert await replicas.expand(heads_of(NEW)) == {A: 1, B: 1}
     assert replicas.asked == ["n1", "n2"]
 
 
-async def test_a_silent_replica_is_not_waited_for_once_another_has_seen_the_heads() -> None:
+async def test_expansion_does_not_wait_for_unresponsive_replica() -> None:
     replicas = Replicas(OLD, [None, NEW])
     assert await replicas.expand(heads_of(NEW)) == {A: 1, B: 1}
     replicas.silent.pop()()  # its failure comes late, and changes nothing
 
 
 @pytest.mark.parametrize("other", [EMPTY, OLD, b"no clock"])
-async def test_heads_that_nobody_has_seen_cover_themselves(other: Siblings | bytes) -> None:
+async def test_unknown_heads_are_not_expanded(other: Siblings | bytes) -> None:
     assert await Replicas(OLD, [other]).expand(heads_of(NEW)) == {B: 1}
 
 
-async def test_heads_that_nobody_has_seen_cover_themselves_where_nobody_can_be_asked() -> None:
+async def test_unknown_heads_are_not_expanded_without_replicas() -> None:
     assert await Replicas(EMPTY, []).expand(heads_of(NEW)) == {B: 1}
 
 
 # -- what clients are given ----------------------------------------------------------------------
 
 
-def test_only_the_context_of_a_long_history_names_heads_alone() -> None:
+def test_short_context_is_used_only_for_long_history() -> None:
     state = EMPTY
     for number in range(WHOLE_CONTEXT_ACTORS_MAX):
         state = state.write(Actor(number.to_bytes(8)), b"v", state.version_vector(), 0)
@@ -196,7 +196,7 @@ def test_only_the_context_of_a_long_history_names_heads_alone() -> None:
     assert isinstance(state.context(), ShortContext)
 
 
-def test_the_context_of_a_hundred_siblings_fits_a_header_after_any_number_of_restarts() -> None:
+def test_context_of_hundred_siblings_fits_header_after_many_restarts() -> None:
     restarts = {Actor(number.to_bytes(8)): 1 for number in range(1, 20_000)}
     state = EMPTY.supersede(restarts)
     for number in range(100):

@@ -29,7 +29,7 @@ class _Detached:
         return self._detached.make_remembered_write(key, update)
 
 
-def test_hot_key_keeps_one_actor_however_often_it_is_written() -> None:
+def test_hot_key_keeps_one_actor() -> None:
     detached = _Detached()
     context: Context = {}
     for i in range(100):
@@ -39,20 +39,20 @@ def test_hot_key_keeps_one_actor_however_often_it_is_written() -> None:
     assert [value for _, value in state.dots()] == [b"99"]
 
 
-def test_blind_writes_stay_beside_each_other() -> None:
+def test_blind_writes_become_siblings() -> None:
     detached = _Detached()
     first = detached.write(b"k", b"one", {})
     second = detached.write(b"k", b"two", {})
     assert sorted(value for _, value in first.merge(second).dots()) == [b"one", b"two"]
 
 
-def test_keys_have_actors_of_their_own() -> None:
+def test_each_key_has_separate_actor() -> None:
     detached = _Detached()
     one, other = detached.write(b"k", b"v", {}), detached.write(b"l", b"v", {})
     assert not set(one.context()) & set(other.context())
 
 
-def test_a_dropped_key_gets_a_new_actor_and_covers_no_earlier_write() -> None:
+def test_evicted_key_gets_new_actor() -> None:
     detached = _Detached(bytes_max=400)
     before = detached.write(b"k", b"x" * 60, {})
     detached.write(b"l", b"y" * 60, {})
@@ -61,7 +61,7 @@ def test_a_dropped_key_gets_a_new_actor_and_covers_no_earlier_write() -> None:
     assert len(EMPTY.merge(before).merge(after)) == 2
 
 
-def test_writes_are_dropped_when_a_node_returns() -> None:
+def test_forget_drops_detached_writes() -> None:
     detached = _Detached()
     detached.write(b"k", b"one", {})
     detached.forget_all()

@@ -98,7 +98,7 @@ async def check_ends_alike(way, quorum):
 @pytest.mark.parametrize(
     "how", [{}, {"notfound_ok": False}, {"notfound_ok": False, "basic_quorum": True}]
 )
-async def test_a_hedged_read_ends_like_a_read_of_all(r, pr, how):
+async def test_hedged_read_matches_full_read(r, pr, how):
     quorum = ReadQuorum(n=3, r=r, pr=pr, **how)
     await check_ends_alike(ROUTE, quorum)
 
@@ -106,24 +106,24 @@ async def test_a_hedged_read_ends_like_a_read_of_all(r, pr, how):
 @pytest.mark.slow
 @pytest.mark.parametrize("r", [1, 2])
 @pytest.mark.parametrize("notfound_ok", [True, False])
-async def test_a_hedged_read_of_a_moving_partition_ends_like_a_read_of_all(r, notfound_ok):
+async def test_hedged_read_matches_full_read_during_move(r, notfound_ok):
     # Strict, because a sloppy read that fails during a rebalance is repeated on fewer nodes.
     quorum = ReadQuorum(n=3, r=r, notfound_ok=notfound_ok, sloppy=False)
     await check_ends_alike(route((), new=(N1, N2, N4)), quorum)
 
 
-async def test_a_read_of_a_moving_partition_asks_those_that_keep_it():
+async def test_read_during_move_queries_replicas_in_both_sets():
     replicas = Replicas()
     begun(replicas, route((), new=(N4, N2, N3)), ReadQuorum(n=3, r=2))
     await replicas.until([N2, N3])
 
 
 @pytest.mark.parametrize("slots", [(), (Slot(N1),)])
-def test_nobody_is_chosen_if_too_few_can_be_reached(slots):
+def test_no_replicas_are_chosen_if_too_few_are_reachable(slots):
     assert PeerLatencies(N5, lambda _: "").choose_replicas_among(slots, 2, {N1, N2}) is None
 
 
-def test_a_node_that_gives_a_partition_up_reads_its_copy_but_does_not_count():
+def test_departing_replica_reads_local_copy_without_counting_it():
     slots = route((), new=(N4, N2, N3)).slots
     assert PeerLatencies(N1, lambda _: "").choose_replicas_among(slots, 2, {N2, N3}) == (
         N1,
@@ -132,7 +132,7 @@ def test_a_node_that_gives_a_partition_up_reads_its_copy_but_does_not_count():
     )
 
 
-def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
+def test_read_during_move_avoids_slow_peer():
     latencies = PeerLatencies(N1, lambda _: "")
     latencies.record_answer(N3, 0.002)
     latencies.record_overdue(N2)
@@ -152,14 +152,14 @@ def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
         route((Slot(N1), Slot(N2), Slot(N4, N3))),
     ],
 )
-async def test_all_are_asked_by_a_newcomer_with_stand_ins_and_if_too_few_keep_a_partition(way):
+async def test_hedging_is_skipped_for_unsuitable_routes(way):
     assert begun(Replicas(), way, ReadQuorum(n=3, r=2)) is None
 
 
 @pytest.mark.parametrize(
     "reply", [CopiesReply([], []), CopiesReply([b"nonsense"], []), CopyReply(MISSING)]
 )
-async def test_an_answer_that_makes_no_sense_does_not_count(reply):
+async def test_invalid_reply_is_not_counted(reply):
     replicas = Replicas()
     read = begun(replicas, ROUTE, ReadQuorum(n=3, r=1))
     await replicas.until([N1])
@@ -168,7 +168,7 @@ async def test_an_answer_that_makes_no_sense_does_not_count(reply):
     assert replicas.names() == [N2, N3]
 
 
-def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue():
+def test_remote_zone_is_chosen_only_if_faster_or_local_is_overdue():
     latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
     latencies.record_answer(N1, 0.002)
     latencies.record_answer(N2, 0.003)
@@ -181,7 +181,7 @@ def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue(
     assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N1]
 
 
-def test_the_p95_ignores_rare_and_old_delays():
+def test_p95_ignores_rare_and_old_delays():
     latencies = PeerLatencies(N1, lambda _: "")
     for took_s in [9.0] * SAMPLES + [0.01] * (SAMPLES - 3) + [5.0] * 3:
         latencies.record_answer(N2, took_s)

@@ -4,7 +4,7 @@ from dynamo.errors import DeadlineExceeded
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, RequestObservers
 
 
-def test_a_flood_of_slow_requests_hides_neither_a_failure_nor_the_next_second():
+def test_slow_request_limit_exempts_failures_and_resets_each_second():
     now_s = 5.0
     observers = RequestObservers(None, None, lambda: now_s, None)
     assert (

@@ -52,7 +52,7 @@ def _version(state: Siblings) -> CopyReply:
     return CopyReply(clock_of(encode_siblings(state)))
 
 
-async def test_own_copy_is_asked_for_the_object_and_the_others_for_versions() -> None:
+async def test_read_requests_local_object_and_remote_versions() -> None:
     replicas = Replicas()
     _read(replicas, me=N2).start()
     assert [
@@ -62,13 +62,13 @@ async def test_own_copy_is_asked_for_the_object_and_the_others_for_versions() ->
     ] == [(N1, True), (N3, True), (N2, False)]
 
 
-async def test_stand_in_is_asked_for_what_it_keeps_for_the_primary() -> None:
+async def test_stand_in_is_queried_for_hint_of_primary() -> None:
     replicas = Replicas()
     _read(replicas, (Slot(N1), Slot(N4, N2))).start()
     assert replicas.request_to(N4) == ReplicaGet(b"key", "n2", version_only=True)
 
 
-async def test_equal_versions_answer_without_fetching_or_repairing() -> None:
+async def test_equal_versions_need_no_fetch_or_repair() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -80,7 +80,7 @@ async def test_equal_versions_answer_without_fetching_or_repairing() -> None:
     assert not replicas.asked
 
 
-async def test_key_that_nobody_holds_is_empty() -> None:
+async def test_missing_key_reads_as_empty() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -89,7 +89,7 @@ async def test_key_that_nobody_holds_is_empty() -> None:
     assert (await read.done).is_empty
 
 
-async def test_newer_version_elsewhere_is_fetched_before_the_answer() -> None:
+async def test_newer_remote_version_is_fetched_before_responding() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -112,7 +112,7 @@ async def test_conflicting_values_of_replicas_are_merged() -> None:
     assert sorted(value for _, value in answer.dots()) == [b"new", b"sibling"]
 
 
-async def test_older_version_elsewhere_is_not_fetched() -> None:
+async def test_older_remote_version_is_not_fetched() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -122,7 +122,7 @@ async def test_older_version_elsewhere_is_not_fetched() -> None:
     assert replicas.names() == [N3]
 
 
-async def test_what_a_version_knows_to_be_gone_is_applied_without_fetching() -> None:
+async def test_superseded_values_are_dropped_without_fetching() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -133,7 +133,7 @@ async def test_what_a_version_knows_to_be_gone_is_applied_without_fetching() -> 
     assert await read.done == resolved
 
 
-async def test_stale_primaries_are_repaired_once_all_have_answered() -> None:
+async def test_stale_primaries_are_repaired_after_all_replies() -> None:
     replicas = Replicas()
     counters = Counters()
     read = _read(replicas, counters=counters)
@@ -152,7 +152,7 @@ async def test_stale_primaries_are_repaired_once_all_have_answered() -> None:
     assert counters.read_repairs == 2
 
 
-async def test_late_answer_that_holds_more_is_fetched_and_spread() -> None:
+async def test_late_newer_reply_is_fetched_and_propagated() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -166,7 +166,7 @@ async def test_late_answer_that_holds_more_is_fetched_and_spread() -> None:
     assert {type(request) for _, request, _ in replicas.asked} == {ReplicaPut}
 
 
-async def test_repairs_are_counted_by_what_the_replica_lacked() -> None:
+async def test_repairs_are_counted_as_missing_or_behind() -> None:
     replicas, counters = Replicas(), Counters()
     read = _read(replicas, counters=counters)
     read.start()
@@ -178,7 +178,7 @@ async def test_repairs_are_counted_by_what_the_replica_lacked() -> None:
 
 
 @pytest.mark.parametrize("repair_for_s", [None, -1.0])
-async def test_no_repair_if_switched_off_or_too_late(
+async def test_no_repair_if_disabled_or_too_late(
     repair_for_s: float | None,
 ) -> None:
     replicas, counters = Replicas(), Counters()
@@ -203,7 +203,7 @@ async def test_stand_in_is_never_repaired() -> None:
     assert not replicas.asked
 
 
-async def test_replica_that_is_lost_before_it_hands_over_its_object_no_longer_counts() -> None:
+async def test_replica_lost_during_fetch_is_not_counted() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -215,7 +215,7 @@ async def test_replica_that_is_lost_before_it_hands_over_its_object_no_longer_co
     assert await read.done == OLD
 
 
-async def test_a_copy_that_is_removed_before_it_is_fetched_has_the_read_made_anew():
+async def test_read_raises_copy_removed_if_fetch_finds_nothing():
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -225,7 +225,7 @@ async def test_a_copy_that_is_removed_before_it_is_fetched_has_the_read_made_ane
     assert isinstance(read.done.exception(), CopyRemoved)
 
 
-async def test_object_that_does_not_come_is_fetched_from_another_replica() -> None:
+async def test_delayed_object_is_fetched_from_another_replica() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)
     read.start()
@@ -236,7 +236,7 @@ async def test_object_that_does_not_come_is_fetched_from_another_replica() -> No
     assert await read.done == NEW
 
 
-async def test_object_that_does_not_come_does_not_hold_up_a_conflict_either() -> None:
+async def test_delayed_object_does_not_block_sibling_fetch() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)
     read.start()
@@ -248,7 +248,7 @@ async def test_object_that_does_not_come_does_not_hold_up_a_conflict_either() ->
     assert len(await read.done) == 2
 
 
-async def test_a_fetch_that_stalls_is_repeated_at_a_replica_that_holds_the_same() -> None:
+async def test_stalled_fetch_is_retried_on_equivalent_replica() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -271,7 +271,7 @@ async def test_failed_object_replica_does_not_make_the_read_wait() -> None:
     assert await read.done == NEW
 
 
-async def test_answer_that_does_not_decode_counts_as_a_failure() -> None:
+async def test_undecodable_reply_counts_as_failure() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
@@ -282,7 +282,7 @@ async def test_answer_that_does_not_decode_counts_as_a_failure() -> None:
     assert await read.done == NEW
 
 
-async def test_lost_read_tells_needed_and_got() -> None:
+async def test_quorum_error_reports_needed_and_got() -> None:
     replicas = Replicas()
     read = _read(replicas, r=3)
     read.start()
@@ -292,7 +292,7 @@ async def test_lost_read_tells_needed_and_got() -> None:
         await read.done
 
 
-async def test_only_missing_answers_without_notfound_ok_are_an_empty_answer() -> None:
+async def test_all_missing_replies_read_as_empty_without_notfound_ok() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()
@@ -303,7 +303,7 @@ async def test_only_missing_answers_without_notfound_ok_are_an_empty_answer() ->
     assert (await read.done).is_empty
 
 
-async def test_tombstones_among_missing_answers_are_an_empty_answer_too() -> None:
+async def test_tombstone_and_missing_replies_read_as_empty() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()
@@ -315,7 +315,7 @@ async def test_tombstones_among_missing_answers_are_an_empty_answer_too() -> Non
     assert (await read.done).is_empty
 
 
-async def test_a_tombstone_is_no_empty_answer_while_a_value_may_come() -> None:
+async def test_tombstone_does_not_end_read_while_replies_are_pending() -> None:
     replicas = Replicas()
     read = _read(replicas, r=3, notfound_ok=False)
     read.start()
@@ -328,7 +328,7 @@ async def test_a_tombstone_is_no_empty_answer_while_a_value_may_come() -> None:
         await read.done
 
 
-async def test_a_value_on_too_few_replicas_is_an_error_and_not_an_empty_answer() -> None:
+async def test_value_on_too_few_replicas_raises_quorum_error() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()
@@ -340,7 +340,7 @@ async def test_a_value_on_too_few_replicas_is_an_error_and_not_an_empty_answer()
         await read.done
 
 
-async def test_a_read_that_reaches_too_few_nodes_fails_before_anything_is_sent() -> None:
+async def test_read_fails_before_sending_with_too_few_nodes() -> None:
     replicas = Replicas()
     with quorum_error("PR", got=1, needed=2):
         _read(replicas, (Slot(N1), Slot(N4, N2)), pr=2)

@@ -43,7 +43,7 @@ def writing(*answers):
     return replicas, write
 
 
-async def test_an_empty_newcomer_is_awaited_but_not_repaired():
+async def test_empty_newcomer_is_awaited_but_not_repaired():
     replicas, read = reading((N1, CopyReply(STATE)), (N3, CopyReply(clock_of(STATE))))
     assert not read.done.done()
     replicas.answer(N4, CopyReply(MISSING))
@@ -52,7 +52,7 @@ async def test_an_empty_newcomer_is_awaited_but_not_repaired():
     assert not replicas.asked
 
 
-async def test_a_newcomer_that_lost_its_disk_does_not_count():
+async def test_newcomer_with_lost_disk_is_not_counted():
     _, read = reading(
         (N1, CopyReply(MISSING)), (N3, CopyReply(MISSING)), (N4, CopyReply(MISSING, may_lack=True))
     )
@@ -62,26 +62,26 @@ async def test_a_newcomer_that_lost_its_disk_does_not_count():
 @pytest.mark.parametrize(
     "before", [[], [(N2, CopyReply(clock_of(STATE)))]], ids=["asked", "fetched"]
 )
-async def test_a_refused_read_begins_anew_and_repairs_nothing(before):
+async def test_stale_epoch_aborts_read_without_repair(before):
     late = [(N3, CopyReply(clock_of(STATE))), (N4, CopyReply(MISSING))]
     replicas, read = reading((N1, CopyReply(MISSING)), *before, (N2, PASSED), *late)
     assert isinstance(read.done.exception(), StaleEpoch)
     assert not replicas.asked
 
 
-async def test_a_refused_write_begins_anew_without_a_stand_in():
+async def test_stale_epoch_aborts_write_without_stand_in():
     replicas, write = writing((N1, Done()), (N3, PASSED), (N2, Done()))
     assert isinstance(write.done.exception(), StaleEpoch)
     assert replicas.names() == [N4]
 
 
-async def test_a_primary_that_cannot_learn_the_placement_gets_a_hint_but_no_stand_in():
+async def test_primary_with_unknown_epoch_gets_hint_but_no_stand_in():
     replicas, _ = writing((N1, Done()), (N2, UnknownEpoch("behind")))
     assert replicas.names() == [N3, N4, N1]
     assert replicas.request_to(N1) == ReplicaPut(b"key", STATE, N2)
 
 
-async def test_a_primary_that_refuses_after_the_answer_gets_the_write_uncounted():
+async def test_late_stale_epoch_resends_write_without_counting_it():
     replicas, write = writing((N1, Done()), (N2, Done()), (N4, PASSED))
     assert replicas.request_to(N4) == ReplicaPut(b"key", STATE, "")
     replicas.answer(N4, Done())

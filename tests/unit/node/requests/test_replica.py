@@ -40,7 +40,7 @@ async def store(holder: Replica, request: ReplicaPut) -> None:
 
 
 @pytest.mark.parametrize("partition", [-1, 8, 70_000])
-async def test_partitions_that_do_not_exist_are_not_listed(partition: int) -> None:
+async def test_unknown_partition_is_rejected(partition: int) -> None:
     with pytest.raises(BadRequest):
         replica().list_keys(replace(LISTED, partition=partition))
 
@@ -54,14 +54,14 @@ async def test_partitions_that_do_not_exist_are_not_listed(partition: int) -> No
         replace(LISTED, stands_in_for="No Node"),
     ],
 )
-async def test_invalid_list_requests_are_refused(request_: ListKeys) -> None:
+async def test_invalid_list_requests_are_rejected(request_: ListKeys) -> None:
     with pytest.raises(BadRequest):
         replica().list_keys(request_)
 
 
 @pytest.mark.parametrize("stands_in_for", ["", "n2"])
 @pytest.mark.parametrize("buckets_only", [False, True])
-async def test_a_page_has_live_and_deleted_keys(stands_in_for: str, *, buckets_only: bool) -> None:
+async def test_page_lists_live_and_deleted_keys(stands_in_for: str, *, buckets_only: bool) -> None:
     holder = replica()
     tombstone = encode_value(Value(body=b"", modified_at_ms=2, deleted=True))
     one = EMPTY.write(A, encode_value(Value(body=b"x", modified_at_ms=1)), {}, 0)
@@ -95,7 +95,7 @@ async def with_damaged_records(names: list[bytes], damaged: list[bytes]) -> Repl
 @pytest.mark.parametrize("limit", [1, 2, 3, 10])
 @pytest.mark.parametrize("met_before", [False, True])
 @pytest.mark.parametrize("buckets_only", [False, True])
-async def test_a_key_whose_record_cannot_be_read_is_live_and_dead(
+async def test_corrupt_key_is_listed_as_both_live_and_dead(
     limit: int, *, met_before: bool, buckets_only: bool
 ) -> None:
     """Each key has its own bucket, so that a list of buckets skips none."""
@@ -121,9 +121,7 @@ async def test_a_key_whose_record_cannot_be_read_is_live_and_dead(
 
 
 @pytest.mark.parametrize("buckets_only", [False, True])
-async def test_a_replica_with_damaged_records_of_unknown_keys_lists_none(
-    *, buckets_only: bool
-) -> None:
+async def test_listing_fails_if_corrupt_record_has_unknown_key(*, buckets_only: bool) -> None:
     names = [key(b"k" * 600), key(b"x")]
     holder = await with_damaged_records(names, names[:1])
     with pytest.raises(Corrupted):
@@ -133,7 +131,7 @@ async def test_a_replica_with_damaged_records_of_unknown_keys_lists_none(
     assert sorted(listed.keys) == sorted(names)
 
 
-async def test_hints_are_listed_in_pages_of_their_partition() -> None:
+async def test_hints_are_paginated_by_partition() -> None:
     def partition_of(encoded: bytes) -> int:
         return encoded[-1] % 2
 
@@ -156,13 +154,13 @@ async def test_hints_are_listed_in_pages_of_their_partition() -> None:
 
 
 @pytest.mark.parametrize("modified_at_ms", [-1, 2**53 + 1])
-def test_a_value_of_an_impossible_time_is_none(modified_at_ms: int) -> None:
+def test_value_with_invalid_timestamp_is_rejected(modified_at_ms: int) -> None:
     with pytest.raises(CodecError):
         decode_value(encode_value(Value(body=b"x", modified_at_ms=modified_at_ms)))
 
 
 @pytest.mark.parametrize("request_", [LISTED, ReplicaGet(key(b"k"), "", False)])
-async def test_a_disk_that_cannot_be_read_is_counted_and_logged(
+async def test_disk_read_error_is_counted_and_logged(
     request_: ListKeys | ReplicaGet,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,

@@ -93,7 +93,7 @@ def tag(state: Siblings) -> str:
     return version_tag(clock_of(encode_siblings(state)))
 
 
-async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> None:
+async def test_read_trace_lists_versions_and_repairs() -> None:
     traced = Traced()
     read = traced.read((Slot(N1), Slot(N2), Slot(N4, N3)))
     traced.now_s += 0.002
@@ -120,7 +120,7 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
     assert account.replicas[0].took_ms == 2.0
 
 
-async def test_a_receipt_waits_for_objects_that_are_fetched() -> None:
+async def test_trace_waits_for_pending_fetches() -> None:
     traced = Traced()
     read = traced.read(r=1)
     traced.replicas.answer(N1, CopyReply(MISSING))
@@ -133,7 +133,7 @@ async def test_a_receipt_waits_for_objects_that_are_fetched() -> None:
     assert replicas_of(traced.read_account())[N2][0] is Outcome.NO_ANSWER
 
 
-async def test_failures_and_missing_answers_are_distinguished() -> None:
+async def test_trace_distinguishes_failure_from_no_reply() -> None:
     traced = Traced()
     read = traced.read()
     traced.replicas.answer(N1, StorageError("the disk cannot be read"))
@@ -151,7 +151,7 @@ async def test_failures_and_missing_answers_are_distinguished() -> None:
     assert await traced.is_complete()
 
 
-async def test_a_write_tells_who_stood_in_and_for_whom_a_hint_was_kept() -> None:
+async def test_write_trace_lists_stand_ins_and_hints() -> None:
     traced = Traced()
     write = traced.write(stand_ins=(N4,), w=3)
     write.on_reply(N1, Done())
@@ -183,7 +183,7 @@ async def test_a_write_tells_who_stood_in_and_for_whom_a_hint_was_kept() -> None
     assert '"n4"' in caught.value.receipt
 
 
-async def test_waiting_for_a_receipt_ends_at_its_deadline() -> None:
+async def test_trace_wait_ends_at_deadline() -> None:
     traced = Traced()
     traced.write()
     await traced.trace.wait_for_all_answers(asyncio.get_running_loop().time() - 1.0)
@@ -191,7 +191,7 @@ async def test_waiting_for_a_receipt_ends_at_its_deadline() -> None:
     assert replicas_of(traced.write_account())[N2] == (Outcome.NO_ANSWER, "")
 
 
-async def test_an_invalid_receipt_of_a_forwarded_write_is_ignored(
+async def test_invalid_forwarded_receipt_is_ignored(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     traced = Traced()
@@ -202,14 +202,14 @@ async def test_an_invalid_receipt_of_a_forwarded_write_is_ignored(
     assert traced.write_account() == QuorumTrace(coordinator=N2, forwarded_by=N1)
 
 
-async def test_a_write_that_could_not_be_forwarded_names_this_node_as_coordinator() -> None:
+async def test_local_node_is_coordinator_if_forwarding_fails() -> None:
     traced = Traced()
     traced.trace.record_forward(N2, N1)
     traced.write()
     assert (traced.write_account().coordinator, traced.write_account().forwarded_by) == (N1, None)
 
 
-async def test_a_forwarded_write_tells_the_time_between_the_nodes() -> None:
+async def test_forwarded_write_reports_hop_time() -> None:
     traced = Traced()
     traced.trace.record_forward(N2, N1)
     receipt = '{"write":{"coordinator":"n2","met_ms":3,"took_ms":10,"replicas":[]}}'

@@ -27,7 +27,7 @@ def increment(node):
     return node.coordinator.update(KEY, add, *QUORUMS, timeout_s=5)
 
 
-async def test_a_coordinator_that_has_lost_its_promises_does_not_count_its_own_copy():
+async def test_coordinator_with_lost_promises_does_not_count_local_copy():
     refilling = SimpleNamespace(has_all_data=False, may_have_lost=lambda _: True)
     async with running() as node:
         await increment(node)
@@ -35,7 +35,7 @@ async def test_a_coordinator_that_has_lost_its_promises_does_not_count_its_own_c
             await increment(node)
 
 
-async def test_a_set_must_be_above_the_floor():
+async def test_set_ballot_must_exceed_floor():
     at, above = (stamp_after(b"", ballot_of_plain_set(b"here", at_us), 1) for at_us in (7, 8))
     async with running() as node:
         node.stores.promises.promise({}, 7, lambda _: None)
@@ -44,7 +44,7 @@ async def test_a_set_must_be_above_the_floor():
             node.terms.acceptor.check_write(encode_key(KEY), at)
 
 
-async def test_a_merging_write_that_arrives_after_the_write_back_needs_another():
+async def test_merging_write_after_write_back_needs_another_write_back():
     value = encode_value(encode_version(DatatypeVersion({}), 0))
     replicated = EMPTY.write(b"a" * 8, value, {}, 0)
     async with running() as node:
@@ -55,7 +55,7 @@ async def test_a_merging_write_that_arrives_after_the_write_back_needs_another()
             paxos_steps.assign_stamp(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
 
 
-async def test_no_expiry_is_final_if_the_read_of_all_primaries_fails():
+async def test_expiry_is_not_confirmed_if_read_of_all_primaries_fails():
     async with running() as node:
         (request := increment(node)).attempt.settled_ms = 1000
         await request.steps._updater.confirm_expiry(request, request.deadline_s)

@@ -75,12 +75,12 @@ def _actors(state: bytes | None) -> set[bytes]:
     return set(decode_siblings(state).context())
 
 
-async def test_writes_to_the_own_copy_share_an_actor() -> None:
+async def test_local_writes_share_actor() -> None:
     node = _Node()
     assert _actors(await node.write()) == _actors(await node.write())
 
 
-async def test_write_that_would_make_too_many_siblings_is_refused_and_changes_nothing() -> None:
+async def test_write_exceeding_sibling_limit_is_rejected() -> None:
     node = _Node(siblings_max=3)
     for _ in range(3):
         await node.write()
@@ -89,7 +89,7 @@ async def test_write_that_would_make_too_many_siblings_is_refused_and_changes_no
             await node.write()
 
 
-async def test_many_siblings_are_logged_once_before_they_are_too_many(
+async def test_high_sibling_count_is_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     node = _Node()
@@ -113,7 +113,7 @@ async def test_each_write_of_a_large_object_is_logged(caplog: pytest.LogCaptureF
     assert vars(caplog.records[0])["bytes"] >= OBJECT_BYTES_LARGE
 
 
-async def test_siblings_that_are_too_large_together_are_refused() -> None:
+async def test_write_exceeding_total_sibling_size_is_rejected() -> None:
     node = _Node(siblings_bytes_max=10_000)
     large = bytes(5_000)
     await node.write(large)
@@ -122,7 +122,7 @@ async def test_siblings_that_are_too_large_together_are_refused() -> None:
     assert await node.write(b"small") is not None
 
 
-async def test_the_own_copy_is_not_written_for_a_while_after_a_failed_commit() -> None:
+async def test_local_writes_back_off_after_failed_commit() -> None:
     node = _Node()
     for pause_s in (1.0, 2.0, 4.0):
         node.engine.fail_next_commit(CommitFault.FULL)
@@ -157,7 +157,7 @@ async def test_detached_writes_are_reported_and_kept_until_forgotten() -> None:
     assert not node.versions.has_writes_without_local_copy()
 
 
-async def test_a_write_to_the_own_copy_drops_detached_writes() -> None:
+async def test_local_write_drops_detached_writes() -> None:
     node = _Node()
     first = _actors(node.write_detached(_new()))
     await node.write()
@@ -174,7 +174,7 @@ def keep_hint(node, new):
 
 @pytest.mark.parametrize("conflicts", ONE_VALUE)
 @pytest.mark.parametrize("size", [1, 20 * 2**20], ids=["small", "large"])
-async def test_blind_writes_without_a_copy_do_not_pile_up_where_one_value_is_shown(conflicts, size):
+async def test_blind_detached_writes_do_not_accumulate_without_siblings(conflicts, size):
     node = _Node()
     for number in range(4):
         keep_hint(node, _new(b"%d" % number + bytes(size), conflicts=conflicts))
@@ -185,7 +185,7 @@ async def test_blind_writes_without_a_copy_do_not_pile_up_where_one_value_is_sho
 
 
 @pytest.mark.parametrize("conflicts", ONE_VALUE)
-async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflicts):
+async def test_outages_do_not_grow_clock_without_siblings(conflicts):
     node, at_primaries = _Node(), EMPTY
     for number in range(20):
         state = node.write_detached(_new(b"%d" % number, conflicts=conflicts))
@@ -196,7 +196,7 @@ async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflic
 
 
 @pytest.mark.parametrize("end", [{"deleted": True}, {"expires_at_ms": 1}], ids=["delete", "expiry"])
-async def test_a_write_in_a_later_outage_leaves_what_has_ended_an_older_value(end):
+async def test_later_outage_keeps_detached_tombstone_or_expiring_value(end):
     node, ending = _Node(), encode_value(Value(body=b"", **end))
     first = decode_siblings(node.write_detached(PutChange(KEY, ending, {}, Conflicts.LATEST)))
     node.versions.forget_all_detached_writes()
@@ -204,7 +204,7 @@ async def test_a_write_in_a_later_outage_leaves_what_has_ended_an_older_value(en
     assert len(first.merge(second)) == 2
 
 
-async def test_a_detached_write_starts_from_what_other_coordinators_have_sent():
+async def test_detached_write_builds_on_hints_from_other_coordinators():
     node = _Node()
     keep_hint(node, _new(b"deleted"))
     node.others = node.others.write(bytes(8), _new(b"theirs").value, node.others.context(), 0)
@@ -222,7 +222,7 @@ async def test_no_detached_write_is_lost_when_the_policy_changes():
     assert len(node.others) == 1
 
 
-async def test_limits_of_a_key_hold_without_a_copy_too():
+async def test_key_limits_apply_to_detached_writes():
     node = _Node(siblings_max=3, siblings_bytes_max=10_000)
     for _ in range(3):
         keep_hint(node, _new())
@@ -242,7 +242,7 @@ def refuse(_state):
     raise HintsFull("no room")
 
 
-async def test_a_refused_detached_write_is_not_kept():
+async def test_rejected_detached_write_is_discarded():
     node = _Node()
     before = node.write_detached(_new(b"one"))
     with pytest.raises(HintsFull):
@@ -254,7 +254,7 @@ async def test_a_refused_detached_write_is_not_kept():
 
 
 @pytest.mark.parametrize("conflicts", [Conflicts.SIBLINGS, *ONE_VALUE])
-async def test_a_write_that_was_taken_back_is_not_part_of_the_next(conflicts):
+async def test_discarded_write_is_excluded_from_next_write(conflicts):
     node = _Node()
     state = node.write_detached(refused := _new(b"refused", conflicts=conflicts))
     assert refused.replaces_all_values or node.versions.discard_unsent(KEY, state)
@@ -262,7 +262,7 @@ async def test_a_write_that_was_taken_back_is_not_part_of_the_next(conflicts):
     assert [decode_value(value).body for _, value in decode_siblings(after).dots()] == [b"next"]
 
 
-async def test_a_write_that_is_part_of_the_next_cannot_be_taken_back():
+async def test_write_included_in_later_write_cannot_be_discarded():
     node = _Node()
     first = node.write_detached(_new(b"one"))
     second = node.write_detached(_new(b"two"))

@@ -68,7 +68,7 @@ def hint_for(primary: NodeId) -> ReplicaPut:
     return ReplicaPut(b"key", b"state", primary)
 
 
-async def test_all_slots_are_asked_but_the_one_that_stores_by_itself() -> None:
+async def test_write_is_sent_to_all_slots_except_local_store() -> None:
     replicas = Replicas()
     _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N3))).start(b"state", stored_by=N1)
     assert replicas.names() == [N4, N3]
@@ -76,7 +76,7 @@ async def test_all_slots_are_asked_but_the_one_that_stores_by_itself() -> None:
     assert replicas.request_to(N3) == ReplicaPut(b"key", b"state", "")
 
 
-async def test_write_is_done_when_w_nodes_have_stored_it() -> None:
+async def test_write_completes_after_w_acks() -> None:
     replicas = Replicas()
     write = _write(replicas)
     write.start(b"state", stored_by=N1)
@@ -88,7 +88,7 @@ async def test_write_is_done_when_w_nodes_have_stored_it() -> None:
     assert write.acks == 2
 
 
-async def test_late_copies_are_counted_after_the_answer() -> None:
+async def test_acks_after_quorum_are_counted() -> None:
     replicas = Replicas()
     write = _write(replicas)
     write.start(b"state", stored_by=None)
@@ -97,7 +97,7 @@ async def test_late_copies_are_counted_after_the_answer() -> None:
     assert write.acks == 3
 
 
-async def test_replica_that_fails_is_replaced_by_the_next_stand_in() -> None:
+async def test_failed_replica_is_replaced_by_next_stand_in() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4, N5), w=3)
     write.start(b"state", stored_by=None)
@@ -110,7 +110,7 @@ async def test_replica_that_fails_is_replaced_by_the_next_stand_in() -> None:
     await write.done
 
 
-async def test_replica_that_fails_after_the_answer_is_replaced_too() -> None:
+async def test_replica_failing_after_quorum_is_replaced() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,))
     write.start(b"state", stored_by=None)
@@ -129,7 +129,7 @@ async def test_stand_in_already_asked_is_not_asked_twice() -> None:
     assert replicas.names() == [N2, N4, N5]
 
 
-async def test_a_write_fails_as_soon_as_too_few_nodes_are_left() -> None:
+async def test_write_fails_as_soon_as_quorum_is_unreachable() -> None:
     replicas = Replicas()
     write = _write(replicas, w=3)
     write.start(b"state", stored_by=None)
@@ -141,7 +141,7 @@ async def test_a_write_fails_as_soon_as_too_few_nodes_are_left() -> None:
     assert caught.value.acks == 1
 
 
-async def test_stand_ins_are_acknowledgements_where_primaries_alone_count() -> None:
+async def test_stand_ins_count_as_acks_but_not_towards_pw() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N2), Slot(N4, N3)), pw=2)
     write.start(b"state", stored_by=None)
@@ -153,7 +153,7 @@ async def test_stand_ins_are_acknowledgements_where_primaries_alone_count() -> N
     assert caught.value.acks == 2
 
 
-async def test_a_write_that_reaches_too_few_nodes_fails_before_anything_is_sent() -> None:
+async def test_write_fails_before_sending_with_too_few_nodes() -> None:
     replicas = Replicas()
     with quorum_error("PW", got=1, needed=2) as caught:
         _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N5, N3)), pw=2)
@@ -161,7 +161,7 @@ async def test_a_write_that_reaches_too_few_nodes_fails_before_anything_is_sent(
     assert not replicas.asked
 
 
-async def test_expired_write_tells_how_many_have_it_and_is_not_definite() -> None:
+async def test_expired_write_reports_acks_and_is_indefinite() -> None:
     replicas = Replicas()
     write = _write(replicas)
     write.start(b"state", stored_by=None)
@@ -175,7 +175,7 @@ async def test_expired_write_tells_how_many_have_it_and_is_not_definite() -> Non
 # -- the coordinator's own hints -------------------------------------------------------------------
 
 
-async def test_coordinator_keeps_the_hint_of_a_primary_that_has_no_slot() -> None:
+async def test_coordinator_stores_hint_for_primary_without_slot() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N4, N2)), w=2)
     write.start(b"state", stored_by=None)
@@ -183,9 +183,7 @@ async def test_coordinator_keeps_the_hint_of_a_primary_that_has_no_slot() -> Non
     assert replicas.request_to(ME) == hint_for(N3)
 
 
-async def test_coordinator_keeps_the_hint_of_a_primary_that_fails_when_no_stand_in_is_left() -> (
-    None
-):
+async def test_coordinator_stores_hint_if_no_stand_in_is_left() -> None:
     replicas = Replicas()
     _write(replicas, stand_ins=(N4,)).start(b"state", stored_by=None)
     replicas.answer(N2, PeerLost("gone"))
@@ -204,7 +202,7 @@ async def test_hint_carries_the_paxos_stamp_until_the_quorum_is_met(stored, stam
     assert replicas.request_to(ME) == ReplicaPut(b"key", b"state", N2, stamp=stamp)
 
 
-async def test_hint_of_the_coordinator_never_counts() -> None:
+async def test_coordinator_hint_does_not_count_towards_quorum() -> None:
     replicas = Replicas()
     write = _write(replicas, w=3)
     write.start(b"state", stored_by=None)
@@ -217,7 +215,7 @@ async def test_hint_of_the_coordinator_never_counts() -> None:
     assert write.acks == 2
 
 
-async def test_coordinator_keeps_no_hint_for_itself_nor_where_its_own_disk_failed() -> None:
+async def test_coordinator_stores_no_hint_for_itself_or_after_disk_failure() -> None:
     replicas = Replicas()
     write = _write(replicas, me=N1)
     write.start(b"state", stored_by=N1)
@@ -247,7 +245,7 @@ async def test_a_full_coordinator_is_replaced_by_the_next_stand_in():
     assert replicas.request_to(N5) == hint_for(N2)
 
 
-async def test_a_write_that_needs_the_hint_of_a_full_coordinator_is_refused():
+async def test_write_fails_if_it_needs_hint_on_full_coordinator():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=3)
     with pytest.raises(QuorumError) as caught:
@@ -258,7 +256,7 @@ async def test_a_write_that_needs_the_hint_of_a_full_coordinator_is_refused():
     assert not replicas.asked
 
 
-async def test_a_full_coordinator_writes_if_the_other_nodes_are_enough():
+async def test_full_coordinator_succeeds_if_other_nodes_meet_quorum():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=2)
     write.replace_self_if_hint_full(b"state")
@@ -269,7 +267,7 @@ async def test_a_full_coordinator_writes_if_the_other_nodes_are_enough():
     await write.done
 
 
-async def test_during_a_move_any_two_nodes_are_enough_beside_a_full_coordinator():
+async def test_any_two_nodes_suffice_during_move_with_full_coordinator():
     replicas, slots = Replicas(), (Slot(ME, N1), Slot(N3), Slot(N4))
     write = _write(replicas, slots, moves_to=(N1, N2, N4), check_free_space=full)
     write.replace_self_if_hint_full(b"state")
@@ -287,7 +285,7 @@ async def test_a_stand_in_without_free_space_is_replaced():
     assert replicas.request_to(N5) == hint_for(N3)
 
 
-async def test_a_write_without_free_space_anywhere_is_definitely_not_stored():
+async def test_write_fails_definitely_if_all_nodes_are_full():
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1),), check_free_space=full, w=1)
     write.start(b"state", stored_by=None)
@@ -299,7 +297,7 @@ async def test_a_write_without_free_space_anywhere_is_definitely_not_stored():
 
 
 @pytest.mark.parametrize("others", [BadRequest("too many"), PeerLost("gone"), Done()])
-async def test_a_bad_request_gets_no_stand_in_and_is_definite_if_all_refuse(others):
+async def test_bad_request_skips_stand_in_and_is_definite_if_all_reject(others):
     replicas = Replicas()
     slots = (Slot(N3, N1), Slot(N4, N2))
     write = _write(replicas, slots, stand_ins=(N5,), check_free_space=full)
@@ -317,7 +315,7 @@ async def test_a_bad_request_gets_no_stand_in_and_is_definite_if_all_refuse(othe
 
 
 @pytest.mark.parametrize("reply", [OVERLOADED, Overloaded("the connection is full")])
-async def test_an_overloaded_primary_is_replaced_only_if_the_quorum_needs_that(
+async def test_overloaded_primary_is_replaced_only_if_needed_for_quorum(
     reply: DynamoError,
 ) -> None:
     replicas = Replicas()
@@ -333,7 +331,7 @@ async def test_an_overloaded_primary_is_replaced_only_if_the_quorum_needs_that(
     await write.done
 
 
-async def test_during_a_move_any_two_nodes_are_enough_beside_an_overloaded_primary() -> None:
+async def test_any_two_nodes_suffice_during_move_with_overloaded_primary() -> None:
     replicas = Replicas()
     write = _write(replicas, (*PRIMARIES, Slot(N4)), moves_to=(N1, N2, N4))
     write.start(b"state", stored_by=None)
@@ -344,7 +342,7 @@ async def test_during_a_move_any_two_nodes_are_enough_beside_an_overloaded_prima
     await write.done
 
 
-async def test_an_overloaded_stand_in_is_asked_again_before_the_write_fails() -> None:
+async def test_overloaded_stand_in_is_retried() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N4, N2)), me=N1, w=2)
     write.start(b"state", stored_by=N1)
@@ -355,7 +353,7 @@ async def test_an_overloaded_stand_in_is_asked_again_before_the_write_fails() ->
     await write.done
 
 
-async def test_a_late_own_disk_gets_a_stand_in_and_still_counts() -> None:
+async def test_slow_local_disk_gets_stand_in_and_still_counts() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,), me=N1, w=2)
     write.start(b"state", stored_by=N1)
@@ -370,7 +368,7 @@ async def test_a_late_own_disk_gets_a_stand_in_and_still_counts() -> None:
     ("me", "storing", "is_alone"),
     [(N4, (N4, N5), True), (N4, (N4, N3), False), (N3, (N4, N5), False)],
 )
-async def test_a_write_knows_whether_a_primary_took_part(me, storing, is_alone) -> None:
+async def test_write_detects_storage_on_stand_ins_only(me, storing, is_alone) -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1), Slot(N5, N2), Slot(N3)), me=me, w=2)
     write.start(b"state", stored_by=None)
@@ -380,7 +378,7 @@ async def test_a_write_knows_whether_a_primary_took_part(me, storing, is_alone) 
     assert write.is_at_stand_ins_only == is_alone
 
 
-async def test_no_node_is_replaced_after_the_limit() -> None:
+async def test_no_replica_is_replaced_after_time_limit() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,), replaces_for_s=-1.0, w=1)
     write.start(b"state", stored_by=None)
@@ -389,7 +387,7 @@ async def test_no_node_is_replaced_after_the_limit() -> None:
     assert replicas.names() == [N3]
 
 
-async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None:
+async def test_stand_ins_are_not_looked_up_if_all_primaries_succeed() -> None:
     replicas = Replicas()
 
     def never(*_: object) -> list[NodeId]:
@@ -411,7 +409,7 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
 
 
 @pytest.mark.parametrize("node_confirms", [0, 2])
-async def test_a_node_that_joined_meanwhile_is_no_stand_in_where_machines_count(node_confirms):
+async def test_node_with_unknown_machine_is_not_used_as_stand_in(node_confirms):
     replicas, machines = Replicas(), {N1: "a", N2: "b", N3: "c", N4: "a"}
     write = replicas.write(
         ME,

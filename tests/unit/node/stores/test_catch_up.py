@@ -3,7 +3,7 @@
 from dynamo.node.stores.catch_up import HINTS_S_MAX, BulkTransferTracker
 
 
-def test_a_steady_flow_of_hints_leaves_anti_entropy_about_half_of_the_time():
+def test_continuous_hints_do_not_starve_anti_entropy():
     active = []
     catch_up_tracker = BulkTransferTracker(lambda: len(active))
     while len(active) < 10 * HINTS_S_MAX:

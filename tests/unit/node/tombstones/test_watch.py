@@ -30,7 +30,7 @@ class Clocked(RemovalTracker):
         )
 
 
-def test_a_key_is_quiet_since_its_last_value_was_removed() -> None:
+def test_key_is_quiet_only_after_last_removal() -> None:
     watch = Clocked()
     before = watch.now()
     assert not watch.is_quiet(key(1), ProcessTimestamp(1, 0))
