@@ -143,7 +143,7 @@ def run_schedules(count, monkeypatch):
             raise
 
 
-async def test_no_chunk_is_missing_or_left_over(monkeypatch):
+async def test_no_chunk_is_missing_or_leaked(monkeypatch):
     run_schedules(sized(100, thorough=4000), monkeypatch)
 
 
@@ -163,7 +163,7 @@ async def test_no_chunk_is_missing_or_left_over(monkeypatch):
         bugs.forgets_an_ended_pin,
     ],
 )
-async def test_a_wrong_rule_is_caught(bug, monkeypatch):
+async def test_schedules_detect_planted_bug(bug, monkeypatch):
     with bug(), pytest.raises(AssertionError, match="chunks are"):
         run_schedules(1000, monkeypatch)
 
@@ -181,7 +181,7 @@ async def test_a_full_disk_frees_the_chunks_of_a_removed_key(monkeypatch):
     assert not schedule.disk.count(Table.CHUNKS)
 
 
-async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
+async def test_chunk_referenced_from_wrong_slot_is_rejected():
     schedule, leaf = Schedule(1), encode_chunk(LeafChunk({b"\x10": b""}))
     root = encode_chunk(InnerChunk("", dict.fromkeys("12", ChunkRef(chunk_id_of(leaf), 1, 1))))
     schedule.store.cache.receive([root, leaf])
@@ -189,7 +189,7 @@ async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
         schedule.chunks.plan_batch_for_roots([], [chunk_id_of(root)])
 
 
-async def test_large_members_are_stored_and_freed_a_few_at_a_time():
+async def test_large_members_are_stored_and_freed_in_slices():
     schedule, sizes = Schedule(1), []
     engine, key = schedule.engine, schedule.key
     state, chunks = chunked_hash({b"%d" % at: bytes(2**19) for at in range(8)})
@@ -214,7 +214,7 @@ async def test_large_members_are_stored_and_freed_a_few_at_a_time():
     assert max(sizes) < 6, sizes
 
 
-async def test_large_members_that_two_tries_share_are_compared_a_few_at_a_time(monkeypatch):
+async def test_shared_large_members_are_compared_in_slices(monkeypatch):
     def held(fields):
         state, chunks = chunked_hash(fields)
         schedule.store.cache.receive(chunks.values())

@@ -12,7 +12,7 @@ DELETED, DELETED_ELSEWHERE = (
 )
 
 
-def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while():
+def test_lookup_matches_exact_key_and_tombstone_until_expiry():
     collected = RecentlyCollectedTombstones()
     collected.add([state_digest(b"k", DELETED)], 100)
     assert collected.was_collected(b"k", DELETED, 99 + KEPT_S)

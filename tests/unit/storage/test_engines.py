@@ -40,14 +40,14 @@ async def engine(medium):
     await engine.close()
 
 
-async def test_a_committed_batch_is_read_back_from_its_tables(engine):
+async def test_committed_batch_is_readable(engine):
     assert await committed(engine, PutRow(OBJECTS, b"k", b"1"), PutRow(HINTS, b"k", b"2")) is None
     assert engine.get(OBJECTS, b"k") == b"1"
     assert engine.get(HINTS, b"k") == b"2"
     assert engine.get(META, b"k") is None
 
 
-async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name(engine):
+async def test_concurrent_prefetches_complete_for_any_keys(engine):
     await committed(engine, PutRow(OBJECTS, b"k", b"1"))
     ends = [asyncio.Event() for _ in range(200)]
     for end in ends:
@@ -57,14 +57,14 @@ async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name
 
 
 @pytest.mark.parametrize(("start", "stop"), [(b"", None), (b"a", b"k"), (b"z", None)])
-async def test_the_prefetch_of_any_range_ends(engine, start, stop):
+async def test_prefetch_completes_for_any_range(engine, start, stop):
     await committed(engine, PutRow(OBJECTS, b"k", b"1"))
     end = asyncio.Event()
     engine.prefetch_ranges([KeyRange(OBJECTS, start, stop, 10, 100)], end.set)
     await asyncio.wait_for(end.wait(), 30)
 
 
-async def test_a_read_off_the_loop_converts_the_committed_value(engine):
+async def test_async_read_converts_committed_value(engine):
     async def read(key):
         found = asyncio.get_running_loop().create_future()
         engine.read(OBJECTS, key, bytes, found.set_result)
@@ -77,7 +77,7 @@ async def test_a_read_off_the_loop_converts_the_committed_value(engine):
     assert engine.keys(OBJECTS, b"", None, 10) == [b"k"]
 
 
-async def test_operations_of_a_batch_are_done_in_order(engine):
+async def test_batch_operations_apply_in_order(engine):
     await committed(
         engine,
         PutRow(OBJECTS, b"a", b"1"),
@@ -89,12 +89,12 @@ async def test_operations_of_a_batch_are_done_in_order(engine):
     assert engine.scan(OBJECTS, b"", None, 10) == [(b"b", b"2")]
 
 
-async def test_an_empty_value_is_not_an_absent_one(engine):
+async def test_empty_value_differs_from_missing(engine):
     await committed(engine, PutRow(OBJECTS, b"k", b""))
     assert engine.get(OBJECTS, b"k") == b""
 
 
-async def test_the_pairs_of_a_table_are_counted(engine):
+async def test_count_returns_rows_per_table(engine):
     await committed(
         engine, PutRow(OBJECTS, b"a", b"1"), PutRow(OBJECTS, b"b", b"1"), PutRow(META, b"a", b"")
     )
@@ -104,7 +104,7 @@ async def test_the_pairs_of_a_table_are_counted(engine):
     assert engine.count(OBJECTS) == 1
 
 
-async def test_commit_returns_before_anything_is_stored_or_told(engine):
+async def test_commit_returns_before_storing_or_calling_back(engine):
     told = []
     engine.commit([PutRow(OBJECTS, b"k", b"1")], told.append)
     assert told == []
@@ -115,7 +115,7 @@ async def test_commit_returns_before_anything_is_stored_or_told(engine):
     assert engine.get(OBJECTS, b"k") == b"1"
 
 
-async def test_commits_end_in_the_order_of_their_calls(engine):
+async def test_commits_complete_in_call_order(engine):
     ended = []
     for number in range(20):
         engine.commit([PutRow(OBJECTS, b"k", b"%d" % number)], partial(_append, ended, number))
@@ -131,7 +131,7 @@ def _append(ended, number, error):
     ended.append(number)
 
 
-async def test_what_is_committed_in_on_commit_is_stored(engine):
+async def test_commit_from_callback_is_stored(engine):
     done = asyncio.get_running_loop().create_future()
     engine.commit(
         [PutRow(OBJECTS, b"a", b"1")],
@@ -141,7 +141,7 @@ async def test_what_is_committed_in_on_commit_is_stored(engine):
     assert engine.get(OBJECTS, b"b") == b"2"
 
 
-async def test_a_failing_on_commit_does_not_keep_others_from_being_told(engine):
+async def test_failing_callback_does_not_affect_others(engine):
     problems = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, problem: problems.append(problem))
 
@@ -166,7 +166,7 @@ async def test_a_scan_is_ordered_by_bytes_and_bounded(engine):
     assert engine.scan(HINTS, b"", None, 100) == []
 
 
-async def test_a_scan_of_large_values_ends_early_and_has_one_at_least(engine):
+async def test_scan_respects_byte_limit_but_returns_at_least_one_row(engine):
     rows = [(b"%d" % number, b"v" * 1000) for number in range(6)]
     await committed(engine, *(PutRow(OBJECTS, key, value) for key, value in rows))
     assert engine.scan(OBJECTS, b"", None, 10, 2500) == rows[:3]
@@ -175,7 +175,7 @@ async def test_a_scan_of_large_values_ends_early_and_has_one_at_least(engine):
     assert engine.scan(OBJECTS, b"", None, 10, 10_000) == rows
 
 
-async def test_the_longest_key_can_be_kept_and_scanned_from(engine):
+async def test_maximum_length_key_can_be_stored_and_scanned(engine):
     key = b"\xff" * KEY_BYTES_MAX
     await committed(engine, PutRow(OBJECTS, key, b"1"))
     assert engine.get(OBJECTS, key) == b"1"
@@ -183,12 +183,12 @@ async def test_the_longest_key_can_be_kept_and_scanned_from(engine):
 
 
 @pytest.mark.parametrize("key", [b"", b"k" * (KEY_BYTES_MAX + 1)])
-async def test_a_key_that_does_not_fit_is_a_mistake_of_the_caller(engine, key):
+async def test_invalid_key_length_raises_assertion_error(engine, key):
     with pytest.raises(AssertionError):
         engine.commit([PutRow(OBJECTS, key, b"1")], lambda error: None)
 
 
-async def test_a_full_queue_refuses_and_takes_nothing(medium):
+async def test_full_queue_rejects_commit(medium):
     engine = medium.open(queued_bytes_max=10_000)
     # Alone it may be of any size.
     large = asyncio.ensure_future(committed(engine, PutRow(OBJECTS, b"large", b"v" * 20_000)))
@@ -201,7 +201,7 @@ async def test_a_full_queue_refuses_and_takes_nothing(medium):
     await engine.close()
 
 
-async def test_a_busy_queue_takes_one_large_commit(medium):
+async def test_busy_queue_accepts_one_large_commit(medium):
     engine = medium.open(queued_bytes_max=10_000)
     small, large = (
         asyncio.ensure_future(committed(engine, PutRow(OBJECTS, key, b"v" * size)))
@@ -214,7 +214,7 @@ async def test_a_busy_queue_takes_one_large_commit(medium):
     await engine.close()
 
 
-async def test_closing_finishes_what_was_taken(medium):
+async def test_close_finishes_pending_commits(medium):
     engine = medium.open()
     told = []
     for number in range(5):
@@ -229,7 +229,7 @@ async def test_closing_finishes_what_was_taken(medium):
     await reopened.close()
 
 
-async def test_after_a_failed_flush_nothing_is_stored_until_it_is_opened_again(
+async def test_failed_flush_blocks_commits_until_reopen(
     medium,
 ):
     engine = medium.open()
@@ -268,7 +268,7 @@ async def test_commits_are_counted_by_group_by_batch_and_by_byte(medium):
     await engine.close()
 
 
-async def test_what_was_not_stored_is_not_counted():
+async def test_failed_commits_are_not_counted():
     engine = MemoryEngine(SimulatedDisk())
     engine.fail_next_commit(CommitFault.FULL)
     ends = [asyncio.get_running_loop().create_future() for _ in range(2)]

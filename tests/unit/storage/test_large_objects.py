@@ -47,13 +47,13 @@ async def opened():
     return WithTrees(first.disk)
 
 
-async def test_the_clock_of_a_large_object_is_told_without_reading_it(opened):
+async def test_clock_does_not_read_large_object(opened):
     on_loop = objects_read_on_loop(opened.engine)
     assert not opened.store.fetcher.would_wait(KEY, clock_only=True)
     assert (opened.store.clock(KEY), on_loop) == (clock_of(LARGE), [])
 
 
-async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
+async def test_corrupt_or_stale_head_is_ignored(opened):
     storage_key, old = opened.head()
     await opened.merge(KEY, state(B, b"x"))
     clock = clock_of(opened.store.get(KEY))
@@ -63,20 +63,20 @@ async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
     assert opened.store.clock(KEY) == clock != clock_of(LARGE)
 
 
-async def test_a_large_object_is_dropped_with_its_head_and_is_not_read_for_it(opened):
+async def test_drop_removes_head_without_reading_object(opened):
     on_loop, told = objects_read_on_loop(opened.engine), Told()
     opened.store.drop_unread_objects({KEY: 1}, told)
     assert await told.error() is None
     assert (opened.disk.scan(Table.META, b"large:", b"large;", 10), on_loop) == ([], [])
 
 
-async def test_a_damaged_large_object_is_not_served_and_then_shows_no_clock(opened):
+async def test_corrupt_large_object_has_no_value_or_clock(opened):
     opened.corrupt(KEY)
     assert await opened.store.fetcher.fetch_for_write([KEY], math.inf)
     assert (opened.store.get(KEY), opened.store.clock(KEY)) == (None, None)
 
 
-async def test_a_fetched_state_is_used_for_one_turn_of_the_loop(opened):
+async def test_fetched_state_is_cached_for_one_loop_iteration(opened):
     opened.engine.is_cold, on_loop = True, objects_read_on_loop(opened.engine)
     assert await opened.store.fetcher.fetch_for_write([KEY], math.inf)
     assert (opened.store.get(KEY), on_loop) == (LARGE, [])
@@ -85,7 +85,7 @@ async def test_a_fetched_state_is_used_for_one_turn_of_the_loop(opened):
     assert not opened.store.fetcher.states
 
 
-async def test_a_state_that_was_replaced_while_it_was_fetched_is_not_used(opened):
+async def test_state_replaced_during_fetch_is_discarded(opened):
     later, seen = [], []
     opened.engine.read = lambda table, storage_key, convert, on_done: later.append(
         (on_done, convert(opened.disk.get(table, storage_key)))
@@ -102,7 +102,7 @@ async def test_a_fetch_ends_at_its_deadline(opened):
     assert not await opened.store.fetcher.fetch_for_write([KEY], asyncio.get_running_loop().time())
 
 
-async def test_large_objects_are_known_beyond_the_keys_that_memory_keeps(monkeypatch):
+async def test_large_objects_are_tracked_beyond_memory_limit(monkeypatch):
     monkeypatch.setattr(large_objects, "KEYS_MAX", 2)
     opened, keys = WithTrees(), [key(b"%d" % number) for number in range(4)]
     for one in keys[:3]:
@@ -114,7 +114,7 @@ async def test_large_objects_are_known_beyond_the_keys_that_memory_keeps(monkeyp
 @given(
     st.sampled_from([1, 600]), st.sampled_from([0, 1, 2**18, 2**18 + 1]), st.integers(min_value=0)
 )
-def test_unsealing_in_steps_returns_what_was_sealed_and_finds_damage(key_bytes, size_bytes, at):
+def test_unseal_large_record_round_trips_and_detects_corruption(key_bytes, size_bytes, at):
     name, payload = b"k" * key_bytes, b"v" * size_bytes
     place = storage_key_of(b"pp", name)
     record = bytearray(seal(place, name, payload))
@@ -137,7 +137,7 @@ def test_read_ahead_finds_the_pages_of_a_value_in_the_file(tmp_path, name):
     assert value[:-100] in (tmp_path / "data.mdb").read_bytes()[large.start : large.stop]
 
 
-def test_the_values_of_a_range_are_fetched_in_one_read(tmp_path, monkeypatch):
+def test_range_values_are_fetched_in_one_read(tmp_path, monkeypatch):
     reads = []
     monkeypatch.setattr(lmdb_read_ahead, "read_ahead", lambda file, extent: reads.append(extent))
     rows = [(b"%02d" % number, random.Random(number).randbytes(10_000)) for number in range(20)]

@@ -49,7 +49,7 @@ def listed(scan, bucket, limit):
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 50])
-async def test_the_keys_of_a_bucket_are_listed_in_pages(limit):
+async def test_bucket_keys_are_paginated(limit):
     names = [b"%d" % number for number in range(5)]
     long_names = [LONG, LONG + b"1", LONG + b"2"]
     mine = [key(name, b"mine") for name in names + long_names]
@@ -62,13 +62,13 @@ async def test_the_keys_of_a_bucket_are_listed_in_pages(limit):
     assert opened.store.keys(8, b"", b"", limit) == ([], False)
 
 
-async def test_a_listing_brings_the_states_along():
+async def test_listing_includes_states():
     opened = await with_keys(K)
     assert opened.store.keys(7, b"", b"", 5) == ([(K, state(A, K[-5:]))], False)
 
 
 @pytest.mark.parametrize("limit", [1, 2, 50])
-async def test_buckets_are_listed_by_a_key_of_each(limit):
+async def test_bucket_listing_returns_one_key_per_bucket(limit):
     names = [b"a", b"ab", b"b", b"\xff", b"\xff\xff"]
     keys = [key(b"%d" % number, name) for name in names for number in range(4)]
     opened = await with_keys(*keys)
@@ -77,7 +77,7 @@ async def test_buckets_are_listed_by_a_key_of_each(limit):
 
 
 @pytest.mark.parametrize("limit", [1, 2, 50])
-async def test_a_bucket_whose_first_keys_are_deleted_is_listed_by_its_first_live_one(
+async def test_bucket_listing_continues_to_first_live_key(
     limit,
 ):
     opened = await with_keys(key(b"3", b"a"), key(b"4", b"a"), key(b"1", b"b"))
@@ -87,7 +87,7 @@ async def test_a_bucket_whose_first_keys_are_deleted_is_listed_by_its_first_live
     assert found == [key(b"1", b"a"), key(b"2", b"a"), key(b"3", b"a"), key(b"1", b"b")]
 
 
-async def test_the_last_partition_is_listed_to_its_end():
+async def test_last_partition_is_listed_completely():
     engine = MemoryEngine(SimulatedDisk())
     store = ObjectStore(engine, lambda key: 65535, random.Random(1))
     told = Told()
@@ -99,7 +99,7 @@ async def test_the_last_partition_is_listed_to_its_end():
     ] == [K]
 
 
-async def test_a_page_of_large_objects_ends_early():
+async def test_key_page_is_limited_by_size():
     opened = Opened(queued_bytes_max=2**30)
     body = b"v" * 2**20
     keys = [key(b"%02d" % number) for number in range(12)]
@@ -111,7 +111,7 @@ async def test_a_page_of_large_objects_ends_early():
     assert listed(opened.store.keys, b"", 1000) == keys
 
 
-async def test_a_page_of_buckets_of_large_objects_ends_early():
+async def test_bucket_page_is_limited_by_size():
     opened = Opened(queued_bytes_max=2**30)
     for number in range(12):
         await opened.merge(key(b"k", bucket=b"%02d" % number), state(A, b"v" * 2**20))

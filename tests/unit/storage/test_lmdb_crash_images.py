@@ -198,7 +198,7 @@ def pairs_in(engine):
 
 
 @pytest.mark.slow
-async def test_a_power_cut_at_any_moment_of_a_commit_leaves_the_state_before_or_after_it(
+async def test_commit_is_atomic_under_power_cut(
     tmp_path,
 ):
     (tmp_path / "store").mkdir()
@@ -227,7 +227,7 @@ def what_happened_in(step):
 
 
 @pytest.mark.slow
-async def test_the_commit_that_a_power_cut_undid_can_be_done_again(tmp_path):
+async def test_commit_lost_to_power_cut_can_be_repeated(tmp_path):
     (tmp_path / "store").mkdir()
     place, rng = Place(tmp_path / "image"), random.Random(3)
     async for step in steps(tmp_path / "store", random.Random("again")):
@@ -238,7 +238,7 @@ async def test_the_commit_that_a_power_cut_undid_can_be_done_again(tmp_path):
         await engine.close()
 
 
-async def test_a_commit_writes_of_the_meta_page_only_its_first_sector(tmp_path):
+async def test_commit_changes_only_first_sector_of_meta_page(tmp_path):
     per_page = PAGE_BYTES // SECTOR_BYTES
     async for step in steps(tmp_path, random.Random("meta")):
         differing = [
@@ -251,7 +251,7 @@ async def test_a_commit_writes_of_the_meta_page_only_its_first_sector(tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_meta_page_that_came_before_the_rest_would_be_noticed(tmp_path):
+async def test_check_detects_meta_page_written_before_data(tmp_path):
     (tmp_path / "store").mkdir()
     place, rng = Place(tmp_path / "image"), random.Random(4)
     noticed = 0
@@ -279,9 +279,7 @@ def is_inside_a_value(step, page):
 # -- failed flushes ------------------------------------------------------------------------------
 
 
-async def test_a_failed_flush_is_not_tried_again_and_nothing_is_acknowledged_any_more(
-    tmp_path, monkeypatch
-):
+async def test_failed_flush_is_not_retried_and_stops_commits(tmp_path, monkeypatch):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     assert await committed(engine, PutRow(Table.OBJECTS, b"before", b"1")) is None
     env = FailingOnce(engine._lmdb._env)

@@ -21,7 +21,7 @@ def stored(disk):
     return [key for key, _ in disk.scan(OBJECTS, b"", None, 100)]
 
 
-async def test_a_group_takes_its_delay_and_what_comes_meanwhile_is_the_next():
+async def test_commits_during_delay_form_next_group():
     delays = iter([0.002, 0.001])
     disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: next(delays))
@@ -35,7 +35,7 @@ async def test_a_group_takes_its_delay_and_what_comes_meanwhile_is_the_next():
     assert next(delays, None) is None
 
 
-async def test_a_crash_loses_what_is_not_durable_and_tells_nobody():
+async def test_crash_drops_pending_commits_without_callbacks():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
@@ -48,7 +48,7 @@ async def test_a_crash_loses_what_is_not_durable_and_tells_nobody():
     assert stored(disk) == [b"1", b"3"]
 
 
-async def test_a_crash_between_gathering_and_storing_loses_the_group():
+async def test_crash_during_commit_delay_loses_group():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 0.001)
     told = []
@@ -65,7 +65,7 @@ async def test_a_crash_between_gathering_and_storing_loses_the_group():
     ("survivors", "kept"),
     [(0, []), (1, [b"1"]), (2, [b"2", b"3"]), (3, [b"2", b"3"])],
 )
-async def test_a_crash_keeps_so_many_whole_batches_of_the_group_under_way(survivors, kept):
+async def test_crash_keeps_given_number_of_pending_batches(survivors, kept):
     disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 60.0)
     told = []
@@ -80,7 +80,7 @@ async def test_a_crash_keeps_so_many_whole_batches_of_the_group_under_way(surviv
     assert stored(disk) == kept
 
 
-async def test_nothing_is_under_way_once_it_was_acknowledged():
+async def test_acknowledged_commits_are_not_pending():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
@@ -90,7 +90,7 @@ async def test_nothing_is_under_way_once_it_was_acknowledged():
     assert stored(disk) == []
 
 
-async def test_a_group_whose_flush_failed_may_be_there_after_a_crash_but_nothing_behind_it():
+async def test_only_group_with_failed_flush_may_survive_crash():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     engine.fail_next_commit(CommitFault.FLUSH)
@@ -101,7 +101,7 @@ async def test_a_group_whose_flush_failed_may_be_there_after_a_crash_but_nothing
     assert stored(disk) == [b"1"]
 
 
-async def test_a_batch_that_does_not_fit_fails_alone():
+async def test_full_fault_fails_only_one_batch():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     engine.fail_next_commit(CommitFault.FULL)
@@ -111,7 +111,7 @@ async def test_a_batch_that_does_not_fit_fails_alone():
     assert stored(disk) == [b"2"]
 
 
-async def test_a_failed_flush_takes_the_whole_group_along():
+async def test_failed_flush_fails_whole_group():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     told = []
@@ -124,7 +124,7 @@ async def test_a_failed_flush_takes_the_whole_group_along():
     assert stored(disk) == []
 
 
-async def test_a_copy_of_a_disk_can_be_restored_and_a_disk_wiped():
+async def test_disk_copy_restore_and_wipe():
     disk = SimulatedDisk()
     await committed(MemoryEngine(disk), K1)
     backup = disk.copy()
@@ -140,7 +140,7 @@ async def test_a_copy_of_a_disk_can_be_restored_and_a_disk_wiped():
     assert disk.get(OBJECTS, b"1") is None
 
 
-async def test_a_full_disk_refuses_every_batch_until_there_is_free_space_again():
+async def test_exhausted_disk_rejects_batches_until_space_is_freed():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
@@ -156,7 +156,7 @@ async def test_a_full_disk_refuses_every_batch_until_there_is_free_space_again()
     assert stored(disk) == [b"1", b"3"]
 
 
-async def test_nothing_survives_on_a_disk_that_was_full():
+async def test_no_pending_batch_survives_crash_on_full_disk():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 60.0)
     engine.commit([K1], lambda error: None)
@@ -166,7 +166,7 @@ async def test_nothing_survives_on_a_disk_that_was_full():
     assert stored(disk) == []
 
 
-async def test_a_disk_that_lies_loses_what_it_acknowledged_since_at_the_next_power_cut():
+async def test_lost_fsyncs_drop_acknowledged_commits_on_power_cut():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
@@ -183,7 +183,7 @@ async def test_a_disk_that_lies_loses_what_it_acknowledged_since_at_the_next_pow
     assert stored(disk) == [b"1", b"3"]
 
 
-async def test_what_was_restored_or_wiped_on_a_disk_that_lies_stays_so():
+async def test_wipe_persists_despite_lost_fsyncs():
     disk = SimulatedDisk()
     await committed(MemoryEngine(disk), K1)
     disk.start_losing_fsyncs()
@@ -192,7 +192,7 @@ async def test_what_was_restored_or_wiped_on_a_disk_that_lies_stays_so():
     assert stored(disk) == []
 
 
-def test_a_flipped_bit_is_noticed_by_the_checksum_of_a_record():
+def test_record_checksum_detects_flipped_bit():
     rng = random.Random(1)
     for _ in range(200):
         disk = SimulatedDisk()

@@ -32,7 +32,7 @@ LONG = b"k" * 600
 # -- writes --------------------------------------------------------------------------------------
 
 
-async def test_a_write_is_read_once_it_is_durable():
+async def test_write_is_visible_once_durable():
     opened = Opened()
     told = Told()
     encoded = write_one(opened.store, K, blind(b"1"), told)
@@ -43,7 +43,7 @@ async def test_a_write_is_read_once_it_is_durable():
 
 
 @pytest.mark.parametrize("name", [b"k", LONG])
-async def test_what_was_written_is_there_after_a_restart(name):
+async def test_write_survives_restart(name):
     before = Opened()
     encoded = await before.write(key(name), blind(b"1"))
     assert Opened(before.disk).store.get(key(name)) == encoded
@@ -61,7 +61,7 @@ async def test_writes_of_a_key_in_one_group_build_on_each_other():
     assert opened.store.get(K) == last
 
 
-async def test_a_write_builds_on_the_group_under_way_too():
+async def test_write_builds_on_pending_commit():
     opened = Opened()
     first = Told()
     engine = opened.engine
@@ -72,7 +72,7 @@ async def test_a_write_builds_on_the_group_under_way_too():
     assert engine.queued_bytes == 0
 
 
-async def test_an_update_that_changes_nothing_is_told_and_not_stored():
+async def test_noop_update_completes_without_commit():
     opened = Opened()
     encoded = await opened.write(K, blind(b"1"))
     told = Told()
@@ -82,7 +82,7 @@ async def test_an_update_that_changes_nothing_is_told_and_not_stored():
     assert await told.error() is None
 
 
-async def test_a_write_that_is_refused_leaves_nothing_behind():
+async def test_rejected_write_has_no_effect():
     opened = Opened(queued_bytes_max=1000)
     told = Told()
     write_one(opened.store, K, blind(b"1" * 1000), told)
@@ -94,7 +94,7 @@ async def test_a_write_that_is_refused_leaves_nothing_behind():
     assert texts(await opened.write(K, blind(b"4"))) == sorted([value(b"1" * 1000), value(b"4")])
 
 
-async def test_a_failing_update_leaves_nothing_behind():
+async def test_failing_update_has_no_effect():
     opened = Opened()
 
     def refuse(*_):
@@ -105,7 +105,7 @@ async def test_a_failing_update_leaves_nothing_behind():
     assert texts(await opened.write(K, blind(b"1"))) == [value(b"1")]
 
 
-async def test_a_failed_write_survives_in_one_that_was_built_on_it():
+async def test_failed_write_survives_in_dependent_write():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
     first = Told()
@@ -115,7 +115,7 @@ async def test_a_failed_write_survives_in_one_that_was_built_on_it():
     assert texts(opened.store.get(K)) == [value(b"1"), value(b"2")]
 
 
-async def test_after_a_failed_write_the_state_is_the_durable_one_again():
+async def test_failed_write_reverts_to_durable_state():
     opened = Opened()
     durable = await opened.write(K, blind(b"1"))
     opened.engine.fail_next_commit(CommitFault.FULL)
@@ -129,7 +129,7 @@ async def test_after_a_failed_write_the_state_is_the_durable_one_again():
 # -- merges --------------------------------------------------------------------------------------
 
 
-async def test_the_first_state_is_kept_as_it_came():
+async def test_first_merge_stores_state_unchanged():
     opened = Opened()
     await opened.merge(K, state(A, b"1"))
     assert opened.store.get(K) == state(A, b"1")
@@ -142,7 +142,7 @@ async def test_concurrent_states_become_siblings():
     assert texts(opened.store.get(K)) == [value(b"1"), value(b"2")]
 
 
-async def test_a_newer_state_replaces_an_older_and_never_the_reverse():
+async def test_newer_state_wins_in_either_merge_order():
     opened = Opened()
     old = EMPTY.write(A, value(b"1"), {}, 0)
     new = encode_siblings(old.write(B, value(b"2"), old.context(), 0))
@@ -156,7 +156,7 @@ async def test_a_newer_state_replaces_an_older_and_never_the_reverse():
 
 
 @pytest.mark.parametrize("incoming", [state(A, b"1"), b""])
-async def test_what_is_held_already_is_not_stored_again(incoming):
+async def test_known_state_is_not_stored_again(incoming):
     opened = Opened()
     await opened.merge(K, state(A, b"1"))
     told = Told()
@@ -166,7 +166,7 @@ async def test_what_is_held_already_is_not_stored_again(incoming):
     assert await told.error() is None
 
 
-async def test_what_is_on_its_way_to_the_disk_is_told_when_it_is_there():
+async def test_duplicate_merge_waits_for_pending_commit():
     opened = Opened()
     first, second = Told(), Told()
     opened.store.merge(K, state(A, b"1"), first)
@@ -178,7 +178,7 @@ async def test_what_is_on_its_way_to_the_disk_is_told_when_it_is_there():
     assert opened.store.get(K) == state(A, b"1")
 
 
-async def test_what_fails_on_its_way_to_the_disk_is_told_to_all_who_wait_for_it():
+async def test_failed_commit_notifies_all_waiters():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
     first, second, third = Told(), Told(), Told()
@@ -191,7 +191,7 @@ async def test_what_fails_on_its_way_to_the_disk_is_told_to_all_who_wait_for_it(
     assert texts(opened.store.get(K)) == [value(b"1"), value(b"2")]
 
 
-async def test_a_tombstone_is_a_value_like_others():
+async def test_tombstone_is_stored_like_any_value():
     opened = Opened()
     await opened.merge(K, deleted(A))
     assert texts(opened.store.get(K)) == [TOMBSTONE]
@@ -199,7 +199,7 @@ async def test_a_tombstone_is_a_value_like_others():
 
 @pytest.mark.parametrize("held", [False, True])
 @pytest.mark.parametrize("cut", [1, 4, 5, 20, 30])
-async def test_a_state_that_does_not_decode_is_refused(held, cut):
+async def test_undecodable_state_is_rejected(held, cut):
     opened = Opened()
     if held:
         await opened.merge(K, state(A, b"1"))
@@ -210,7 +210,7 @@ async def test_a_state_that_does_not_decode_is_refused(held, cut):
     assert opened.engine.queued_bytes == 0
 
 
-async def test_a_key_that_does_not_decode_is_refused():
+async def test_undecodable_key_is_rejected():
     opened = Opened()
     with pytest.raises(CodecError):
         opened.store.merge(b"no key", state(A, b"1"), Told())
@@ -229,17 +229,17 @@ async def actor_of_a_write(opened):
     return actor
 
 
-async def test_the_actor_stays_while_nothing_is_lost():
+async def test_actor_is_stable_without_data_loss():
     opened = Opened()
     assert await actor_of_a_write(opened) == await actor_of_a_write(opened)
 
 
-async def test_every_start_has_an_actor_of_its_own():
+async def test_restart_changes_actor():
     opened = Opened()
     assert await actor_of_a_write(opened) != await actor_of_a_write(Opened(opened.disk))
 
 
-async def test_a_drop_changes_the_actor_only_before_a_write_of_its_bucket():
+async def test_drop_changes_actor_only_before_write_to_same_bucket():
     opened = Opened()
     (before,) = decode_siblings(await opened.write(K, blind(b"1"))).entries
     told = Told()
@@ -251,7 +251,7 @@ async def test_a_drop_changes_the_actor_only_before_a_write_of_its_bucket():
     assert before != after == await actor_of_a_write(opened)
 
 
-async def test_drops_in_more_buckets_than_are_remembered_change_the_actor(monkeypatch):
+async def test_dropped_bucket_overflow_changes_actor(monkeypatch):
     monkeypatch.setattr("dynamo.storage.dropped_buckets.BUCKETS_MAX", 2)
     opened = Opened()
     before = await actor_of_a_write(opened)
@@ -272,7 +272,7 @@ async def test_a_failed_commit_changes_the_actor():
 
 
 @pytest.mark.parametrize("access", ["get", "merge", "write", "keys", "buckets"])
-async def test_a_corrupted_record_is_missing_counted_and_changes_the_actor(access):
+async def test_corrupt_record_reads_as_missing_and_changes_actor(access):
     opened = Opened()
     await opened.write(K, blind(b"1"))
     before = await actor_of_a_write(opened)
@@ -297,7 +297,7 @@ async def test_a_corrupted_record_is_missing_counted_and_changes_the_actor(acces
     assert await actor_of_a_write(opened) != before
 
 
-async def test_a_corrupted_record_is_lost_once_until_it_is_replaced():
+async def test_corrupt_record_is_counted_once_until_replaced():
     opened = Opened()
     await opened.write(K, blind(b"1"))
     opened.corrupt(K)
@@ -313,7 +313,7 @@ async def test_a_corrupted_record_is_lost_once_until_it_is_replaced():
     assert opened.store.corrupted == 2
 
 
-async def test_a_partition_with_any_record_is_not_empty_whether_it_can_be_read_or_not():
+async def test_partition_with_any_record_is_not_empty():
     opened = Opened()
     assert opened.store.non_empty_partitions([6, 7, 8]) == []
     await opened.merge(K, deleted(A))
@@ -327,7 +327,7 @@ async def test_a_partition_with_any_record_is_not_empty_whether_it_can_be_read_o
     )
 
 
-async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot_be_used_twice():
+async def test_dot_is_not_reused_after_restoring_collected_value():
     opened, told = Opened(), Told()
     dumped = await opened.write(K, blind(b"1"))
     context = decode_siblings(dumped).context()
@@ -346,7 +346,7 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
 # -- batches -------------------------------------------------------------------------------------
 
 
-async def test_a_batch_is_one_commit_in_which_a_key_may_come_twice():
+async def test_batch_with_duplicate_key_is_one_commit():
     opened, told, other = Opened(), Told(), key(b"other")
     states = [(K, state(A, b"1")), (other, state(A, b"2")), (K, state(B, b"3"))]
     opened.store.merge_batch(states, told)
@@ -356,7 +356,7 @@ async def test_a_batch_is_one_commit_in_which_a_key_may_come_twice():
     assert opened.engine.commit_counts.batches == 1
 
 
-async def test_a_batch_fails_with_the_pending_commit_of_a_key_that_it_does_not_change():
+async def test_batch_fails_with_pending_commit_of_unchanged_key():
     opened, told = Opened(), Told()
     opened.engine.fail_next_commit(CommitFault.FULL)
     opened.store.merge(K, state(A, b"1"), Told())
@@ -364,7 +364,7 @@ async def test_a_batch_fails_with_the_pending_commit_of_a_key_that_it_does_not_c
     assert isinstance(await told.error(), CommitFailed)
 
 
-async def test_a_batch_holds_only_a_few_large_states_at_a_time():
+async def test_batch_of_large_states_is_split():
     opened, names = Opened(queued_bytes_max=2**25), [key(b"%d" % at) for at in range(4)]
     for name in names:
         await opened.write(name, blind(bytes(3 * 2**20)))
@@ -385,7 +385,7 @@ async def test_a_batch_holds_only_a_few_large_states_at_a_time():
 # -- lack of space -------------------------------------------------------------------------------
 
 
-async def test_a_write_or_merge_that_does_not_fit_is_definite():
+async def test_no_space_error_is_definite():
     opened, written, merged = Opened(), Told(), Told()
     opened.engine.fail_next_commit(CommitFault.FULL)
     encoded = write_one(opened.store, K, blind(b"1"), written)
@@ -395,7 +395,7 @@ async def test_a_write_or_merge_that_does_not_fit_is_definite():
     assert (await merged.error()).definite
 
 
-async def test_a_write_that_does_not_fit_is_not_definite_if_the_next_has_built_on_it():
+async def test_no_space_error_is_indefinite_if_next_write_depends_on_it():
     opened, first = Opened(), Told()
     opened.engine.fail_next_commit(CommitFault.FULL)
     write_one(opened.store, K, blind(b"1"), first)
@@ -403,7 +403,7 @@ async def test_a_write_that_does_not_fit_is_not_definite_if_the_next_has_built_o
     assert not (await first.error()).definite
 
 
-async def test_two_writes_of_a_key_in_one_batch_are_not_definite():
+async def test_failed_batch_with_duplicate_key_is_indefinite():
     opened, told = Opened(), Told()
     opened.engine.fail_next_commit(CommitFault.FULL)
     opened.store.write_batch([(K, blind(b"1")), (K, blind(b"2"))], told)

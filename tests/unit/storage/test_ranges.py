@@ -27,7 +27,7 @@ async def filled():
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-async def test_a_drop_takes_all_of_its_range_and_nothing_else(is_full):
+async def test_drop_removes_exactly_its_range(is_full):
     opened, rest, dropped = await filled(), BUCKET, 0
     opened.disk.full = is_full
     while rest:
@@ -40,7 +40,7 @@ async def test_a_drop_takes_all_of_its_range_and_nothing_else(is_full):
     assert opened.disk.count(Table.OBJECTS) == opened.disk.count(Table.TREES) == len(OUTSIDE)
 
 
-async def test_a_key_that_is_being_changed_stays():
+async def test_drop_keeps_key_with_pending_write():
     opened = await filled()
     opened.store.merge(INSIDE[0], state(B, b"late"), Told())
     assert drop_page_of_objects(opened.store, opened.trees, BUCKET, Told()).kept == 1
@@ -48,7 +48,7 @@ async def test_a_key_that_is_being_changed_stays():
     assert b"late" in opened.store.get(INSIDE[0])
 
 
-async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
+async def test_drop_keeps_key_with_corrupt_index_entry():
     opened = await filled()
     opened.disk.corrupt(Table.TREES, opened.trees.index.storage_key(INSIDE[0]), random.Random(1))
     assert drop_page_of_objects(opened.store, opened.trees, BUCKET, Told()).kept == 1
@@ -59,7 +59,7 @@ async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
     "name", [min(INSIDE), INSIDE[5], max(INSIDE)], ids=["first", "any", "last"]
 )
 @pytest.mark.parametrize("where", ["on the disk", "on its way", "in the page"])
-async def test_a_copied_range_is_merged_with_a_write_that_came_first(name, where):
+async def test_copied_range_merges_with_earlier_write(name, where):
     opened, page = Opened(), [(one, state(A, b"copied")) for one in INSIDE]
     if where == "in the page":
         page.insert(0, (name, state(B, b"written")))

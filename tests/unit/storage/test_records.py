@@ -23,24 +23,24 @@ keys = st.one_of(
 
 
 @given(keys, st.binary(max_size=100))
-def test_what_was_sealed_is_unsealed(key, payload):
+def test_seal_round_trips(key, payload):
     place = storage_key_of(PREFIX, key)
     assert unseal(place, len(PREFIX), seal(place, key, payload)) == (key, payload)
 
 
 @given(keys, keys)
-def test_different_keys_have_different_places(one, other):
+def test_different_keys_have_different_storage_keys(one, other):
     assert (storage_key_of(PREFIX, one) == storage_key_of(PREFIX, other)) == (one == other)
 
 
 @given(keys)
-def test_every_place_fits_the_engine_and_begins_with_its_prefix(key):
+def test_storage_key_has_prefix_and_fits_engine(key):
     place = storage_key_of(PREFIX, key)
     assert len(place) <= KEY_BYTES_MAX
     assert place.startswith(PREFIX + key[:400])
 
 
-def test_only_a_long_key_is_cut():
+def test_only_long_keys_are_truncated():
     key = b"k" * PLAIN_KEY_BYTES_MAX
     assert storage_key_of(PREFIX, key) == PREFIX + key
     cut = storage_key_of(PREFIX, key + b"k")
@@ -49,7 +49,7 @@ def test_only_a_long_key_is_cut():
 
 
 @given(keys, st.binary(min_size=1, max_size=50), st.integers(min_value=0), st.integers(1, 255))
-def test_a_changed_byte_is_found(key, payload, where, change):
+def test_changed_byte_is_detected(key, payload, where, change):
     place = storage_key_of(PREFIX, key)
     record = bytearray(seal(place, key, payload))
     record[where % len(record)] ^= change
@@ -58,21 +58,21 @@ def test_a_changed_byte_is_found(key, payload, where, change):
 
 
 @given(keys, st.binary(max_size=50), st.integers(min_value=0))
-def test_a_record_cut_short_is_found(key, payload, length):
+def test_truncated_record_is_detected(key, payload, length):
     place = storage_key_of(PREFIX, key)
     record = seal(place, key, payload)
     with pytest.raises(Corrupted):
         unseal(place, len(PREFIX), record[: length % len(record)])
 
 
-def test_a_record_of_another_storage_key_is_refused():
+def test_record_for_other_storage_key_is_rejected():
     record = seal(storage_key_of(PREFIX, b"one"), b"one", b"payload")
     with pytest.raises(Corrupted):
         unseal(storage_key_of(PREFIX, b"two"), len(PREFIX), record)
 
 
 @given(st.binary(max_size=4), st.binary(max_size=6))
-def test_after_prefix_parts_what_begins_with_it_from_what_is_behind(prefix, key):
+def test_prefix_range_end_bounds_keys_with_prefix(prefix, key):
     stop = prefix_range_end(prefix)
     begins = key.startswith(prefix)
     between = key >= prefix and (stop is None or key < stop)

@@ -15,14 +15,14 @@ TEXTS = st.lists(st.sampled_from([b"\0", b"\1", b"a", b"\xff"]), max_size=3).map
     st.lists(st.tuples(TEXTS, NAMES), max_size=8)
     | st.lists(st.tuples(st.integers(-260, 260) | st.integers(), NAMES), max_size=8)
 )
-def test_rows_are_in_the_order_of_term_and_key_and_give_both_back(pairs):
+def test_rows_sort_by_term_and_key_and_round_trip(pairs):
     field = b"f_int" if pairs and isinstance(pairs[0][0], int) else b"f_bin"
     texts = [(b"%d" % term if field == b"f_int" else term, name) for term, name in sorted(pairs)]
     rows = sorted(encode_term_prefix(field, term) + name for term, name in texts)
     assert [(decode_row_term(field, row), key_name_in_row(field, row)) for row in rows] == texts
 
 
-def test_objects_are_changed_in_one_place_which_every_companion_follows():
+def test_object_writes_always_include_derived_operations():
     """A second way to the table would store states without their index entries."""
     package = Path(dynamo.__file__).parent
     changing = re.compile(r"\b(PutRow|DeleteRow)\(\s*(Table\.OBJECTS|_TABLE)")

@@ -40,7 +40,7 @@ states = st.builds(
 
 
 @given(states)
-def test_the_state_after_a_set_is_shortened_and_comes_back(state):
+def test_set_state_is_shortened_and_round_trips(state):
     record = seal(PLACE, KEY, state, True)
     assert len(record) <= len(seal(PLACE, KEY, state)) - 70
     assert (
@@ -51,12 +51,12 @@ def test_the_state_after_a_set_is_shortened_and_comes_back(state):
 
 
 @given(states, st.integers(0, 700), st.integers(0, 2), st.binary(max_size=2))
-def test_any_similar_payload_comes_back_too(state, at, count, noise):
+def test_similar_payload_round_trips(state, at, count, noise):
     payload = state[:at] + noise + state[at + count :]
     assert unseal(PLACE, 2, seal(PLACE, KEY, payload, True)) == (KEY, payload)
 
 
-def test_damage_to_any_byte_is_found():
+def test_corruption_of_any_byte_is_detected():
     record = seal(PLACE, KEY, after_set(b"actor--a", 1, {}, bytes(200), None, bytes(18)), True)
     for at in range(len(record)):
         damaged = record[:at] + bytes([record[at] ^ 1]) + record[at + 1 :]

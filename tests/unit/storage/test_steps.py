@@ -38,7 +38,7 @@ def on_cold_store(scenario):
         lambda engine: engine.may_hold(OBJECTS, [(key, key + b"x") for key in KEYS]),
     ],
 )
-def test_the_pages_of_a_read_arrive_side_by_side_and_only_in_a_step_off_the_loop(read):
+def test_pages_load_in_parallel_off_loop_only_within_step(read):
     async def in_step(engine):
         return len(await engine.steps.run(read, engine))
 
@@ -49,7 +49,7 @@ def test_the_pages_of_a_read_arrive_side_by_side_and_only_in_a_step_off_the_loop
     assert on_cold_store(outside)[2] > 0
 
 
-def test_a_step_that_has_committed_waits_instead_of_starting_again():
+def test_step_does_not_restart_after_commit():
     async def scenario(engine):
         def step():
             engine.commit([PutRow(Table.META, b"k", b"v")], lambda _: None)
@@ -62,7 +62,7 @@ def test_a_step_that_has_committed_waits_instead_of_starting_again():
     assert on_cold_store(scenario) == (1, 0, 1)
 
 
-def test_an_answer_or_its_error_is_given_once_and_what_follows_it_is_no_step():
+def test_respond_is_called_once_and_outside_step():
     async def scenario(engine):
         answers = []
 
@@ -80,7 +80,7 @@ def test_an_answer_or_its_error_is_given_once_and_what_follows_it_is_no_step():
     assert on_cold_store(scenario) == ([BadRequest], 5, 1)
 
 
-def test_a_step_within_a_step_is_started_only_once():
+def test_nested_step_runs_once():
     async def scenario(engine):
         found = []
 
@@ -111,7 +111,7 @@ def test_a_step_runs_again_at_its_deadline_if_the_disk_hangs():
     assert on_cold_store(scenario)[0] == [0, 1]
 
 
-def test_a_step_ends_although_its_pages_never_stay():
+def test_step_finishes_even_if_pages_are_always_evicted():
     async def scenario(engine):
         def step():
             engine.cache.evict_all()
@@ -122,7 +122,7 @@ def test_a_step_ends_although_its_pages_never_stay():
     assert on_cold_store(scenario) == (b"v", steps.RESTARTS_MAX, 1)
 
 
-def test_a_costly_step_waits_for_the_disk_once_its_restarts_have_wasted_too_much():
+def test_costly_step_blocks_once_restart_budget_is_spent():
     async def scenario(engine):
         costs_s = []
         engine.steps = steps.RestartableReadRunner(engine, lambda: sum(costs_s))

@@ -71,7 +71,7 @@ class Listed:
 
 
 @pytest.mark.parametrize("name", [K, LONG])
-async def test_a_key_is_listed_from_its_deletion_to_its_next_value_or_its_end(name):
+async def test_key_is_listed_from_deletion_until_write_or_collection(name):
     listed = Listed()
     await listed.merge(name, state(A, b"1"))
     assert listed.listed() == {}
@@ -94,7 +94,7 @@ async def test_a_key_is_listed_from_its_deletion_to_its_next_value_or_its_end(na
 
 
 @pytest.mark.parametrize("name", [K, LONG])
-async def test_a_key_that_is_dropped_unread_leaves_the_list_and_is_told_as_gone(name):
+async def test_dropped_key_is_unlisted_and_reported_as_removed(name):
     listed = Listed()
     await listed.merge(name, deleted(A))
     listed.gone.clear()
@@ -104,7 +104,7 @@ async def test_a_key_that_is_dropped_unread_leaves_the_list_and_is_told_as_gone(
     assert (listed.list.entry_count, len(listed.gone)) == (0, 1)
 
 
-async def test_a_deleted_key_that_is_written_anew_is_no_longer_listed():
+async def test_rewritten_key_is_unlisted():
     listed = Listed()
     await listed.merge(K, deleted(A))
     assert listed.list.entry_count == 1
@@ -115,7 +115,7 @@ async def test_a_deleted_key_that_is_written_anew_is_no_longer_listed():
 
 
 @pytest.mark.parametrize("name", [K, LONG])
-async def test_a_storage_key_is_told_whenever_no_value_is_left_there(name):
+async def test_removal_callback_fires_whenever_no_value_remains(name):
     listed = Listed()
     await listed.merge(name, state(A, b"1"))
     assert listed.gone == []
@@ -152,7 +152,7 @@ async def test_stored_tombstones_are_counted():
     assert listed.list.stored == 1
 
 
-async def test_pages_follow_on_each_other_and_stay_in_their_partition():
+async def test_pages_are_contiguous_within_partition():
     listed = Listed()
     names = [key(b"k%02d" % number) for number in range(20)]
     for name in names:
@@ -166,7 +166,7 @@ async def test_pages_follow_on_each_other_and_stay_in_their_partition():
     assert (len(whole), end) == (10, b"")
 
 
-async def test_an_entry_that_makes_no_sense_is_left_out():
+async def test_malformed_entry_is_skipped():
     listed = Listed()
     await listed.merge(LONG, deleted(A))
     [(storage_key, entry)] = listed.disk.scan(Table.TOMBSTONES, b"", None, 2)
@@ -174,7 +174,7 @@ async def test_an_entry_that_makes_no_sense_is_left_out():
     assert listed.list.page(65535, b"", 5) == ([], b"")
 
 
-async def test_an_entry_is_there_though_the_commit_before_it_failed():
+async def test_entry_is_stored_even_if_previous_commit_failed():
     listed = Listed()
     listed.engine.fail_next_commit(CommitFault.FULL)
     await listed.merge(K, deleted(A))
@@ -191,7 +191,7 @@ async def test_an_entry_is_there_though_the_commit_before_it_failed():
     assert listed.list.page(listed.partition_of(K), b"", 5) == ([DeadKeyEntry(K, 2000)], b"")
 
 
-async def test_an_actor_that_others_know_higher_dots_of_writes_no_more_where_it_collected():
+async def test_collecting_tombstone_with_higher_dots_changes_actor():
     listed = Listed()
     actor = await actor_of_a_write(listed)
     made_up = encode_siblings(EMPTY.write(actor, TOMBSTONE, {actor: 10**6}, 0))
@@ -200,7 +200,7 @@ async def test_an_actor_that_others_know_higher_dots_of_writes_no_more_where_it_
     assert await actor_of_a_write(listed) != actor
 
 
-async def test_an_actor_collects_its_own_tombstones_and_goes_on():
+async def test_collecting_own_tombstone_keeps_actor():
     listed = Listed()
     actor = await actor_of_a_write(listed)
     told = Told()

@@ -19,7 +19,7 @@ from tests.unit.storage.tree_store import PARTITION, Opened
 KEYS = [key(b"k%d" % number) for number in range(12)]
 
 
-async def test_what_is_written_is_in_the_tree_and_in_the_index_at_once():
+async def test_write_updates_tree_and_index():
     opened = Opened()
     await opened.load()
     assert opened.root == 0
@@ -30,7 +30,7 @@ async def test_what_is_written_is_in_the_tree_and_in_the_index_at_once():
     assert (entry.key, entry.digest) == (KEYS[0], opened.root)
 
 
-async def test_a_key_that_changes_leaves_only_its_last_state_in_the_tree():
+async def test_tree_holds_only_latest_state_of_key():
     opened = Opened()
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
@@ -40,7 +40,7 @@ async def test_a_key_that_changes_leaves_only_its_last_state_in_the_tree():
     assert opened.root == digest_of(KEYS[0], clock_of(held))
 
 
-async def test_what_is_forgotten_is_in_neither():
+async def test_collected_key_is_removed_from_tree_and_index():
     opened = Opened()
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
@@ -51,7 +51,7 @@ async def test_what_is_forgotten_is_in_neither():
     assert opened.trees.index.page(PARTITION, b"", 10) == ([], False)
 
 
-async def test_digests_are_found_for_keys_in_any_order_and_not_for_missing_or_damaged_entries():
+async def test_digests_are_zero_for_missing_or_corrupt_entries():
     opened = Opened()
     for name in KEYS[1:]:
         await opened.merge(name, state(A, b"1"))
@@ -73,7 +73,7 @@ async def test_the_tree_is_the_same_after_a_restart():
     assert again.root == opened.root != 0
 
 
-async def test_a_write_that_is_refused_leaves_the_tree_as_it_was():
+async def test_rejected_write_leaves_tree_unchanged():
     opened = Opened(queued_bytes_max=2000)
     await opened.load()
     told = Told()
@@ -86,7 +86,7 @@ async def test_a_write_that_is_refused_leaves_the_tree_as_it_was():
     assert opened.root == opened.by_objects()
 
 
-async def test_after_a_failed_commit_there_is_no_tree_until_it_is_loaded_anew():
+async def test_failed_commit_unloads_tree():
     opened = Opened()
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
@@ -101,7 +101,7 @@ async def test_after_a_failed_commit_there_is_no_tree_until_it_is_loaded_anew():
     assert opened.root == opened.by_objects() != 0
 
 
-async def test_a_listing_goes_through_positions_in_order_and_on_from_any_of_them():
+async def test_entries_are_listed_in_position_order_from_any_cursor():
     opened = Opened()
     for name in KEYS:
         await opened.merge(name, state(A, b"1"))
@@ -129,7 +129,7 @@ async def test_a_listing_goes_through_positions_in_order_and_on_from_any_of_them
     )
 
 
-async def test_a_key_too_long_for_a_storage_key_is_listed_whole():
+async def test_long_key_is_listed_in_full():
     opened = Opened()
     long = key(b"k" * 5000)
     await opened.merge(long, state(A, b"1"))
@@ -146,7 +146,7 @@ actions = st.one_of(
 
 @given(st.lists(actions, max_size=12), st.lists(actions, max_size=60))
 @settings(max_examples=sized(130, thorough=2000))
-def test_a_tree_loaded_with_writes_going_on_is_the_one_of_the_objects(before, meanwhile):
+def test_tree_loaded_during_writes_matches_objects(before, meanwhile):
     async def act(opened, what, on):
         if what == "write" and isinstance(on, bytes):
             write_one(opened.store, on, blind(b"x"), lambda error: None)

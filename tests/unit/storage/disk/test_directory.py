@@ -32,19 +32,19 @@ def refusal(path, **other):
     return str(refused.value)
 
 
-def test_a_missing_directory_is_made_with_its_parents(tmp_path):
+def test_missing_directory_is_created_with_parents(tmp_path):
     directory = opened(tmp_path / "var" / "data")
     assert directory.path == tmp_path / "var" / "data"
     assert directory.engine_path.is_dir()
     directory.close()
 
 
-def test_its_own_node_opens_it_again(tmp_path):
+def test_directory_can_be_reopened(tmp_path):
     opened(tmp_path).close()
     opened(tmp_path).close()
 
 
-def test_a_second_opening_is_refused_until_the_first_ends(tmp_path):
+def test_second_open_fails_while_locked(tmp_path):
     first = opened(tmp_path)
     assert str(os.getpid()) in refusal(tmp_path)
     first.close()
@@ -52,7 +52,7 @@ def test_a_second_opening_is_refused_until_the_first_ends(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_lock_of_a_process_ends_with_it(tmp_path):
+def test_lock_is_released_when_process_dies(tmp_path):
     program = (
         "import pathlib, sys; from dynamo.storage.disk.directory import DataDirectory;"
         "DataDirectory(pathlib.Path(sys.argv[1]), cluster='shop', node_id='a', partitions=64);"
@@ -78,40 +78,40 @@ def test_the_lock_of_a_process_ends_with_it(tmp_path):
         ({"partitions": 128}, "64", "128"),
     ],
 )
-def test_data_of_another_owner_is_refused(tmp_path, other, needed, got):
+def test_directory_of_other_owner_is_rejected(tmp_path, other, needed, got):
     opened(tmp_path).close()
     said = refusal(tmp_path, **other)
     assert needed in said
     assert got in said
 
 
-def test_a_refused_directory_is_not_left_locked(tmp_path):
+def test_rejected_directory_is_not_left_locked(tmp_path):
     opened(tmp_path).close()
     refusal(tmp_path, cluster="bank")
     opened(tmp_path).close()
 
 
-def test_foreign_files_are_refused_and_left_alone(tmp_path):
+def test_directory_with_foreign_files_is_rejected_unchanged(tmp_path):
     (tmp_path / "thesis.tex").write_text("chapter one")
     assert "thesis.tex" in refusal(tmp_path)
     assert [file.name for file in tmp_path.iterdir()] == ["thesis.tex"]
 
 
-def test_a_fresh_file_system_and_a_first_start_cut_off_are_empty(tmp_path):
+def test_lost_found_and_leftover_files_count_as_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "lock").write_text("12\n")
     (tmp_path / "format.json.new").write_text("{")
     opened(tmp_path).close()
 
 
-def test_a_newer_format_is_refused(tmp_path):
+def test_newer_format_is_rejected(tmp_path):
     opened(tmp_path).close()
     file = tmp_path / "format.json"
     file.write_text(json.dumps({**json.loads(file.read_text()), "format": 99}))
     assert "99" in refusal(tmp_path)
 
 
-def test_a_directory_keeps_the_format_of_the_last_release_until_its_level_is_raised(tmp_path):
+def test_format_is_kept_until_level_is_raised(tmp_path):
     def started():
         directory = opened(tmp_path)
         directory.migrate(map_bytes_max=2**24)
@@ -125,7 +125,7 @@ def test_a_directory_keeps_the_format_of_the_last_release_until_its_level_is_rai
     assert (directory.level, version) == (2, 7)
 
 
-def test_a_directory_of_format_10_gets_format_11_only_with_level_6(tmp_path):
+def test_format_10_is_upgraded_only_at_level_6(tmp_path):
     file = of_format(tmp_path, 10)
     directory = opened(tmp_path)
     directory.migrate(map_bytes_max=2**24)
@@ -154,7 +154,7 @@ def migrate(path):
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_an_older_format_is_refused_to_others_and_made_todays(tmp_path, version):
+def test_older_format_is_migrated_only_by_owner(tmp_path, version):
     file = of_format(tmp_path, version)
     refusal(tmp_path, cluster="bank")
     assert json.loads(file.read_text())["format"] == version
@@ -162,7 +162,7 @@ def test_an_older_format_is_refused_to_others_and_made_todays(tmp_path, version)
     assert json.loads(file.read_text())["format"] == FORMAT_VERSION
 
 
-def test_older_programs_refuse_a_directory_of_which_a_part_is_converted(tmp_path):
+def test_format_is_raised_even_if_migration_fails(tmp_path):
     file = of_format(tmp_path, 3)
     (tmp_path / "engine" / "data.mdb").write_bytes(b"no store" * 1000)
     with pytest.raises(StartupError):
@@ -170,7 +170,7 @@ def test_older_programs_refuse_a_directory_of_which_a_part_is_converted(tmp_path
     assert json.loads(file.read_text())["format"] == FORMAT_VERSION
 
 
-def test_hints_that_an_interrupted_start_or_a_backup_left_are_moved_at_the_next_start(tmp_path):
+def test_leftover_old_hints_are_migrated_on_next_start(tmp_path):
     opened(tmp_path).close()
     store = tmp_path / "engine"
     with lmdb.open(str(store), map_size=2**20, max_dbs=len(Table)) as env:
@@ -185,7 +185,7 @@ def test_hints_that_an_interrupted_start_or_a_backup_left_are_moved_at_the_next_
         env.open_db(OLD_TABLE, create=False)
 
 
-def test_a_store_that_needs_more_than_its_limit_names_the_setting(tmp_path):
+def test_migration_error_names_map_bytes_max(tmp_path):
     opened(tmp_path).close()
     with lmdb.open(str(tmp_path / "engine"), map_size=2**24, max_dbs=len(Table)) as env:
         old = env.open_db(OLD_TABLE)
@@ -197,13 +197,13 @@ def test_a_store_that_needs_more_than_its_limit_names_the_setting(tmp_path):
         migrate(tmp_path)
 
 
-def test_data_of_format_2_and_its_copies_have_one_lineage(tmp_path):
+def test_format_2_data_gets_fixed_lineage(tmp_path):
     of_format(tmp_path, 2)
     migrate(tmp_path)
     assert LineageFile(tmp_path).read() == OF_FORMAT_2
 
 
-def test_a_copy_of_format_2_may_be_detached_before_a_node_opens_it(tmp_path):
+def test_migration_keeps_detached_lineage_of_format_2_copy(tmp_path):
     of_format(tmp_path, 2)
     lineage = detached_lineage(None, b"detached")
     LineageFile(tmp_path).write(lineage)
@@ -212,12 +212,12 @@ def test_a_copy_of_format_2_may_be_detached_before_a_node_opens_it(tmp_path):
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"what": "data of something else"}', ""])
-def test_a_format_file_of_something_else_is_refused(tmp_path, content):
+def test_invalid_format_file_is_rejected(tmp_path, content):
     (tmp_path / "format.json").write_text(content)
     refusal(tmp_path)
 
 
-def test_a_file_in_the_way_is_named(tmp_path):
+def test_path_blocked_by_file_is_rejected(tmp_path):
     (tmp_path / "data").write_text("")
     refusal(tmp_path / "data")
     (tmp_path / "above").write_text("")
@@ -225,11 +225,11 @@ def test_a_file_in_the_way_is_named(tmp_path):
 
 
 @pytest.mark.linux
-def test_a_place_where_nothing_can_be_made_is_refused():
+def test_uncreatable_path_is_rejected():
     # Nobody can make directories here, root included.
     refusal(Path("/proc/self/data"))
 
 
-def test_a_directory_that_cannot_be_written_is_refused(tmp_path):
+def test_unwritable_directory_is_rejected(tmp_path):
     (tmp_path / "lock").mkdir()
     assert str(tmp_path / "lock") in refusal(tmp_path)

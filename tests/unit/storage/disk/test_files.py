@@ -32,7 +32,7 @@ def macos(monkeypatch):
     return system
 
 
-def test_files_directories_and_frames_are_flushed_fully(tmp_path, macos):
+def test_files_directories_and_frames_use_full_fsync(tmp_path, macos):
     files.write_durably(tmp_path / "file", b"content")
     assert macos.full == [(tmp_path / "file").stat().st_ino, tmp_path.stat().st_ino]
     log_files.create_log(tmp_path, bytes(SALT_BYTES))
@@ -43,7 +43,7 @@ def test_files_directories_and_frames_are_flushed_fully(tmp_path, macos):
     assert (macos.full, macos.plain) == ([(tmp_path / "log.1").stat().st_ino], [])
 
 
-def test_fsync_stands_in_where_a_full_flush_is_unknown_but_not_where_it_failed(macos):
+def test_fsync_fallback_applies_only_if_full_fsync_is_unsupported(macos):
     macos.code = errno.ENOTSUP
     files.fsync_descriptor(7)
     macos.code = errno.EIO
@@ -52,6 +52,6 @@ def test_fsync_stands_in_where_a_full_flush_is_unknown_but_not_where_it_failed(m
     assert macos.plain == [7]
 
 
-def test_no_other_part_of_the_storage_calls_fsync():
+def test_only_files_module_calls_fsync():
     sources = Path(dynamo.__file__).parent.joinpath("storage").rglob("*.py")
     assert [path.name for path in sources if "os.fsync" in path.read_text()] == ["files.py"]

@@ -24,7 +24,7 @@ class FullDisk(MemoryLineageStore):
         raise StorageError("no space left")
 
 
-def test_every_start_is_noted(tmp_path):
+def test_each_process_start_is_recorded(tmp_path):
     first = record_process_start(LineageFile(tmp_path), DRAWN)
     second = record_process_start(LineageFile(tmp_path), DRAWN[::-1])
     assert LineageFile(tmp_path).read() == second
@@ -33,7 +33,7 @@ def test_every_start_is_noted(tmp_path):
     assert first.lacks_process_start(second.last_start)
 
 
-def test_a_detached_lineage_survives_its_file(tmp_path):
+def test_detached_lineage_round_trips(tmp_path):
     store = LineageFile(tmp_path)
     for original in (None, record_process_start(MemoryLineageStore(), DRAWN)):
         lineage = detached_lineage(original, bytes(ID_BYTES))
@@ -41,7 +41,7 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
         assert store.read() == lineage
 
 
-async def test_lineage_points_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
+async def test_lineage_points_persist_and_later_write_wins_over_async_save(tmp_path):
     store = LineageFile(tmp_path)
     ticked = replace(
         record_process_start(store, DRAWN).with_run_counter_raised(),
@@ -56,7 +56,7 @@ async def test_lineage_points_survive_the_file_and_a_later_write_wins_over_a_sav
     assert store.read() == refused == record_process_start(store, DRAWN[::-1])
 
 
-def test_the_file_of_an_earlier_release_is_read(tmp_path):
+def test_file_from_earlier_release_is_readable(tmp_path):
     fields = {"directory": "01" * 8, "originals": [], "starts": ["02" * 8], "knows_originals": 0}
     (tmp_path / LINEAGE_FILE).write_text(json.dumps(fields))
     assert not record_process_start(LineageFile(tmp_path), DRAWN).is_behind(
@@ -64,7 +64,7 @@ def test_the_file_of_an_earlier_release_is_read(tmp_path):
     )
 
 
-def test_a_node_whose_disk_is_full_goes_by_its_last_start():
+def test_full_disk_falls_back_to_last_start():
     before = record_process_start(MemoryLineageStore(), DRAWN)
     assert record_process_start(FullDisk(before), DRAWN[::-1]) == before
     with pytest.raises(StartupError):
@@ -74,7 +74,7 @@ def test_a_node_whose_disk_is_full_goes_by_its_last_start():
 @pytest.mark.parametrize(
     "content", [b"", b"[]", b"{}", b'{"directory": 1}', b'{"directory": "xy"}', b"\xff"]
 )
-def test_a_damaged_file_is_named(tmp_path, content):
+def test_corrupt_file_error_includes_path(tmp_path, content):
     file = tmp_path / LINEAGE_FILE
     file.write_bytes(content)
     with pytest.raises(StartupError, match=str(file)):

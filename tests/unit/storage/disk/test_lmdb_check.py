@@ -72,7 +72,7 @@ async def copy(tmp_path, request, monkeypatch):
     return tmp_path / "copy"
 
 
-async def test_a_store_that_was_closed_is_not_read_through(tmp_path, reads):
+async def test_check_is_skipped_after_clean_close(tmp_path, reads):
     require_intact(tmp_path)
     engine = LmdbEngine(tmp_path)
     await write(engine, b"1")
@@ -84,14 +84,14 @@ async def test_a_store_that_was_closed_is_not_read_through(tmp_path, reads):
 
 
 @pytest.mark.slow
-def test_a_store_whose_process_was_killed_is_not_read_through(tmp_path, reads):
+def test_check_is_skipped_after_process_kill(tmp_path, reads):
     killed = subprocess.run([sys.executable, "-c", WRITER, str(tmp_path)], check=False)
     assert killed.returncode == -9
     require_intact(tmp_path)
     assert reads == []
 
 
-async def test_a_copy_of_a_store_at_work_is_used_if_it_happens_to_be_whole(copy, reads):
+async def test_consistent_live_copy_is_checked_once_and_accepted(copy, reads):
     require_intact(copy)
     assert len(reads) == 1
     require_intact(copy)
@@ -101,7 +101,7 @@ async def test_a_copy_of_a_store_at_work_is_used_if_it_happens_to_be_whole(copy,
     await engine.close()
 
 
-async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy):
+async def test_inconsistent_live_copy_is_rejected(copy):
     mark = (copy / "in-use").read_bytes()
     data = copy / DATA_FILE
     head = data.read_bytes()[:META_BYTES]
@@ -117,7 +117,7 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
 
 
 @pytest.mark.slow
-async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
+async def test_file_truncated_within_value_is_rejected(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     for number in range(5):  # so that there is space for the tree before the value
         assert await committed(engine, PutRow(Table.META, b"%d" % number, b"v")) is None
@@ -130,7 +130,7 @@ async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
         require_intact(tmp_path)
 
 
-async def test_a_file_that_was_cut_off_is_refused(tmp_path):
+async def test_truncated_file_is_rejected(tmp_path):
     engine = LmdbEngine(tmp_path)
     await write(engine, b"1" * 1000)
     await engine.close()
@@ -141,7 +141,7 @@ async def test_a_file_that_was_cut_off_is_refused(tmp_path):
         require_intact(tmp_path)
 
 
-async def test_a_store_that_could_not_be_read_is_read_through(tmp_path, reads):
+async def test_check_runs_after_read_error(tmp_path, reads):
     engine = LmdbEngine(tmp_path)
     mark_unreadable(tmp_path)
     require_intact(tmp_path)
@@ -149,7 +149,7 @@ async def test_a_store_that_could_not_be_read_is_read_through(tmp_path, reads):
     await engine.close()
 
 
-async def test_whatever_the_engine_writes_is_whole(tmp_path):
+async def test_engine_output_always_passes_check(tmp_path):
     """Otherwise a good store could be refused."""
     engine = LmdbEngine(tmp_path, durability="os", log_limits=NO_LOG)
     rng = random.Random(1)
@@ -168,7 +168,7 @@ async def test_whatever_the_engine_writes_is_whole(tmp_path):
 
 
 @pytest.mark.parametrize("left", [b"", bytes(20)], ids=["empty", "zeros"])
-async def test_a_store_whose_power_was_cut_is_not_read_through(tmp_path, reads, left):
+async def test_check_is_skipped_after_power_cut(tmp_path, reads, left):
     engine = LmdbEngine(tmp_path)
     await write(engine, b"1")
     await engine.close()
@@ -177,7 +177,7 @@ async def test_a_store_whose_power_was_cut_is_not_read_through(tmp_path, reads, 
     assert reads == []
 
 
-async def test_a_value_that_was_replaced_at_once_by_a_shorter_one_is_no_damage(tmp_path):
+async def test_overflow_value_shrunk_in_same_transaction_passes_check(tmp_path):
     env = lmdb.open(str(tmp_path), max_dbs=4)
     table = env.open_db(Table.OBJECTS.value.encode())
     with env.begin(write=True) as writing:
@@ -188,7 +188,7 @@ async def test_a_value_that_was_replaced_at_once_by_a_shorter_one_is_no_damage(t
     require_intact(tmp_path)
 
 
-async def test_of_several_writes_of_a_key_the_last_is_stored(tmp_path):
+async def test_last_write_of_key_in_batch_wins(tmp_path):
     engine = LmdbEngine(tmp_path)
     batch = [PutRow(Table.OBJECTS, b"k", b"v" * size) for size in (20_000, 9_000)]
     assert await committed(engine, *batch) is None
@@ -200,7 +200,7 @@ async def test_of_several_writes_of_a_key_the_last_is_stored(tmp_path):
     assert verify(str(tmp_path / DATA_FILE)) == []
 
 
-async def test_headers_that_are_wrong_in_both_directions_are_damage(tmp_path):
+async def test_offsetting_overflow_header_errors_are_detected(tmp_path):
     engine = LmdbEngine(tmp_path)
     for key in (b"a", b"b"):
         assert await committed(engine, PutRow(Table.OBJECTS, key, b"v" * 6_000)) is None

@@ -78,7 +78,7 @@ def copy(store, to, *, compact=False):
 
 @pytest.mark.parametrize("compact", [False, True])
 @pytest.mark.slow
-def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
+def test_copy_of_live_store_is_consistent(tmp_path, *, compact):
     store = tmp_path / "store"
     store.mkdir()
 
@@ -101,7 +101,7 @@ def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
     assert seen == sorted(seen)
 
 
-async def test_a_compact_copy_leaves_out_what_holds_nothing(tmp_path):
+async def test_compact_copy_omits_free_pages(tmp_path):
     (tmp_path / "store").mkdir()
     engine = LmdbEngine(tmp_path / "store", log_limits=NO_LOG)
     for value in (b"v" * 10**6, b"v"):
@@ -111,7 +111,7 @@ async def test_a_compact_copy_leaves_out_what_holds_nothing(tmp_path):
     assert copy(tmp_path / "store", tmp_path / "compact", compact=True) < 10**5
 
 
-async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
+async def test_abandoned_copy_releases_store(tmp_path):
     engine = LmdbEngine(tmp_path)
     assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"v" * 10**7)) is None
     await engine.close()
@@ -123,7 +123,7 @@ async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_reader_that_was_killed_does_not_let_the_store_grow(tmp_path):
+async def test_killed_reader_does_not_cause_store_growth(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", log_limits=NO_LOG)
     value = b"v" * 100_000
     assert await committed(engine, PutRow(Table.OBJECTS, b"k", value)) is None
@@ -135,6 +135,6 @@ async def test_a_reader_that_was_killed_does_not_let_the_store_grow(tmp_path):
     await engine.close()
 
 
-def test_a_store_that_is_not_there_is_said_to_be_missing(tmp_path):
+def test_missing_store_raises_storage_error(tmp_path):
     with pytest.raises(StorageError, match=str(tmp_path)):
         LmdbSnapshot(tmp_path, compact=False)

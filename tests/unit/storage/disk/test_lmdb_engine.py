@@ -25,7 +25,7 @@ async def in_one_group(engine, *puts):
     return await asyncio.gather(*[committed(engine, put) for put in puts])
 
 
-async def test_only_what_does_not_fit_the_map_fails(tmp_path):
+async def test_only_batch_exceeding_map_fails(tmp_path):
     engine = LmdbEngine(tmp_path, map_bytes_max=2**18)
     small, large = b"v" * 10, b"v" * 2**18
     told = await in_one_group(
@@ -40,7 +40,7 @@ async def test_only_what_does_not_fit_the_map_fails(tmp_path):
     await engine.close()
 
 
-async def test_a_map_that_filled_up_takes_again_what_fits_after_a_deletion(
+async def test_full_map_accepts_writes_after_deletes(
     tmp_path,
 ):
     engine = LmdbEngine(tmp_path, map_bytes_max=2**20)
@@ -56,7 +56,7 @@ async def test_a_map_that_filled_up_takes_again_what_fits_after_a_deletion(
     await engine.close()
 
 
-async def test_only_what_does_not_fit_the_disk_fails(tmp_path):
+async def test_only_batch_exceeding_disk_space_fails(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     small, large = b"v" * 10, b"v" * 100_000
     for operation in (
@@ -85,7 +85,7 @@ async def test_only_what_does_not_fit_the_disk_fails(tmp_path):
 
 
 @pytest.mark.linux
-async def test_when_nobody_knows_which_state_is_on_the_disk_nothing_is_stored_any_more(
+async def test_failed_meta_page_write_stops_all_commits(
     tmp_path,
 ):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
@@ -116,7 +116,7 @@ def is_open_at(descriptor, path):
         return False
 
 
-async def test_a_store_that_cannot_be_opened_says_where_and_why(tmp_path):
+async def test_open_error_includes_path(tmp_path):
     (tmp_path / "data.mdb").write_bytes(b"this was never a store" * 1000)
     with pytest.raises(StartupError, match=str(tmp_path)):
         LmdbEngine(tmp_path)
@@ -125,7 +125,7 @@ async def test_a_store_that_cannot_be_opened_says_where_and_why(tmp_path):
 
 
 @pytest.mark.parametrize("room_bytes", [0, 5_000, 20_000])
-async def test_a_store_is_made_wholly_or_not_at_all(tmp_path, room_bytes):
+async def test_store_creation_is_atomic(tmp_path, room_bytes):
     (tmp_path / "lock.mdb").write_bytes(bytes(8192))  # there was space for this
     with files_of_at_most(room_bytes), pytest.raises(StartupError, match=str(tmp_path)):
         LmdbEngine(tmp_path)
@@ -134,7 +134,7 @@ async def test_a_store_is_made_wholly_or_not_at_all(tmp_path, room_bytes):
     await engine.close()
 
 
-async def test_a_store_that_cannot_be_read_says_so(tmp_path):
+async def test_read_failure_raises_storage_error(tmp_path):
     engine = LmdbEngine(tmp_path)
     engine._lmdb._env.close()
     with pytest.raises(StorageError):
@@ -144,7 +144,7 @@ async def test_a_store_that_cannot_be_read_says_so(tmp_path):
     await engine.close()
 
 
-def test_an_engine_whose_loop_was_closed_ends_without_noise(tmp_path):
+def test_writer_exits_quietly_after_loop_is_closed(tmp_path):
     async def abandon():
         return LmdbEngine(tmp_path)
 
@@ -153,13 +153,13 @@ def test_an_engine_whose_loop_was_closed_ends_without_noise(tmp_path):
     engine._writer.join()
 
 
-async def test_the_writer_need_not_wait_long_for_the_interpreter(tmp_path):
+async def test_engine_lowers_switch_interval(tmp_path):
     engine = LmdbEngine(tmp_path)
     assert sys.getswitchinterval() < 50e-6
     await engine.close()
 
 
-async def test_reads_do_not_keep_old_pages(tmp_path):
+async def test_reads_do_not_pin_old_pages(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     value = b"v" * 100_000
     for _ in range(50):
@@ -198,7 +198,7 @@ asyncio.run(write_until_killed())
 
 @pytest.mark.parametrize("durability", ["fsync", "os"])
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_sigkill(tmp_path, durability):
+def test_acknowledged_writes_survive_sigkill(tmp_path, durability):
     with subprocess.Popen(
         [sys.executable, "-c", WRITER, str(tmp_path), durability], stdout=subprocess.PIPE
     ) as writer:
@@ -219,7 +219,7 @@ def test_what_was_acknowledged_survives_sigkill(tmp_path, durability):
     asyncio.run(check())
 
 
-async def test_data_file_that_lost_its_content_is_not_taken_for_a_new_store(tmp_path):
+async def test_empty_data_file_is_not_treated_as_new_store(tmp_path):
     engine = LmdbEngine(tmp_path)
     await engine.close()
     (tmp_path / "data.mdb").write_bytes(b"")
@@ -236,7 +236,7 @@ async def filled(engine):
     return keys
 
 
-async def test_a_full_store_takes_votes_and_placements_again_and_again(tmp_path):
+async def test_full_store_keeps_accepting_votes_and_placements(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     await filled(engine)
     for epoch in range(20):
@@ -249,7 +249,7 @@ async def test_a_full_store_takes_votes_and_placements_again_and_again(tmp_path)
     await engine.close()
 
 
-async def test_removals_may_add_to_a_full_store_but_leave_space_for_votes(tmp_path):
+async def test_removals_use_reserve_but_leave_space_for_votes(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     await filled(engine)
     errors = asyncio.Queue()
@@ -263,9 +263,7 @@ async def test_removals_may_add_to_a_full_store_but_leave_space_for_votes(tmp_pa
 
 
 @pytest.mark.parametrize(("map_bytes", "at_once"), [(2**21, 32), (2**23, 256)])
-async def test_a_store_that_many_writers_filled_takes_large_placements(
-    tmp_path, map_bytes, at_once
-):
+async def test_store_filled_concurrently_accepts_large_placements(tmp_path, map_bytes, at_once):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=map_bytes, partitions=2048)
     key = random.Random(1).randbytes
     refused = False
@@ -277,13 +275,13 @@ async def test_a_store_that_many_writers_filled_takes_large_placements(
     await engine.close()
 
 
-def test_a_store_that_placements_would_fill_is_refused():
+def test_map_smaller_than_reserve_is_rejected():
     reserve.require_map_above_reserve(2**22, partitions=8192)
     with pytest.raises(ConfigError, match="map_bytes_max"):
         reserve.require_map_above_reserve(2**21, partitions=8192)
 
 
-async def test_an_emptied_store_counts_its_free_pages_as_free_space(tmp_path):
+async def test_free_pages_count_as_free_space(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     empty = engine.size
     keys = await filled(engine)
@@ -296,7 +294,7 @@ async def test_an_emptied_store_counts_its_free_pages_as_free_space(tmp_path):
     await engine.close()
 
 
-async def test_without_a_limit_a_store_may_fill_a_large_disk(tmp_path, monkeypatch):
+async def test_default_map_size_covers_whole_disk(tmp_path, monkeypatch):
     disk = SimpleNamespace(total=2**40, f_bavail=2**28, f_frsize=2**12)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
     monkeypatch.setattr(os, "fstatvfs", lambda _: disk)
@@ -314,9 +312,7 @@ async def test_rows_with_empty_values_do_not_use_the_reserve(tmp_path):
 
 
 @pytest.mark.parametrize(("root_bytes", "fits"), [(100, True), (2**20, False)])
-async def test_a_removal_on_a_full_store_replaces_all_its_chunks_or_none(
-    tmp_path, root_bytes, fits
-):
+async def test_chunk_replacement_on_full_store_is_atomic(tmp_path, root_bytes, fits):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     rng = random.Random(1)
     keys = [rng.randbytes(20) for _ in range(2100)]

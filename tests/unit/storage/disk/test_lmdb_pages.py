@@ -61,7 +61,7 @@ def cache(path, monkeypatch):
     return cache
 
 
-def test_keys_take_one_round_for_each_level_and_only_their_own_pages(path, cache):
+def test_load_keys_reads_only_needed_pages_level_by_level(path, cache):
     some = [*ROWS][:60]
     with opened(path) as store:
         assert store.pages.uncached_keys(OBJECTS, some) == some
@@ -77,7 +77,7 @@ def test_keys_take_one_round_for_each_level_and_only_their_own_pages(path, cache
     ("stop", "limit", "bytes_max", "count"),
     [(None, 300, None, 300), (KEYS[1200], 5000, None, 200), (None, 5000, 0, 1)],
 )
-def test_a_range_is_read_as_far_as_its_scan_goes(path, cache, stop, limit, bytes_max, count):
+def test_load_ranges_stops_at_scan_limit(path, cache, stop, limit, bytes_max, count):
     rows = KeyRange(OBJECTS, KEYS[1000], stop, limit, bytes_max)
     with opened(path) as store:
         assert not store.pages.is_range_cached(rows)
@@ -89,14 +89,14 @@ def test_a_range_is_read_as_far_as_its_scan_goes(path, cache, stop, limit, bytes
     assert len(cache.rounds) <= 2 * LEVELS
 
 
-def test_an_empty_table_has_no_missing_page(path, cache):
+def test_empty_table_is_always_cached(path, cache):
     with opened(path) as store:
         assert store.pages.uncached_keys(Table.HINTS, [b"k"]) == []
         assert store.pages.is_range_cached(KeyRange(Table.HINTS, b"", None, 10))
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_damaged_pages_raise_nothing(path, seed, monkeypatch):
+def test_corrupt_pages_do_not_raise(path, seed, monkeypatch):
     rng, read_page = random.Random(seed), PageLoader._read_page
 
     def damaged(loader, number):
@@ -112,14 +112,14 @@ def test_damaged_pages_raise_nothing(path, seed, monkeypatch):
         store.load_ranges_into_cache([KeyRange(OBJECTS, b"", None, 1000, 2**20)])
 
 
-def test_the_system_tells_the_pages_that_were_just_read_from_those_that_never_were(path):
+def test_is_cached_distinguishes_read_from_unread_pages(path):
     pages = len((path / "data.mdb").read_bytes()) // PAGE_BYTES
     with opened(path) as store:
         assert store.pages._is_cached((pages - 1, 1))
         assert not store.pages._is_cached((pages - 1, 2**14))
 
 
-def test_a_checkpoint_of_a_cold_store_reads_the_leaves_of_each_transaction_at_once(path, cache):
+def test_cold_checkpoint_prefetches_leaves_in_parallel(path, cache):
     changed = KEYS[::25]
     with opened(path) as store:
         store.is_cold = True
@@ -129,7 +129,7 @@ def test_a_checkpoint_of_a_cold_store_reads_the_leaves_of_each_transaction_at_on
     assert len(cache.rounds) <= 3 * LEVELS
 
 
-def test_the_first_count_after_a_crash_reads_the_pages_of_the_logged_keys_at_once(path, cache):
+def test_first_count_after_crash_prefetches_logged_keys(path, cache):
     changed = KEYS[::25]
     with opened(path) as store:
         overlay = MemtableOverlay(store)
@@ -149,9 +149,7 @@ def test_the_first_count_after_a_crash_reads_the_pages_of_the_logged_keys_at_onc
         lambda engine: engine.may_hold(OBJECTS, [(key, key + b"x") for key in KEYS[::100]]),
     ],
 )
-async def test_a_step_of_a_cold_engine_has_its_pages_read_by_a_thread(
-    path, cache, read, monkeypatch
-):
+async def test_cold_step_reads_pages_in_background_thread(path, cache, read, monkeypatch):
     monkeypatch.setattr(ReaderThreads, "_sample_misses", lambda *_: None)
     engine = LmdbEngine(path)
     names = "get", "get_all", "scan", "keys", "may_hold"

@@ -78,7 +78,7 @@ async def opened(path):
 
 
 @pytest.mark.parametrize("steps", range(6))
-async def test_a_move_that_is_cut_off_is_gone_on_with(tmp_path, steps):
+async def test_interrupted_migration_resumes(tmp_path, steps):
     store_as_format_3(tmp_path)
     assert move(tmp_path, steps) == min(steps, 4)
     move(tmp_path)
@@ -97,7 +97,7 @@ async def test_a_move_that_is_cut_off_is_gone_on_with(tmp_path, steps):
 
 @pytest.mark.parametrize("name", [key(b"1"), key(b"k" * 600)])
 @pytest.mark.parametrize("with_row", [False, True])
-async def test_unreadable_hints_are_accounted_for_after_the_move(tmp_path, name, with_row):
+async def test_unreadable_hints_are_counted_as_expired_after_migration(tmp_path, name, with_row):
     store_as_format_3(tmp_path)
     flip_a_bit(tmp_path, OLD_TABLE, old_storage_key(N1, name))
     if with_row:
@@ -114,7 +114,7 @@ async def test_unreadable_hints_are_accounted_for_after_the_move(tmp_path, name,
     await engine.close()
 
 
-async def test_a_hint_at_a_damaged_storage_key_does_not_stop_the_others(tmp_path):
+async def test_corrupt_storage_key_does_not_block_other_hints(tmp_path):
     store_as_format_3(tmp_path)
     with lmdb.open(str(tmp_path), map_size=MAP_BYTES_MAX, max_dbs=len(Table)) as env:
         old = env.open_db(OLD_TABLE)
@@ -126,12 +126,12 @@ async def test_a_hint_at_a_damaged_storage_key_does_not_stop_the_others(tmp_path
     await engine.close()
 
 
-def test_a_store_that_lost_its_content_is_left_to_the_engine_which_refuses_it(tmp_path):
+def test_empty_data_file_is_left_unchanged(tmp_path):
     (tmp_path / "data.mdb").touch()
     assert move(tmp_path) == 0
     assert (tmp_path / "data.mdb").stat().st_size == 0
 
 
-def test_a_store_that_was_never_made_has_nothing_to_move(tmp_path):
+def test_missing_store_needs_no_migration(tmp_path):
     assert move(tmp_path) == 0
     assert list(tmp_path.iterdir()) == []

@@ -33,14 +33,14 @@ SAMPLE = r"""
         ("/mnt/cut/n1", None),
     ],
 )
-def test_the_innermost_mount_tells(path, kind):
+def test_innermost_mount_determines_file_system(path, kind):
     assert network_file_system(Path(path), SAMPLE) == kind
 
 
-def test_nothing_is_known_without_mounts():
+def test_empty_mount_table_returns_none():
     assert network_file_system(Path("/srv"), "") is None
 
 
 @pytest.mark.linux
-def test_what_this_system_tells_is_understood():
+def test_system_mount_table_is_parsed():
     assert network_file_system(Path("/proc/self"), MOUNTS.read_text()) is None

@@ -41,20 +41,20 @@ def coldness(system, steps):
     return simulate(main, limit_s=100)
 
 
-def test_many_page_faults_make_a_store_on_a_quick_disk_cold_for_a_second_and_few_do_not(system):
+def test_fast_disk_is_briefly_cold_only_after_many_page_faults(system):
     system.read_s = 0.0001
     steps = [(1, 0, 0.5), (1, 0, 0.1), (300, 0, 0.1), (0, 0, 0.5), (0, 0, 1)]
     assert coldness(system, steps) == [False, False, True, True, False]
 
 
 @pytest.mark.parametrize("read_s", [0.001, None])
-def test_a_store_on_a_slow_disk_is_cold_for_as_long_as_any_page_is_missing(system, read_s):
+def test_slow_disk_stays_cold_while_page_faults_continue(system, read_s):
     system.read_s = read_s
     steps = [(0, 0, 1), (1, 0, 8), (0, 1, 8), (0, 1, 8), (0, 0, 4)]
     assert coldness(system, steps) == [False, True, True, True, False]
 
 
-def test_a_quick_disk_is_waited_for_until_it_slows_down_or_is_read_far_more(system):
+def test_fast_disk_turns_cold_if_latency_or_read_rate_rises(system):
     told = []
 
     async def main(loop):
@@ -71,7 +71,7 @@ def test_a_quick_disk_is_waited_for_until_it_slows_down_or_is_read_far_more(syst
 
 
 @pytest.mark.parametrize(("read_s", "is_cold"), [(0.0001, False), (0.001, True)])
-def test_the_page_faults_of_a_checkpoint_count_only_on_a_slow_disk(system, read_s, is_cold):
+def test_checkpoint_page_faults_count_only_on_slow_disk(system, read_s, is_cold):
     told, system.read_s = [], read_s
 
     async def main(loop):
@@ -85,7 +85,7 @@ def test_the_page_faults_of_a_checkpoint_count_only_on_a_slow_disk(system, read_
     assert told[-1] is is_cold
 
 
-def test_probes_that_wait_for_a_core_do_not_make_a_quick_disk_slow(system):
+def test_cpu_contention_does_not_make_fast_disk_cold(system):
     told = []
 
     async def main(loop):
@@ -99,7 +99,7 @@ def test_probes_that_wait_for_a_core_do_not_make_a_quick_disk_slow(system):
     assert not any(told[-60:])
 
 
-def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(system):
+def test_idle_store_is_sampled_rarely_but_detects_cold_quickly(system):
     told = []
 
     async def main(loop):
@@ -114,11 +114,11 @@ def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(sys
     assert told[-1]
 
 
-def test_a_file_that_cannot_be_read_gives_no_time(tmp_path):
+def test_time_page_read_returns_none_for_missing_file(tmp_path):
     assert readers._time_page_read(tmp_path / "missing") is None
 
 
-async def test_waiting_reads_have_the_delay_of_the_last_one_or_the_time_since_its_end(monkeypatch):
+async def test_pending_delay_tracks_last_read_or_current_wait(monkeypatch):
     loop, disk, ends = asyncio.get_running_loop(), threading.Semaphore(0), asyncio.Queue()
     now = SimpleNamespace(s=10.0)
     monkeypatch.setattr(loop, "time", lambda: now.s)

@@ -6,7 +6,7 @@ from dynamo.storage.tables import Table
 KEYS = [b"%06d" % number for number in range(3000)]
 
 
-def test_values_that_shrink_give_their_pages_back(tmp_path):
+def test_shrunk_values_release_pages(tmp_path):
     store = LmdbStore(tmp_path, sync=False, map_bytes_max=8 * 2**20)
     try:
         for size_bytes in (1000, 100):

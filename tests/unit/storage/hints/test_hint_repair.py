@@ -24,7 +24,7 @@ def partition_of(encoded):
 
 
 @pytest.mark.parametrize("seed", range(100))
-async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
+async def test_hints_stay_consistent_under_random_corruption(seed):
     rng = random.Random(seed)
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)

@@ -79,7 +79,7 @@ def again(opened):
 
 
 @pytest.mark.parametrize("key", [K, LONG])
-async def test_a_hint_is_kept_by_target_and_key(key):
+async def test_hint_is_stored_by_target_and_key(key):
     opened = Opened()
     await opened.merge(N1, key, state(A, b"1"))
     assert opened.store.get(N1, key) == state(A, b"1")
@@ -88,7 +88,7 @@ async def test_a_hint_is_kept_by_target_and_key(key):
     assert again(opened).get(N1, key) == state(A, b"1")
 
 
-async def test_a_second_write_joins_the_hint_and_supersedes_it():
+async def test_second_write_merges_into_existing_hint():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, K, state(B, b"2"))
@@ -97,7 +97,7 @@ async def test_a_second_write_joins_the_hint_and_supersedes_it():
     assert opened.store.counts == HintCounts(stored=2, superseded=1)
 
 
-async def test_writes_that_wait_together_join_one_after_the_other():
+async def test_concurrent_writes_merge_in_one_batch():
     opened = Opened()
     tolds = [opened.begin_merge(N1, K, state(actor, b"x")) for actor in (A, B)]
     assert [await told.error() for told in tolds] == [None, None]
@@ -106,7 +106,7 @@ async def test_writes_that_wait_together_join_one_after_the_other():
     assert opened.store.counts == HintCounts(stored=2, superseded=1)
 
 
-async def test_a_write_that_adds_nothing_is_no_hint_more():
+async def test_duplicate_write_is_not_stored():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1", b"2"))
     await opened.merge(N1, K, state(A, b"1", b"2"))
@@ -114,7 +114,7 @@ async def test_a_write_that_adds_nothing_is_no_hint_more():
     assert opened.engine.commit_counts.batches == 1
 
 
-async def test_a_hint_that_does_not_decode_is_refused():
+async def test_undecodable_hint_is_rejected():
     opened = Opened()
     for name, encoded in ((K, b"garbage"), (b"garbage", state(A, b"1"))):
         with pytest.raises(CodecError):
@@ -122,7 +122,7 @@ async def test_a_hint_that_does_not_decode_is_refused():
     assert again(opened).counts_by_target() == {}
 
 
-async def test_hints_are_refused_while_too_much_waits_for_the_disk():
+async def test_hint_is_rejected_if_commit_queue_is_full():
     opened = Opened(queued_bytes_max=1_000)
     first = opened.begin_merge(N1, K, state(A, b"1" * 2_000))
     with pytest.raises(Overloaded):
@@ -131,7 +131,7 @@ async def test_hints_are_refused_while_too_much_waits_for_the_disk():
     await opened.merge(N1, key(b"2"), state(A, b"1"))
 
 
-async def test_a_hint_that_the_disk_does_not_give_fails_no_other(monkeypatch):
+async def test_read_error_on_one_hint_does_not_fail_others(monkeypatch):
     opened = Opened()
     read = opened.engine.get
 
@@ -146,7 +146,7 @@ async def test_a_hint_that_the_disk_does_not_give_fails_no_other(monkeypatch):
     assert opened.store.counts_by_target() == {N2: 1}
 
 
-async def test_a_stand_in_lists_keys_of_buckets_with_the_longest_names():
+async def test_keys_are_listed_for_maximum_length_bucket_names():
     opened = Opened()
     target = NodeId("n" * 60)
     bucket = Bucket(b"t" * 64, b"b" * 400)
@@ -161,7 +161,7 @@ async def test_a_stand_in_lists_keys_of_buckets_with_the_longest_names():
     assert sorted(name for page in pages for name, _ in page) == names
 
 
-async def test_many_writes_that_join_a_large_hint_take_several_commits():
+async def test_merges_into_large_hint_are_split_across_commits():
     """Each join reads the whole hint, and the event loop waits for the joins of one commit."""
     opened = Opened(siblings_max=1000)
     await opened.merge(N1, K, state(A, b"x" * 2**20))
@@ -173,7 +173,7 @@ async def test_many_writes_that_join_a_large_hint_take_several_commits():
     assert len(texts(opened.store.get(N1, K))) == 21
 
 
-async def test_a_large_hint_is_kept_while_little_waits_for_the_disk():
+async def test_large_hint_is_accepted_if_queue_is_short():
     opened = Opened(queued_bytes_max=10_000)
     tolds = [
         opened.begin_merge(N1, key(b"%d" % size), state(A, b"v" * size)) for size in (2_000, 9_500)
@@ -181,7 +181,7 @@ async def test_a_large_hint_is_kept_while_little_waits_for_the_disk():
     assert {await told.error() for told in tolds} == {None}
 
 
-async def test_hints_are_kept_for_a_bounded_number_of_nodes():
+async def test_number_of_targets_is_limited():
     opened = Opened()
     tolds = [
         opened.begin_merge(NodeId(f"n{number}"), K, state(A, b"1")) for number in range(TARGETS_MAX)
@@ -192,7 +192,7 @@ async def test_hints_are_kept_for_a_bounded_number_of_nodes():
     await opened.merge(NodeId("n0"), K, state(B, b"2"))
 
 
-async def test_hints_on_their_way_count_among_the_nodes_they_are_for():
+async def test_pending_hints_count_towards_target_limit():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
     tolds = [
@@ -205,7 +205,7 @@ async def test_hints_on_their_way_count_among_the_nodes_they_are_for():
     await opened.merge(NodeId("other"), K, state(A, b"1"))
 
 
-async def test_what_is_held_is_counted_and_counted_again_after_a_restart():
+async def test_counts_survive_restart():
     opened = Opened()
     for number in range(2_500):
         opened.begin_merge(N1, key(b"%d" % number), state(A, b"1"))
@@ -219,7 +219,7 @@ async def test_what_is_held_is_counted_and_counted_again_after_a_restart():
     assert opened.store.total_bytes == again(opened).total_bytes > 2_501 * len(state(A, b"1"))
 
 
-async def test_a_hint_counts_once_it_is_durable():
+async def test_hint_is_counted_only_when_durable():
     opened = Opened()
     told = opened.begin_merge(N1, K, state(A, b"1"))
     assert opened.store.counts_by_target() == {}
@@ -227,7 +227,7 @@ async def test_a_hint_counts_once_it_is_durable():
     assert opened.store.counts_by_target() == {N1: 1}
 
 
-async def test_a_hint_speaks_of_its_key_from_the_moment_it_comes_until_it_is_gone():
+async def test_has_hint_covers_pending_and_stored_hints():
     opened = Opened()
     assert not opened.store.has_hint(K)
     told = opened.begin_merge(N1, K, state(A, b"1"))
@@ -242,7 +242,7 @@ async def test_a_hint_speaks_of_its_key_from_the_moment_it_comes_until_it_is_gon
     assert not opened.store.has_hint(K)
 
 
-async def test_whoever_asks_is_told_of_each_hint_that_comes_and_goes():
+async def test_on_change_reports_added_and_removed_hints():
     there = Counter()
 
     def count(key, change):
@@ -274,7 +274,7 @@ async def test_whoever_asks_is_told_of_each_hint_that_comes_and_goes():
     assert there == {K: 0}
 
 
-async def test_a_hint_that_goes_is_told_before_the_disk_has_lost_it():
+async def test_on_change_fires_before_removal_is_committed():
     told = []
     opened = Opened()
     opened.store = HintStore(
@@ -288,7 +288,7 @@ async def test_a_hint_that_goes_is_told_before_the_disk_has_lost_it():
     assert told == [(0, True), (-1, False)]
 
 
-async def test_a_hint_whose_key_cannot_be_read_is_told_as_one_without():
+async def test_on_change_reports_empty_key_for_corrupt_row():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 1))
@@ -300,7 +300,7 @@ async def test_a_hint_whose_key_cannot_be_read_is_told_as_one_without():
 # -- order ---------------------------------------------------------------------------------------
 
 
-async def test_hints_are_delivered_in_the_order_in_which_they_came():
+async def test_rows_are_in_arrival_order():
     opened = Opened()
     mine = [key(b"%d" % number) for number in (5, 3, 9, 1)] + [LONG, LONG + b"2"]
     for encoded in mine:
@@ -318,7 +318,7 @@ async def test_hints_are_delivered_in_the_order_in_which_they_came():
     assert opened.store.rows(N2, 0, 5) == []
 
 
-async def test_a_hint_that_more_is_joined_to_moves_to_the_end_also_after_a_restart():
+async def test_merged_hint_moves_to_end_even_after_restart():
     opened = Opened()
     for name in (b"1", b"2", b"3"):
         await opened.merge(N1, key(name), state(A, b"x"))
@@ -330,7 +330,7 @@ async def test_a_hint_that_more_is_joined_to_moves_to_the_end_also_after_a_resta
 # -- delivery ------------------------------------------------------------------------------------
 
 
-async def test_a_delivered_hint_is_dropped():
+async def test_delivered_hint_is_removed():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N2, K, state(A, b"1"))
@@ -343,7 +343,7 @@ async def test_a_delivered_hint_is_dropped():
 
 
 @pytest.mark.parametrize("durable", [True, False])
-async def test_a_hint_to_which_more_has_come_stays(durable):
+async def test_hint_updated_during_delivery_is_kept(durable):
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     told = opened.begin_merge(N1, K, state(B, b"2"))
@@ -359,7 +359,7 @@ async def test_a_hint_to_which_more_has_come_stays(durable):
     assert opened.store.counts_by_target() == {N1: 1}
 
 
-async def test_dropping_what_is_not_there_is_done_soon():
+async def test_removing_missing_hint_is_noop():
     opened = Opened()
     await opened.drop(N1, K, state(A, b"1"))
     assert opened.store.counts_by_target() == {}
@@ -369,7 +369,7 @@ async def test_dropping_what_is_not_there_is_done_soon():
 # -- failing disks -------------------------------------------------------------------------------
 
 
-async def test_nothing_of_a_commit_that_failed_counts():
+async def test_failed_commit_leaves_counts_unchanged():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     opened.engine.fail_next_commit(CommitFault.FULL)
@@ -381,7 +381,7 @@ async def test_nothing_of_a_commit_that_failed_counts():
     assert texts(opened.store.get(N1, K)) == [value(b"1"), value(b"3")]
 
 
-async def test_on_a_full_disk_what_is_delivered_goes_without_what_comes():
+async def test_full_disk_allows_removals_but_rejects_new_hints():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     opened.engine.fail_next_commit(CommitFault.FULL)
@@ -394,7 +394,7 @@ async def test_on_a_full_disk_what_is_delivered_goes_without_what_comes():
     assert opened.store.counts == HintCounts(stored=1, delivered=1)
 
 
-async def test_closing_finishes_what_was_taken():
+async def test_close_finishes_pending_writes():
     opened = Opened()
     tolds = [
         opened.begin_merge(N1, key(b"%d" % number), state(A, b"x" * 2**20)) for number in range(10)
@@ -404,7 +404,7 @@ async def test_closing_finishes_what_was_taken():
     assert again(opened).counts_by_target() == {N1: 10}
 
 
-async def test_a_closed_store_refuses_a_hint_definitely():
+async def test_closed_store_rejects_hints():
     opened = Opened()
     await opened.store.close()
     with pytest.raises(Overloaded):
@@ -416,7 +416,7 @@ async def test_a_closed_store_refuses_a_hint_definitely():
 SIZE_BYTES = len(key(b"00")) + len(state(A, b"x" * 100))
 
 
-async def test_a_hint_over_the_quota_is_refused_and_none_is_dropped_for_it():
+async def test_hint_over_quota_is_rejected_without_eviction():
     """What is on its way to the disk has taken its part of the quota."""
     opened = Opened(bytes_max=10 * SIZE_BYTES)
     tolds = [
@@ -433,7 +433,7 @@ async def test_a_hint_over_the_quota_is_refused_and_none_is_dropped_for_it():
     assert opened.store.counts_by_target() == again(opened).counts_by_target() == {N1: 5, N2: 5}
 
 
-async def test_a_full_store_takes_what_needs_no_more_space_and_what_deliveries_leave():
+async def test_full_store_accepts_smaller_hints_and_reuses_freed_space():
     opened = Opened(bytes_max=2 * SIZE_BYTES)
     for name in (b"01", b"02"):
         await opened.merge(N1, key(name), state(A, b"x" * 100))
@@ -448,7 +448,7 @@ async def test_a_full_store_takes_what_needs_no_more_space_and_what_deliveries_l
     await opened.merge(N1, key(b"03"), state(A, b"x" * 100))
 
 
-async def test_a_store_that_holds_more_than_it_may_keeps_it():
+async def test_store_over_quota_keeps_existing_hints():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"x" * 100))
     opened = Opened(opened.disk, bytes_max=1)
@@ -457,7 +457,7 @@ async def test_a_store_that_holds_more_than_it_may_keeps_it():
     assert opened.order(N1) == [K]
 
 
-async def test_the_space_of_a_hint_that_the_disk_refused_is_free_again():
+async def test_failed_commit_releases_quota():
     opened = Opened(bytes_max=SIZE_BYTES)
     opened.engine.fail_next_commit(CommitFault.FULL)
     refused = opened.begin_merge(N1, key(b"01"), state(A, b"x" * 100))
@@ -465,7 +465,7 @@ async def test_the_space_of_a_hint_that_the_disk_refused_is_free_again():
     await opened.merge(N1, key(b"02"), state(A, b"x" * 100))
 
 
-async def test_what_replaces_a_hint_that_is_delivered_meanwhile_stays_within_the_quota():
+async def test_replacement_during_delivery_stays_within_quota():
     opened = Opened(bytes_max=2 * SIZE_BYTES)
     held = state(A, b"x" * 100)
     await opened.merge(N1, key(b"01"), held)
@@ -491,9 +491,7 @@ def superseding(held, *texts):
         ({"siblings_bytes_max": 1_000}, (b"1" * 600,), (b"2" * 600,)),
     ],
 )
-async def test_writes_that_would_outgrow_a_hint_together_are_refused_and_it_stays(
-    limit, held, more
-):
+async def test_merge_exceeding_hint_limits_is_rejected(limit, held, more):
     opened = Opened(**limit)
     await opened.merge(N1, K, state(A, *held))
     error = await opened.begin_merge(N1, K, state(B, *more)).error()
@@ -507,7 +505,7 @@ async def test_writes_that_would_outgrow_a_hint_together_are_refused_and_it_stay
     assert opened.store.get(N1, K) == resolved
 
 
-async def test_a_hint_past_its_limits_takes_what_does_not_add_to_it():
+async def test_hint_over_limits_accepts_non_growing_merge():
     opened = Opened()
     held = state(A, b"1", b"2", b"3", b"4")
     await opened.merge(N1, K, held)
@@ -516,7 +514,7 @@ async def test_a_hint_past_its_limits_takes_what_does_not_add_to_it():
     assert len(texts(opened.store.get(N1, K))) == 3
 
 
-async def test_a_hint_that_does_not_fit_on_the_disk_fails_no_others():
+async def test_hint_exceeding_disk_space_does_not_fail_others():
     """A small write makes a large hint where it joins one."""
     opened = Opened()
     large = key(b"large")
@@ -528,7 +526,7 @@ async def test_a_hint_that_does_not_fit_on_the_disk_fails_no_others():
     assert [type(error) for error in errors] == [type(None), NoDiskSpace, type(None)]
 
 
-async def test_a_hint_goes_undelivered_unless_more_has_come_to_it():
+async def test_expire_removes_hint_only_if_unchanged():
     opened = Opened()
     clock = clock_of(state(A, b"1"))
     await opened.merge(N1, K, state(A, b"1"))
@@ -542,7 +540,7 @@ async def test_a_hint_goes_undelivered_unless_more_has_come_to_it():
     assert opened.store.counts == HintCounts(stored=3, superseded=1, expired=1)
 
 
-async def test_hints_for_all_are_told_in_the_order_in_which_they_came():
+async def test_oldest_rows_are_in_arrival_order_across_targets():
     opened = Opened()
     names = [key(b"%02d" % number) for number in range(40)]
     for number, name in enumerate(names):
@@ -554,7 +552,7 @@ async def test_hints_for_all_are_told_in_the_order_in_which_they_came():
 # -- waiting -------------------------------------------------------------------------------------
 
 
-async def test_a_backlog_is_empty_when_all_that_was_held_is_gone_however():
+async def test_backlog_empties_after_delivery_or_expiry():
     opened = Opened()
     await opened.merge(N1, key(b"1"), state(A, b"x"))
     await opened.merge(N2, key(b"2"), state(A, b"x"), hinted_at_ms=0)
@@ -570,7 +568,7 @@ async def test_a_backlog_is_empty_when_all_that_was_held_is_gone_however():
     opened.store.untrack_backlog(backlog)
 
 
-async def test_a_hint_that_more_is_joined_to_is_waited_for_until_it_is_gone_itself():
+async def test_backlog_tracks_hint_across_merges():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"x"))
     backlog = opened.store.track_backlog()
@@ -582,7 +580,7 @@ async def test_a_hint_that_more_is_joined_to_is_waited_for_until_it_is_gone_itse
     assert backlog.empty.is_set()
 
 
-async def test_a_backlog_of_nothing_is_empty():
+async def test_backlog_of_empty_store_is_empty():
     assert Opened().store.track_backlog().empty.is_set()
 
 
@@ -595,7 +593,7 @@ def rot(opened, table, storage_key):
     opened.disk.corrupt(table, storage_key, random.Random(1))
 
 
-async def test_a_hint_that_cannot_be_read_is_missing_and_goes():
+async def test_corrupt_hint_reads_as_missing_and_is_removed():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
@@ -609,7 +607,7 @@ async def test_a_hint_that_cannot_be_read_is_missing_and_goes():
     assert again(opened).counts_by_target() == opened.store.counts_by_target() == {N1: 1}
 
 
-async def test_a_write_replaces_a_hint_that_cannot_be_read():
+async def test_write_replaces_corrupt_hint():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
@@ -621,7 +619,7 @@ async def test_a_write_replaces_a_hint_that_cannot_be_read():
     assert backlog.empty.is_set()
 
 
-async def test_a_row_that_cannot_be_read_is_repaired_by_its_record():
+async def test_corrupt_row_is_rebuilt_from_record():
     opened = Opened()
     keys = [key(b"1"), key(b"2"), key(b"3")]
     for encoded in keys:
@@ -635,7 +633,7 @@ async def test_a_row_that_cannot_be_read_is_repaired_by_its_record():
     assert opened.store.counts == HintCounts(stored=3)
 
 
-async def test_a_ledger_that_cannot_be_read_begins_anew_with_what_is_held():
+async def test_corrupt_ledger_is_rebuilt_from_stored_hints():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, K, state(B, b"2"))
@@ -644,7 +642,7 @@ async def test_a_ledger_that_cannot_be_read_begins_anew_with_what_is_held():
 
 
 @pytest.mark.parametrize("first", ["row", "record", "merge"])
-async def test_a_hint_whose_record_and_row_rot_is_accounted_for_once(first):
+async def test_hint_with_corrupt_record_and_row_is_counted_once(first):
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
@@ -671,7 +669,7 @@ def rot_whole(opened, encoded, sequence):
     rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, sequence))
 
 
-async def test_one_look_repairs_all_that_cannot_be_read_and_keeps_the_rest():
+async def test_one_scan_repairs_all_corrupt_hints():
     opened = Opened()
     keys = [LONG, K, key(b"3"), key(b"4"), key(b"5")]
     for encoded in keys:
@@ -689,7 +687,7 @@ async def test_one_look_repairs_all_that_cannot_be_read_and_keeps_the_rest():
     assert again(opened).counts_by_target() == opened.store.counts_by_target() == {N1: 2}
 
 
-async def test_writes_wait_for_what_is_repaired_and_fail_if_it_cannot_be():
+async def test_write_fails_if_pending_repair_fails():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
@@ -700,7 +698,7 @@ async def test_writes_wait_for_what_is_repaired_and_fail_if_it_cannot_be():
     assert opened.store.counts == again(opened).counts == HintCounts(stored=2, expired=1)
 
 
-async def test_a_hint_that_cannot_be_read_speaks_of_nothing_and_goes():
+async def test_has_hint_ignores_and_removes_corrupt_record():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
@@ -713,7 +711,7 @@ async def test_a_hint_that_cannot_be_read_speaks_of_nothing_and_goes():
     assert opened.order(N1) == [key(b"2")]
 
 
-async def test_a_row_that_rots_is_accounted_for_once_however_often_it_is_met():
+async def test_corrupt_row_is_counted_once_across_repeated_reads():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
@@ -747,7 +745,7 @@ def listed(opened, target, partition, bucket=b"", limit=100):
 
 
 @pytest.mark.parametrize("limit", [1, 2, 100])
-async def test_hints_for_a_node_are_listed_by_partition_and_bucket(limit):
+async def test_hints_are_listed_by_partition_and_bucket(limit):
     opened = Opened()
     long = [LONG, LONG + b"1", LONG + b"2"]
     mine = [key(b"%d" % number, b"mine") for number in range(4)]
@@ -761,7 +759,7 @@ async def test_hints_for_a_node_are_listed_by_partition_and_bucket(limit):
     assert listed(opened, N1, 6) == listed(opened, N2, 8) == []
 
 
-async def test_hints_that_cannot_be_read_are_not_listed():
+async def test_corrupt_hints_are_not_listed():
     opened = Opened()
     names = [key(b"%d" % number) for number in range(6)]
     for name in names:

@@ -153,7 +153,7 @@ def restore(path, files):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_every_power_cut_leaves_what_was_acknowledged(tmp_path, monkeypatch, seed):
+def test_acknowledged_writes_survive_power_cut(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(log_files, "_SPARE_BYTES", 2**13)  # small images
     monkeypatch.setattr(log_files, "_GROWTH_BYTES", 2**13)
     rng = random.Random(seed)

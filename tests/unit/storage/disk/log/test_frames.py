@@ -43,7 +43,7 @@ OLDER = file_of([[PutRow(Table.META, b"old", b"")]] * 8, GENERATION - 2)
 LAST, END = 4 * BLOCK_BYTES, 6 * BLOCK_BYTES
 
 
-def test_the_bytes_of_a_frame_are_those_of_format_5():
+def test_frame_encoding_matches_format_5():
     written = encode_frame(SALT, 7, 4096, 8192, encode_body(BATCHES[:1]))
     assert written == bytes.fromhex(
         "73616c7473616c74000000000000000700000000000010000000000000002000000000000000002c"
@@ -53,20 +53,20 @@ def test_the_bytes_of_a_frame_are_those_of_format_5():
 
 
 @pytest.mark.parametrize("count", range(4))
-def test_frames_of_an_older_generation_are_not_read(count):
+def test_frames_from_older_generation_are_ignored(count):
     found = read(file_of(BATCHES[:count], over=OLDER))
     assert (found.batches, found.is_torn) == (BATCHES[:count], False)
 
 
 @given(st.sets(st.sampled_from(range(LAST, END, 512))), st.sampled_from([OLDER, bytes(len(OLDER))]))
-def test_any_sectors_of_the_last_frame_leave_all_of_it_or_nothing(landed, over):
+def test_partially_written_last_frame_is_atomic(landed, over):
     content = bytearray(file_of(BATCHES[:2], over=over))
     for at in landed:
         content[at : at + 512] = WHOLE[at : at + 512]
     assert read(content).batches in (BATCHES[:2], BATCHES)
 
 
-def test_no_flipped_bit_loses_a_frame_unnoticed():
+def test_flipped_bit_never_drops_frame_silently():
     for at in range(END):
         content = bytearray(WHOLE)
         content[at] ^= 1 << at % 8
@@ -79,30 +79,30 @@ def test_no_flipped_bit_loses_a_frame_unnoticed():
 
 @pytest.mark.parametrize("at", range(0, LAST, BLOCK_BYTES))
 @pytest.mark.parametrize("other", [OLDER, bytes(END), WHOLE[BLOCK_BYTES:]], ids=len)
-def test_a_wrong_block_before_the_last_frame_is_damage(at, other):
+def test_wrong_block_before_last_frame_raises_corrupted(at, other):
     block = other[at or BLOCK_BYTES :][:BLOCK_BYTES]
     with pytest.raises(Corrupted):
         read(WHOLE[:at] + block + WHOLE[at + BLOCK_BYTES :])
 
 
-def test_a_file_that_was_cut_off_is_damaged_even_between_two_frames():
+def test_truncated_file_raises_corrupted():
     for size in range(0, END + 1, 32):
         with pytest.raises(Corrupted):
             read(WHOLE[:size])
 
 
-def test_a_log_that_is_newer_than_its_store_is_refused():
+def test_log_newer_than_store_is_rejected():
     with pytest.raises(Corrupted):
         read(file_of(BATCHES, GENERATION + 2))
 
 
-def test_the_log_of_another_store_is_refused():
+def test_log_from_other_store_is_rejected():
     with pytest.raises(Corrupted):
         read_generation(WHOLE, b"another!", GENERATION)
 
 
 @given(st.binary())
-def test_any_body_is_read_or_refused(body):
+def test_arbitrary_body_raises_only_corrupted(body):
     written = encode_frame(SALT, GENERATION, BLOCK_BYTES, 0, body)
     with suppress(Corrupted):
         read(WHOLE[:BLOCK_BYTES] + written + bytes(BLOCK_BYTES))

@@ -102,14 +102,14 @@ def damage(path, number):
     return file
 
 
-async def test_both_generations_are_recovered_and_a_closed_store_has_no_log(crashed):
+async def test_recovery_replays_both_generations_and_close_removes_log(crashed):
     assert await numbers_in(crashed) == list(range(20))
     assert list(crashed.glob("log.*")) == []
     assert await numbers_in(crashed) == list(range(20))
 
 
 @pytest.mark.parametrize("number", [0, 14, 15, 18])
-async def test_a_damaged_log_is_neither_opened_nor_copied(crashed, number):
+async def test_corrupt_log_prevents_open_and_snapshot(crashed, number):
     file = damage(crashed, number)
     for _ in range(2):
         with pytest.raises(StartupError, match=str(file)):
@@ -119,13 +119,13 @@ async def test_a_damaged_log_is_neither_opened_nor_copied(crashed, number):
 
 
 @pytest.mark.parametrize("name", ["log.0", "log.1"])
-async def test_a_store_does_not_open_without_its_log(crashed, name):
+async def test_missing_log_prevents_open(crashed, name):
     (crashed / name).unlink()
     with pytest.raises(StartupError, match=name):
         LmdbEngine(crashed)
 
 
-async def test_a_backup_has_a_log_that_was_opened_just_as_it_began(crashed, store, monkeypatch):
+async def test_backup_includes_log_created_during_snapshot(crashed, store, monkeypatch):
     positions, read_position = [CheckpointPosition()], lmdb_copy.read_checkpoint_position
     monkeypatch.setattr(
         lmdb_copy, "read_checkpoint_position", lambda env: (positions or [read_position(env)]).pop()
@@ -148,7 +148,7 @@ async def test_a_torn_tail_is_dropped_with_a_warning(crashed, caplog):
 # -- checkpoints ---------------------------------------------------------------------------------
 
 
-async def test_at_rest_the_log_is_written_to_lmdb(store):
+async def test_idle_engine_checkpoints_log(store):
     engine = LmdbEngine(store, log_limits=LogLimits(rest_s=0.01))
     await write(engine, [12345])
     data = store / "data.mdb"
@@ -157,7 +157,7 @@ async def test_at_rest_the_log_is_written_to_lmdb(store):
 
 
 @pytest.mark.linux
-async def test_at_rest_the_space_reserved_for_a_burst_is_given_back(store):
+async def test_idle_engine_releases_reserved_space(store):
     def reserved_bytes():
         found = (store / "data.mdb").stat()
         return found.st_blocks * 512 - found.st_size
@@ -169,7 +169,7 @@ async def test_at_rest_the_space_reserved_for_a_burst_is_given_back(store):
     await engine.close()
 
 
-async def test_the_size_includes_what_only_the_log_has(store):
+async def test_size_includes_logged_data(store):
     engine = LmdbEngine(store, map_bytes_max=2**30)
     before = engine.size
     for _ in range(3):
@@ -179,7 +179,7 @@ async def test_the_size_includes_what_only_the_log_has(store):
     await engine.close()
 
 
-async def test_writers_that_outrun_a_checkpoint_advance_with_each_of_its_steps(store, steps):
+async def test_writers_are_throttled_by_checkpoint_progress(store, steps):
     limits = LogLimits(keys_max=4096, rest_s=3600)
     engine = LmdbEngine(store, log_limits=limits, queued_bytes_max=200_000)
     batches = ([PutRow(OBJECTS, b"%d-%d" % (b, k), b"") for k in range(512)] for b in range(100))
@@ -197,7 +197,7 @@ async def test_writers_that_outrun_a_checkpoint_advance_with_each_of_its_steps(s
     await engine.close()
 
 
-async def test_a_start_does_not_wait_for_the_lost_progress_of_a_checkpoint(store, steps):
+async def test_restart_does_not_wait_for_lost_checkpoint_progress(store, steps):
     limits = LogLimits(keys_max=4096, rest_s=3600)
     engine = LmdbEngine(store, log_limits=limits)
     steps.release(3)  # of four
@@ -220,7 +220,7 @@ async def test_a_start_does_not_wait_for_the_lost_progress_of_a_checkpoint(store
         await engine.close()
 
 
-async def test_a_failed_checkpoint_ends_all_writing_and_loses_nothing(store, monkeypatch):
+async def test_failed_checkpoint_stops_writes_without_data_loss(store, monkeypatch):
     def fail(*_):
         raise lmdb.Error("mdb_txn_commit: Input/output error")
 
@@ -237,7 +237,7 @@ async def test_a_failed_checkpoint_ends_all_writing_and_loses_nothing(store, mon
 # -- space ---------------------------------------------------------------------------------------
 
 
-async def test_a_map_is_filled_to_its_end_and_deletes_free_space_again(store):
+async def test_deletes_free_space_in_full_map(store):
     limits = LogLimits(bytes_max=2**18, keys_max=100)
     engine = LmdbEngine(store, map_bytes_max=2**23, log_limits=limits)
     await write(engine, [0])
@@ -253,7 +253,7 @@ async def test_a_map_is_filled_to_its_end_and_deletes_free_space_again(store):
     assert await numbers_in(store) == list(range(10, stored + 1))
 
 
-async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
+async def test_log_exceeding_map_is_recovered_after_deletes(store):
     engine = LmdbEngine(store)
     await write(engine, range(10, 50), size=25_000)
     await engine.close()
@@ -273,7 +273,7 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
 
 
 @pytest.mark.parametrize("is_in_frame", [False, True])
-async def test_lack_of_space_is_definite_unless_the_log_may_have_the_frame(
+async def test_no_space_error_is_definite_unless_frame_may_be_logged(
     store, monkeypatch, is_in_frame
 ):
     def refuse(*_):
@@ -290,7 +290,7 @@ async def test_lack_of_space_is_definite_unless_the_log_may_have_the_frame(
     await engine.close()
 
 
-def test_the_first_delete_in_the_second_file_needs_no_space_on_the_disk(store):
+def test_first_delete_in_second_log_file_needs_no_disk_space(store):
     position, delete = CheckpointPosition(1, bytes(SALT_BYTES)), DeleteRow(OBJECTS, b"k")
     create_log(store, position.salt)
     with closing(LogWriter(store, position, sync=False)) as log:
@@ -301,7 +301,7 @@ def test_the_first_delete_in_the_second_file_needs_no_space_on_the_disk(store):
     assert read_log(store, position)[1].frames.batches == [[delete]]
 
 
-async def test_what_a_memtable_has_is_neither_read_nor_fetched_from_lmdb(crashed, monkeypatch):
+async def test_memtable_hit_skips_lmdb(crashed, monkeypatch):
     engine, looked_up, begin = LmdbEngine(crashed, log_limits=RESTLESS), [], lmdb.Environment.begin
 
     @contextmanager
