@@ -10,8 +10,8 @@ HTTP, RESP = "unit/http/test_logins.py", "unit/resp/test_logins.py"
 TLS, TRIAL = "unit/rpc/test_tls.py", "cluster/test_security.py"
 
 _UNPROVEN = [
-    (TLS, "a_dialler_that_cannot_prove_its_name_is_refused"),
-    (TLS, "a_listener_that_cannot_prove_its_name_is_sent_nothing"),
+    (TLS, "unauthenticated_dialler_is_rejected"),
+    (TLS, "unauthenticated_listener_receives_nothing"),
 ]
 _NO_SECRET_IN_BACKUP = (TRIAL, "secure_up_prints_working_commands_and_leaks_no_secrets")
 _NO_OTHER_LOGIN = (HTTP, "forwarded_headers_and_stored_hash_do_not_authenticate")
@@ -24,16 +24,16 @@ SHOWN_BY = {
     "read a password": [
         (HTTP, "remote_clients_need_tls"),
         (HTTP, "secrets_are_never_logged_or_listed"),
-        ("unit/client/test_credentials.py", "a_mistake_is_named_before_anything_is_sent"),
+        ("unit/client/test_credentials.py", "invalid_credential_options_fail_before_sending"),
     ],
     "lock out a generated password": [(HTTP, "guesses_do_not_lock_out_a_generated_password")],
     "read or change traffic": [
-        (TLS, "a_port_takes_both_kinds_until_it_requires_tls_which_hides_values"),
-        (TLS, "a_request_that_is_changed_on_its_way_is_not_handled"),
+        (TLS, "optional_tls_accepts_both_modes_and_tls_hides_values"),
+        (TLS, "tampered_request_is_not_handled"),
     ],
     "pose as a node": _UNPROVEN,
     "control the terminal of someone who runs a command": [
-        ("unit/commands/test_terminal.py", "no_command_lets_a_name_or_a_value_control")
+        ("unit/commands/test_terminal.py", "commands_escape_control_characters_on_terminal")
     ],
     "read the data or a backup": [
         ("unit/commands/test_backup.py", "new_directories_and_backups_are_private")
@@ -42,7 +42,7 @@ SHOWN_BY = {
     "join as a node": [_NO_SECRET_IN_BACKUP, *_UNPROVEN],
     "pose as another node": _UNPROVEN,
     "read or write as a node": [
-        ("unit/rpc/test_handshake.py", "only_the_first_release_may_leave_out_its_standing"),
+        ("unit/rpc/test_handshake.py", "only_first_release_may_omit_standing"),
         (
             "simulation/membership/test_removal.py",
             "peers_reject_requests_from_unaware_removed_node",

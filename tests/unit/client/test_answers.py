@@ -29,18 +29,18 @@ def value_answer(status: int, body: bytes = b"", content_type: str = "text/plain
     return answer(status, body, content_type=content_type, x_riak_vclock="AQI=")
 
 
-def test_a_200_is_one_value() -> None:
+def test_status_200_parses_as_single_value() -> None:
     shown = parse_get_result(value_answer(200, b"hello"), read=True, resolve=None)
     assert shown.value == Value(body=b"hello", content_type="text/plain")
     assert shown.context == CONTEXT
 
 
-def test_a_204_with_a_context_is_an_empty_value() -> None:
+def test_status_204_with_context_parses_as_empty_value() -> None:
     shown = parse_get_result(value_answer(204), read=False, resolve=None)
     assert shown.value == Value(body=b"", content_type="text/plain")
 
 
-def test_a_300_is_siblings_and_a_tombstone_is_one_of_them() -> None:
+def test_status_300_parses_as_siblings_including_tombstone() -> None:
     body = (
         b"\r\n--x\r\nContent-Type: text/plain\r\n\r\nA"
         b"\r\n--x\r\nContent-Type: application/octet-stream\r\nX-Riak-Deleted: true\r\n\r\n"
@@ -56,7 +56,7 @@ def test_a_300_is_siblings_and_a_tombstone_is_one_of_them() -> None:
     assert shown.context == CONTEXT
 
 
-def test_a_missing_key_is_an_answer() -> None:
+def test_missing_key_parses_as_empty_result() -> None:
     shown = parse_get_result(answer(404, b"not found\n"), read=True, resolve=None)
     assert (shown.siblings, shown.context) == ((), None)
 
@@ -67,7 +67,7 @@ def test_a_deleted_key_has_a_context_but_no_value() -> None:
     assert (shown.siblings, shown.context) == ((), CONTEXT)
 
 
-def test_a_404_for_another_reason_is_an_error() -> None:
+def test_other_404_raises_refused() -> None:
     with pytest.raises(Refused) as caught:
         parse_get_result(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
     assert caught.value.status == 404
@@ -87,27 +87,27 @@ def test_a_404_for_another_reason_is_an_error() -> None:
     ],
 )
 @pytest.mark.parametrize("read", [True, False])
-def test_a_malformed_answer_is_definite_only_for_reads(nonsense: HttpAnswer, read: bool) -> None:
+def test_malformed_response_is_definite_only_for_reads(nonsense: HttpAnswer, read: bool) -> None:
     with pytest.raises(BadAnswer) as caught:
         parse_get_result(nonsense, read=read, resolve=None)
     assert caught.value.definite is read
 
 
-def test_a_delete_tells_whether_there_was_something() -> None:
+def test_did_key_exist_follows_status() -> None:
     assert did_key_exist(answer(204))
     assert not did_key_exist(answer(404, b"not found\n"))
     with pytest.raises(Refused):
         did_key_exist(answer(403, b"no"))
 
 
-def test_below_500_nothing_failed() -> None:
+def test_status_below_500_is_not_server_error() -> None:
     assert all(
         error_of_5xx_answer(answer(status), read=False) is None for status in (200, 300, 404, 499)
     )
 
 
 @pytest.mark.parametrize("what", ["R", "PR", "W", "PW", "DW", "node_confirms"])
-def test_an_unsatisfied_quorum_tells_its_numbers(what: str) -> None:
+def test_quorum_error_parses_counts(what: str) -> None:
     body = f"{what}-value unsatisfied: 1/2\nstored by 3 nodes; it may still take effect\n"
     error = error_of_5xx_answer(answer(503, body.encode(), x_dynamo_acks="3"), read=False)
     assert isinstance(error, QuorumError)
@@ -115,14 +115,14 @@ def test_an_unsatisfied_quorum_tells_its_numbers(what: str) -> None:
     assert error.acks == 3
 
 
-def test_a_timeout_tells_how_many_acknowledged() -> None:
+def test_timeout_error_parses_ack_count() -> None:
     body = b"request timed out\nstored by 1 node; it may still take effect\n"
     error = error_of_5xx_answer(answer(503, body, x_dynamo_acks="1"), read=False)
     assert isinstance(error, DeadlineExceeded)
     assert (error.acks, error.definite) == (1, False)
 
 
-def test_any_other_failure_keeps_status_and_text() -> None:
+def test_other_server_error_keeps_status_and_text() -> None:
     error = error_of_5xx_answer(answer(500, b"Error:\noverload\n", x_dynamo_acks="2"), read=False)
     assert isinstance(error, Unavailable)
     assert (error.status, error.acks, error.definite) == (500, 2, False)
@@ -134,7 +134,7 @@ def test_any_other_failure_keeps_status_and_text() -> None:
     [("true", False, True), ("false", False, False), ("", False, False), ("false", True, True)],
 )
 @pytest.mark.parametrize("text", [b"PW-value unsatisfied: 0/2", b"request timed out", b"starting"])
-def test_a_failed_write_is_definite_only_if_the_server_says_so(
+def test_failed_write_is_definite_only_with_definite_header(
     text: bytes, header: str, read: bool, definite: bool
 ) -> None:
     error = error_of_5xx_answer(answer(503, text, x_dynamo_definite=header), read=read)
@@ -142,7 +142,7 @@ def test_a_failed_write_is_definite_only_if_the_server_says_so(
     assert error.definite is definite
 
 
-def test_a_silent_server_acknowledged_nothing_we_know_of() -> None:
+def test_invalid_acks_header_is_ignored() -> None:
     error = error_of_5xx_answer(answer(502, b"x", x_dynamo_acks="many"), read=False)
     assert isinstance(error, Unavailable)
     assert error.acks is None
@@ -155,24 +155,24 @@ def test_json_must_be_an_object() -> None:
             parse_json_object(answer(200, body))
 
 
-def test_an_unexpected_status_is_a_bad_answer() -> None:
+def test_unexpected_status_raises_bad_answer() -> None:
     with pytest.raises(BadAnswer):
         expect_status(answer(200), 204, read=False)
 
 
-def test_a_number_of_acks_that_is_too_long_is_unknown():
+def test_overlong_acks_header_is_ignored():
     digits = "9" * 5000
     error = error_of_5xx_answer(answer(503, x_dynamo_acks=digits), read=False)
     assert isinstance(error, Unavailable)
     assert error.acks is None
 
 
-def test_json_that_is_nested_too_deeply_is_a_bad_answer():
+def test_deeply_nested_json_raises_bad_answer():
     with pytest.raises(BadAnswer):
         parse_json_object(answer(200, b"[" * 10**6))
 
 
-def test_the_reason_for_a_missed_quorum_is_kept():
+def test_quorum_error_keeps_reason():
     body = b"W-value unsatisfied: 1/2\nadd nodes\nstored by 1 node; it may still take effect\n"
     error = error_of_5xx_answer(answer(503, body), read=False)
     assert (error.reason, error.__notes__) == ("add nodes", ["add nodes"])

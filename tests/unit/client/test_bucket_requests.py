@@ -20,7 +20,7 @@ def gives(token):
     return says(204, X_Dynamo_Session=token)
 
 
-async def test_writes_and_touches_carry_the_expiry():
+async def test_put_and_touch_send_ttl():
     async with node(EXPIRES, MISSING, EXPIRES, EXPIRES, MISSING) as one:
         async with Client([one.url]) as client:
             bucket = client.bucket("b")
@@ -33,7 +33,7 @@ async def test_writes_and_touches_carry_the_expiry():
         assert one.requests[0].query["ttl_jitter"] == "0.1"
 
 
-async def test_an_expiry_that_the_node_does_not_repeat_is_an_error_and_is_not_sent_again():
+async def test_unconfirmed_ttl_raises_unsupported_without_retry():
     async with node(STORED) as old, Client([old.url]) as client:
         await client.bucket("b").put("k", b"", ttl_s=0)
         with pytest.raises(Unsupported) as failed:
@@ -42,14 +42,14 @@ async def test_an_expiry_that_the_node_does_not_repeat_is_an_error_and_is_not_se
     assert len(old.requests) == 2
 
 
-async def test_a_node_without_touch_is_not_taken_for_a_missing_key():
+async def test_touch_raises_unsupported_on_older_node():
     async with node(says(404, Content_Type="text/html")) as old, Client([old.url]) as client:
         with pytest.raises(Unsupported):
             await client.bucket("b").touch("k", ttl_s=60)
 
 
 @pytest.mark.parametrize(("second", "longest_s"), [(b"X-Dynamo-TTL: 9.5\r\n", 9.5), (b"", None)])
-async def test_a_key_has_the_time_left_of_its_last_value(second, longest_s):
+async def test_ttl_is_longest_among_siblings(second, longest_s):
     part = b"\r\n--x\r\nContent-Type: a/b\r\n%b\r\n"
     body = part % b"X-Dynamo-TTL: 3\r\n" + part % second + part % b"X-Riak-Deleted: true\r\n"
     several = shows(body + b"\r\n--x--\r\n", 300, "multipart/mixed; boundary=x")
@@ -59,7 +59,7 @@ async def test_a_key_has_the_time_left_of_its_last_value(second, longest_s):
     assert [each.ttl_s for each in found] == [longest_s, 1.5, None]
 
 
-async def test_a_session_keeps_the_tokens_of_parallel_requests_and_travels_in_a_cookie():
+async def test_session_merges_parallel_tokens_and_can_be_resumed():
     async with node(gives("a"), gives("b"), gives("c"), gives("d")) as one:
         async with Client([one.url]) as client:
             bucket, session = client.bucket("b"), Session()
@@ -76,7 +76,7 @@ async def test_a_session_keeps_the_tokens_of_parallel_requests_and_travels_in_a_
 @pytest.mark.parametrize(
     ("answer", "error"), [(shows(), Unsupported), (MISSING, Unsupported), (says(409), Refused)]
 )
-async def test_a_read_that_ignored_the_session_is_not_returned(answer, error):
+async def test_read_fails_if_server_ignores_session(answer, error):
     async with node(answer) as old, Client([old.url]) as client:
         with pytest.raises(error) as failed:
             await client.bucket("b").get("k", session=Session())
@@ -84,12 +84,12 @@ async def test_a_read_that_ignored_the_session_is_not_returned(answer, error):
 
 
 @pytest.mark.parametrize("cookie", ["a\r\nb", "é", "a::b"])
-def test_a_token_that_cannot_be_sent_is_refused(cookie):
+def test_invalid_session_token_is_rejected(cookie):
     with pytest.raises(BadRequest):
         Session(cookie)
 
 
-async def test_all_requests_of_an_operation_carry_its_id():
+async def test_request_id_is_sent_with_every_request():
     async with node(MISSING, STORED) as one, Client([one.url]) as client:
         await client.bucket("b").update("k", lambda _: b"", request_id="r-1")
         with pytest.raises(BadRequest):
@@ -116,7 +116,7 @@ def pass_time(monkeypatch):
     return pass_time
 
 
-async def test_a_kept_expiry_is_not_delayed_by_a_slow_read_change_or_endpoint(pass_time):
+async def test_keep_ttl_subtracts_elapsed_time(pass_time):
     def slow(seconds, answer):
         return lambda request: pass_time(seconds) and answer(request)
 
@@ -130,20 +130,20 @@ async def test_a_kept_expiry_is_not_delayed_by_a_slow_read_change_or_endpoint(pa
 
 
 @pytest.mark.parametrize(("ttl", "change_s"), [("5.000", 6), ("0.000", 0)])
-async def test_a_value_that_expires_during_its_update_is_not_written(pass_time, ttl, change_s):
+async def test_keep_ttl_skips_write_if_value_expires_during_update(pass_time, ttl, change_s):
     async with node(lives(ttl)) as one, Client([one.url]) as client:
         written = await client.bucket("b").update("k", lambda _: pass_time(change_s), keep_ttl=True)
     assert (written, len(one.requests)) == (None, 1)
 
 
 @pytest.mark.parametrize(("read", "sent"), [(shows(), "0"), (MISSING, "60")])
-async def test_never_is_kept_too_and_only_a_new_key_gets_the_given_ttl(read, sent):
+async def test_keep_ttl_applies_given_ttl_only_to_new_key(read, sent):
     async with node(read, EXPIRES) as one, Client([one.url]) as client:
         await client.bucket("b").update("k", lambda _: b"", keep_ttl=True, ttl_s=60)
     assert one.requests[1].query.getall("ttl_s") == [sent]
 
 
-async def test_an_update_that_drops_an_expiry_unasked_warns_once():
+async def test_update_warns_once_if_it_drops_ttl():
     script = lives("60"), EXPIRES, shows(), STORED, *[lives("60"), STORED] * 4
     async with node(*script) as one, Client([one.url]) as client:
         for how in ({}, {}, {"ttl_s": 0}, {"keep_ttl": False}):
@@ -162,7 +162,7 @@ WARNED_LISTING = says(
 )
 
 
-async def test_listings_and_queries_issue_the_server_s_warning_once():
+async def test_listings_and_queries_issue_server_warning_once():
     page = says(200, b'{"keys":["a"]}', X_Dynamo_Warning="ignored-header: X-Example has no effect")
     async with node(page, WARNED_LISTING) as one, Client(one.url) as client:
         bucket = client.bucket("b")
@@ -172,7 +172,7 @@ async def test_listings_and_queries_issue_the_server_s_warning_once():
             assert [warning.filename for warning in warned] == [__file__]
 
 
-async def test_blocking_listing_issues_the_server_s_warning_at_the_caller():
+async def test_blocking_listing_issues_server_warning_at_caller():
     def list_keys(url):
         with SyncClient(url) as client:
             return list(client.bucket("b").list_keys())

@@ -42,7 +42,7 @@ def pages_of_two(monkeypatch):
     monkeypatch.setattr(pages, "KEYS_MAX", 2)
 
 
-async def test_any_number_of_keys_is_written_read_and_deleted(pages_of_two):
+async def test_put_get_and_delete_many(pages_of_two):
     async with real() as client:
         bucket = client.bucket("b", codec=JSON)
         await bucket.put_many({f"k{number}": {"n": number} for number in range(5)})
@@ -52,7 +52,7 @@ async def test_any_number_of_keys_is_written_read_and_deleted(pages_of_two):
         assert await bucket.get_many([]) == []
 
 
-async def test_a_read_of_many_shows_what_single_reads_show():
+async def test_get_many_matches_single_reads():
     value = Value(body=b"\xff", meta=(("a", "é"),), links=((b"b", b"\xfe", b"t"),))
     async with real() as client:
         bucket = client.bucket("b", bucket_type="multi")
@@ -66,7 +66,7 @@ async def test_a_read_of_many_shows_what_single_reads_show():
         assert (await bucket.get("two")).value.body == b"3"
 
 
-async def test_values_that_exceed_a_request_or_an_answer_take_further_ones():
+async def test_oversized_batches_are_split():
     sizes = {"a": BYTES_MAX // 2, "large": BYTES_MAX + 1, "b": BYTES_MAX // 2, "c": 1}
     async with real() as client:
         await client.bucket("b").put_many({key: b"x" * size for key, size in sizes.items()})
@@ -74,7 +74,7 @@ async def test_values_that_exceed_a_request_or_an_answer_take_further_ones():
     assert [len(one.value.body) for one in found] == [*sizes.values()]
 
 
-async def test_after_a_full_answer_few_keys_are_asked_for():
+async def test_batch_size_shrinks_after_full_response():
     missing, left_out = {"status": 404}, {"status": 413, "error": "full", "definite": True}
     script = answers(missing, *[left_out] * 6), answers(*[missing] * 2), answers(*[missing] * 4)
     async with node(*script) as one, Client([one.url]) as client:
@@ -82,7 +82,7 @@ async def test_after_a_full_answer_few_keys_are_asked_for():
     assert [*map("".join, keys_sent(one))] == ["abcdefg", "bc", "defg"]
 
 
-async def test_a_wrong_key_or_value_hides_no_other_result():
+async def test_invalid_item_does_not_hide_other_results():
     async with real() as client:
         bucket = client.bucket("b")
         with pytest.raises(BulkError) as failed:
@@ -93,7 +93,7 @@ async def test_a_wrong_key_or_value_hides_no_other_result():
         assert (failed.value.results[1].value.body, failed.value.definite) == (b"v", True)
 
 
-async def test_what_is_wrong_for_all_keys_is_raised_as_it_is():
+async def test_whole_request_error_is_not_wrapped():
     async with real() as client:
         with pytest.raises(Refused):
             await client.bucket("b", bucket_type="none").get_many(["a"])
@@ -103,7 +103,7 @@ async def test_what_is_wrong_for_all_keys_is_raised_as_it_is():
             await client.bucket("b").get_many(["a"], session=Session())
 
 
-async def test_only_writes_that_had_no_effect_go_to_the_next_endpoint():
+async def test_only_definitely_failed_writes_fail_over():
     async with (
         node(answers(STORED, UNMET, IN_DOUBT)) as one,
         node(answers(STORED)) as two,
@@ -116,7 +116,7 @@ async def test_only_writes_that_had_no_effect_go_to_the_next_endpoint():
     assert (index, type(error), error.definite, error.acks) == (2, QuorumError, False, 1)
 
 
-async def test_after_a_lost_request_each_key_says_whether_it_may_be_stored(pages_of_two):
+async def test_lost_request_reports_definite_flag_per_key(pages_of_two):
     async with node(answers(STORED, STORED), hangs_up) as one, Client([one.url]) as client:
         with pytest.raises(BulkError) as failed:
             await client.bucket("b").put_many(dict.fromkeys("abcde", b""))
@@ -124,7 +124,7 @@ async def test_after_a_lost_request_each_key_says_whether_it_may_be_stored(pages
     assert len(one.requests) == 2
 
 
-async def test_a_lost_read_goes_to_the_next_endpoint():
+async def test_lost_read_fails_over():
     async with (
         node(hangs_up) as one,
         node(answers({"status": 404, "primaries": 0})) as two,
@@ -134,7 +134,7 @@ async def test_a_lost_read_goes_to_the_next_endpoint():
     assert (found.value, found.reached_primary) == (None, False)
 
 
-async def test_a_node_of_an_older_release_is_named_as_the_cause():
+async def test_older_node_raises_unsupported():
     async with node(says(404, Content_Type="text/html")) as old, Client([old.url]) as client:
         with pytest.raises(BulkError) as failed:
             await client.bucket("b").put_many({"a": b""})

@@ -36,7 +36,7 @@ from tests.unit.client.scripted import (
 )
 
 
-async def test_a_value_is_read_with_its_context() -> None:
+async def test_get_returns_value_and_context() -> None:
     async with node(shows()) as one, Client([one.url]) as client:
         found = await client.bucket("b").get("k", r=2, pr="one", notfound_ok=False)
     assert found.value == HELLO
@@ -48,13 +48,13 @@ async def test_a_value_is_read_with_its_context() -> None:
     assert query == {"r": "2", "pr": "one", "notfound_ok": "false"}
 
 
-async def test_a_missing_key_is_no_error() -> None:
+async def test_get_missing_key_returns_empty_result() -> None:
     async with node(MISSING) as one, Client([one.url]) as client:
         found = await client.bucket("b").get("k")
     assert (found.value, found.context) == (None, None)
 
 
-async def test_a_result_tells_whether_a_primary_answered() -> None:
+async def test_result_reports_reached_primary() -> None:
     missed = says(404, b"not found\n", Content_Type="text/plain", X_Dynamo_Primaries="0")
     old = says(200, b"old", Content_Type="text/plain", X_Dynamo_Primaries="0", **VCLOCK)
     async with node(missed, old, MISSING, missed) as one, Client([one.url]) as client:
@@ -74,7 +74,7 @@ async def test_names_are_quoted_in_paths() -> None:
     )
 
 
-async def test_a_write_carries_its_context_and_all_that_travels_with_the_value() -> None:
+async def test_put_sends_context_and_metadata() -> None:
     value = replace(HELLO, content_encoding="x-own", meta=(("color", "blue"),), body=b"\r\n\0\xff")
     async with node(STORED) as one, Client([one.url]) as client:
         await client.bucket("b").put("k", value, context=CONTEXT, w="all", dw=1)
@@ -88,7 +88,7 @@ async def test_a_write_carries_its_context_and_all_that_travels_with_the_value()
     assert (request.query["w"], request.query["dw"]) == ("all", "1")
 
 
-async def test_plain_bytes_have_a_content_type_and_no_context() -> None:
+async def test_put_bytes_sends_content_type_without_context() -> None:
     async with node(STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
         await bucket.put("k", b"")
@@ -101,14 +101,14 @@ async def test_plain_bytes_have_a_content_type_and_no_context() -> None:
     assert "X-Riak-Vclock" not in one.requests[0].headers
 
 
-async def test_a_large_value_goes_out_whole_and_without_a_warning() -> None:
+async def test_large_value_is_sent_intact_without_warning() -> None:
     large = bytes(range(256)) * 5000
     async with node(STORED) as one, Client([one.url]) as client:
         await client.bucket("b").put("k", large)
     assert one.bodies == [large]
 
 
-async def test_a_stored_encoding_is_left_as_it_is() -> None:
+async def test_get_does_not_decode_content_encoding() -> None:
     stored = says(200, b"no gzip", Content_Type="a/b", Content_Encoding="gzip", **VCLOCK)
     async with node(stored) as one, Client([one.url]) as client:
         value = (await client.bucket("b").get("k")).value
@@ -135,14 +135,14 @@ async def test_siblings_are_merged_by_the_resolver() -> None:
     assert settled.value == Value(body=b"3", content_type="text/plain")
 
 
-async def test_a_write_can_return_the_new_state() -> None:
+async def test_put_returning_returns_new_state() -> None:
     async with node(shows()) as one, Client([one.url]) as client:
         found = await client.bucket("b").put_returning("k", HELLO)
     assert one.requests[0].query["returnbody"] == "true"
     assert (found.value, found.context) == (HELLO, CONTEXT)
 
 
-async def test_a_write_can_depend_on_an_empty_key_and_then_be_refused() -> None:
+async def test_if_none_match_raises_if_key_exists() -> None:
     refused = says(412, b"Precondition Failed")
     async with node(STORED, STORED, refused) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
@@ -155,7 +155,7 @@ async def test_a_write_can_depend_on_an_empty_key_and_then_be_refused() -> None:
     assert [sent.headers.get("If-None-Match") for sent in one.requests] == [None, "*", "*", "*"]
 
 
-async def test_a_delete_carries_the_context() -> None:
+async def test_delete_sends_context() -> None:
     async with node(STORED, MISSING) as one, Client([one.url]) as client:
         assert await client.bucket("b").delete("k", context=CONTEXT, pw=2)
         assert not await client.bucket("b").delete("k")
@@ -165,7 +165,7 @@ async def test_a_delete_carries_the_context() -> None:
     assert "X-Riak-Vclock" not in second.headers
 
 
-async def test_every_request_for_an_object_can_say_whether_stand_ins_count() -> None:
+async def test_object_requests_accept_sloppy_quorum() -> None:
     async with node(shows(), shows(), STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
         await bucket.get("k", sloppy_quorum=False)
@@ -177,7 +177,7 @@ async def test_every_request_for_an_object_can_say_whether_stand_ins_count() -> 
     assert said == ["false", "true", "false", "false", None]
 
 
-async def test_an_update_carries_the_context_from_the_read_to_the_write() -> None:
+async def test_update_writes_with_context_of_read() -> None:
     async with node(shows(b"1"), STORED) as one, Client([one.url]) as client:
         written = await client.bucket("b").update("k", lambda value: value and value.body + b"2")
     assert written == Value(body=b"12", content_type="text/plain")
@@ -186,13 +186,13 @@ async def test_an_update_carries_the_context_from_the_read_to_the_write() -> Non
     assert put.headers["Content-Type"] == "text/plain"
 
 
-async def test_an_update_may_write_nothing() -> None:
+async def test_update_skips_write_if_function_returns_none() -> None:
     async with node(MISSING) as one, Client([one.url]) as client:
         assert await client.bucket("b").update("k", lambda value: None) is None
     assert [request.method for request in one.requests] == ["GET"]
 
 
-async def test_a_refused_request_is_an_error_with_the_server_s_text() -> None:
+async def test_rejected_request_raises_without_failover() -> None:
     no = says(400, b'Bad timeout value "x"\n')
     async with node(no) as one, node(STORED) as two, Client([one.url, two.url]) as client:
         with pytest.raises(Refused) as caught:
@@ -208,7 +208,7 @@ async def test_endpoints_are_used_in_turn() -> None:
     assert (len(one.requests), len(two.requests)) == (2, 2)
 
 
-async def test_a_refused_connection_sends_any_request_to_the_next_endpoint() -> None:
+async def test_refused_connection_fails_over() -> None:
     async with node(STORED) as one, Client([refusing_url(), one.url], rest_s=60) as client:
         bucket = client.bucket("b")
         await bucket.put("k", b"")
@@ -216,14 +216,14 @@ async def test_a_refused_connection_sends_any_request_to_the_next_endpoint() -> 
     assert len(one.requests) == 2
 
 
-async def test_with_no_endpoint_left_nothing_was_sent() -> None:
+async def test_unreachable_is_definite_if_all_connections_are_refused() -> None:
     async with Client([refusing_url(), refusing_url()]) as client:
         with pytest.raises(Unreachable) as caught:
             await client.bucket("b").put("k", b"")
     assert caught.value.definite
 
 
-async def test_a_read_goes_on_after_a_lost_connection_a_failure_and_nonsense() -> None:
+async def test_read_fails_over_after_disconnect_and_server_error() -> None:
     failed = says(503, b"R-value unsatisfied: 1/2\n")
     async with (
         node(hangs_up) as one,
@@ -235,7 +235,7 @@ async def test_a_read_goes_on_after_a_lost_connection_a_failure_and_nonsense() -
     assert [len(each.requests) for each in (one, two, three)] == [1, 1, 1]
 
 
-async def test_a_silent_endpoint_gets_one_read_and_no_write() -> None:
+async def test_unresponsive_endpoint_gets_one_read_and_no_writes() -> None:
     async with (
         node(is_silent) as one,
         node(shows()) as two,
@@ -255,7 +255,7 @@ async def test_a_silent_endpoint_gets_one_read_and_no_write() -> None:
 
 
 @pytest.mark.linux
-async def test_an_endpoint_that_takes_no_connection_is_passed_over() -> None:
+async def test_endpoint_that_hangs_on_connect_is_skipped() -> None:
     """As a host does whose packets are dropped: with a full backlog nobody answers a SYN."""
     with socket.socket() as full, socket.socket() as first, socket.socket() as second:
         full.bind(("127.0.0.1", 0))
@@ -292,7 +292,7 @@ async def test_the_deadline_covers_all_endpoints() -> None:
         (says(500, b"oops"), Unavailable),
     ],
 )
-async def test_a_write_of_unknown_outcome_is_never_sent_again(
+async def test_write_with_unknown_outcome_is_not_retried(
     answer: Answers, error: type[DynamoError]
 ) -> None:
     async with (
@@ -310,7 +310,7 @@ async def test_a_write_of_unknown_outcome_is_never_sent_again(
     assert (len(one.requests), len(two.requests)) == (2, 1)
 
 
-async def test_a_write_that_certainly_did_not_happen_goes_to_the_next_endpoint() -> None:
+async def test_definitely_failed_write_fails_over() -> None:
     no = says(503, b"PW-value unsatisfied: 1/2\n", X_Dynamo_Definite="true")
     async with node(no) as one, node(STORED) as two, Client([one.url, two.url]) as client:
         await client.bucket("b").put("k", b"")
@@ -318,7 +318,7 @@ async def test_a_write_that_certainly_did_not_happen_goes_to_the_next_endpoint()
 
 
 @pytest.mark.parametrize("first", [hangs_up, is_silent], ids=["lost", "silent"])
-async def test_idempotent_requests_go_to_the_next_endpoint_after_any_failure(
+async def test_idempotent_requests_fail_over_after_any_failure(
     first: Answers,
 ) -> None:
     async with node(first) as deaf, node(says(204)) as good:
@@ -337,20 +337,20 @@ async def test_idempotent_requests_go_to_the_next_endpoint_after_any_failure(
     assert len(deaf.requests) == len(good.requests) == 4
 
 
-async def test_a_repeated_write_that_failed_is_not_definite() -> None:
+async def test_failed_retry_of_lost_write_is_not_definite() -> None:
     async with node(hangs_up) as deaf, Client([deaf.url, refusing_url()]) as client:
         with pytest.raises(Lost) as failed:
             await client.create_bucket_type("t", {})
     assert not failed.value.definite
 
 
-async def test_a_silent_endpoint_is_named() -> None:
+async def test_timeout_error_names_endpoint() -> None:
     async with node(is_silent) as deaf, Client([deaf.url], timeout_s=0.05) as client:
         with pytest.raises(DeadlineExceeded, match=deaf.url):
             await client.bucket_types()
 
 
-async def test_as_many_and_as_long_header_lines_are_read_as_a_node_sends() -> None:
+async def test_many_and_long_headers_are_accepted() -> None:
     link = ", ".join(f'</buckets/b/keys/{i:09}>; riaktag="t"' for i in range(2000))
     lines = {f"X_Riak_Meta_{i}": "x" for i in range(1000)}
     answer = says(200, b"x", X_Riak_Vclock="AQI=", Link=link, **lines)
@@ -359,7 +359,7 @@ async def test_as_many_and_as_long_header_lines_are_read_as_a_node_sends() -> No
     assert (len(value.meta), len(value.links)) == (1000, 2000)
 
 
-async def test_a_server_without_http_is_a_bad_answer() -> None:
+async def test_non_http_server_raises_bad_answer() -> None:
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 mail.example.com ESMTP\r\n\r\n")
         await reader.read()
@@ -373,7 +373,7 @@ async def test_a_server_without_http_is_a_bad_answer() -> None:
     assert not caught.value.definite
 
 
-async def test_keys_are_given_as_they_stream_in() -> None:
+async def test_list_keys_streams_results() -> None:
     async def streams(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)
@@ -387,19 +387,19 @@ async def test_keys_are_given_as_they_stream_in() -> None:
     assert one.requests[0].query["keys"] == "stream"
 
 
-async def test_a_listing_that_breaks_off_is_an_error() -> None:
+async def test_truncated_listing_raises() -> None:
     async with node(says(200, b'{"keys":["a"]}')) as one, Client([one.url]) as client:
         with pytest.raises(BadAnswer):
             _ = [key async for key in client.bucket("b").list_keys()]
 
 
-async def test_a_listing_goes_to_the_next_endpoint() -> None:
+async def test_listing_fails_over() -> None:
     end = says(200, b'{"keys":[]}')
     async with node(end) as one, Client([refusing_url(), one.url]) as client:
         assert [key async for key in client.bucket("b").list_keys()] == []
 
 
-async def test_a_listing_that_is_refused_is_refused_for_good() -> None:
+async def test_rejected_listing_does_not_fail_over() -> None:
     no = says(404, b"Unknown bucket type: t")
     async with node(no) as one, node(no) as two, Client([one.url, two.url]) as client:
         with pytest.raises(Refused):
@@ -407,7 +407,7 @@ async def test_a_listing_that_is_refused_is_refused_for_good() -> None:
     assert (len(one.requests), len(two.requests)) == (1, 0)
 
 
-async def test_properties_are_read_changed_and_reset() -> None:
+async def test_get_set_and_reset_properties() -> None:
     shown = says(200, b'{"props":{"n_val":3}}')
     async with node(shown, STORED, STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b", bucket_type="t")
@@ -421,7 +421,7 @@ async def test_properties_are_read_changed_and_reset() -> None:
     assert one.requests[1].headers["Content-Type"] == "application/json"
 
 
-async def test_reports_are_passed_on_as_they_come() -> None:
+async def test_reports_are_returned_unchanged() -> None:
     async with node(says(200, b'{"a":1}')) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
         reports = [
@@ -441,19 +441,19 @@ async def test_reports_are_passed_on_as_they_come() -> None:
     ]
 
 
-async def test_a_node_that_answers_can_be_pinged() -> None:
+async def test_ping_reaches_available_node() -> None:
     async with node(says(200, b"OK")) as one, Client([refusing_url(), one.url]) as client:
         await client.ping()
     assert one.requests[0].path == "/ping"
 
 
-def test_a_wrong_endpoint_is_refused_before_anything_else() -> None:
+def test_invalid_endpoint_raises_config_error() -> None:
     with pytest.raises(ConfigError):
         Client(["localhost:8098"])
 
 
 @pytest.mark.parametrize("timeout_s", [0, -1.0, float("nan"), float("inf"), "3"])
-async def test_a_timeout_that_is_none_is_refused(timeout_s: Any) -> None:
+async def test_invalid_timeout_is_rejected(timeout_s: Any) -> None:
     url = refusing_url()
     with pytest.raises(BadRequest):
         Client([url], timeout_s=timeout_s)
@@ -470,7 +470,7 @@ async def test_a_timeout_that_is_none_is_refused(timeout_s: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [None, "text", 3, bytearray(b"x")])
-async def test_a_value_that_is_none_is_refused(value: Any) -> None:
+async def test_invalid_value_or_key_type_is_rejected(value: Any) -> None:
     async with Client([refusing_url()]) as client:
         with pytest.raises(BadRequest):
             await client.bucket("b").put("k", value)
@@ -478,7 +478,7 @@ async def test_a_value_that_is_none_is_refused(value: Any) -> None:
             await client.bucket("b").put(cast("str", 7), b"v")
 
 
-async def test_a_client_outside_of_async_with_says_so() -> None:
+async def test_use_outside_async_with_raises() -> None:
     client = Client([refusing_url()])
     with pytest.raises(BadRequest):
         await client.ping()
@@ -490,7 +490,7 @@ async def test_a_client_outside_of_async_with_says_so() -> None:
 
 @pytest.mark.parametrize("answer", [says(200, b"{"), says(200, b"[]"), says(202)])
 @pytest.mark.parametrize("change", [Client.commit_plan, Client.activate_bucket_type])
-async def test_a_change_with_a_malformed_answer_may_have_happened(change, answer):
+async def test_malformed_response_to_change_is_not_definite(change, answer):
     async with node(answer) as one, Client([one.url]) as client:
         with pytest.raises(BadAnswer) as failed:
             await change(client, "name")

@@ -20,7 +20,7 @@ def union(values: Sequence[Value]) -> Value:
     return Value(body=b"+".join(sorted(value.body for value in values)))
 
 
-def test_one_value_is_the_value() -> None:
+def test_value_returns_single_sibling() -> None:
     assert Found(siblings=(MILK,), context=CONTEXT).value == MILK
 
 
@@ -30,7 +30,7 @@ def test_a_missing_key_has_no_value() -> None:
     assert found.values == ()
 
 
-def test_siblings_without_a_resolver_raise_and_can_be_looked_at() -> None:
+def test_siblings_without_resolver_raise_conflict() -> None:
     found = Found(siblings=(MILK, EGGS), context=CONTEXT)
     with pytest.raises(Conflict) as caught:
         _ = found.value
@@ -39,12 +39,12 @@ def test_siblings_without_a_resolver_raise_and_can_be_looked_at() -> None:
     assert found.values == (MILK, EGGS)
 
 
-def test_a_resolver_makes_one_value_of_siblings() -> None:
+def test_resolver_merges_siblings() -> None:
     found = Found(siblings=(MILK, EGGS), context=CONTEXT, resolve=union)
     assert found.value == Value(body=b"eggs+milk")
 
 
-def test_a_resolver_is_not_asked_about_a_lone_value() -> None:
+def test_resolver_is_not_called_for_single_value() -> None:
     def never(values: Sequence[Value]) -> Value:
         raise AssertionError(values)
 
@@ -54,30 +54,30 @@ def test_a_resolver_is_not_asked_about_a_lone_value() -> None:
     assert Found(siblings=(TOMBSTONE, TOMBSTONE), context=None, resolve=never).value is None
 
 
-def test_a_value_beside_a_tombstone_is_a_conflict_too() -> None:
+def test_value_with_tombstone_sibling_raises_conflict() -> None:
     found = Found(siblings=(MILK, TOMBSTONE), context=CONTEXT)
     with pytest.raises(Conflict):
         _ = found.value
     assert found.values == (MILK,)
 
 
-def test_a_resolver_never_sees_a_tombstone() -> None:
+def test_resolver_does_not_receive_tombstones() -> None:
     found = Found(siblings=(MILK, TOMBSTONE, EGGS), context=CONTEXT, resolve=union)
     assert found.value == Value(body=b"eggs+milk")
 
 
-def test_a_context_survives_its_text() -> None:
+def test_context_round_trips_as_text() -> None:
     assert str(CONTEXT) == "AP9jbG9jaw=="
     assert Context.parse(str(CONTEXT)) == CONTEXT
 
 
 @pytest.mark.parametrize("text", ["not!base64", "AP9jbG9jaw", "é"])
-def test_a_context_that_is_no_base64_is_refused(text: str) -> None:
+def test_invalid_base64_context_is_rejected(text: str) -> None:
     with pytest.raises(BadRequest):
         Context.parse(text)
 
 
-def test_a_resolver_that_returns_something_else_is_told_so() -> None:
+def test_resolver_returning_wrong_type_raises() -> None:
     found = Found(siblings=(MILK, EGGS), context=CONTEXT, resolve=lambda values: cast("Value", b""))
     with pytest.raises(BadRequest):
         _ = found.value

@@ -16,7 +16,7 @@ from tests.unit.client.scripted import STORED, node, says, shows
 @pytest.mark.parametrize(
     ("codec", "data"), [(JSON, {"é": [1.5, None, "\udcff"]}), (JSON, "1"), (TEXT, ""), (TEXT, "🍎")]
 )
-def test_what_is_written_is_read(codec, data):
+def test_codec_round_trips(codec, data):
     assert decode_with(encode_with(data, codec), codec) == data
 
 
@@ -95,19 +95,19 @@ def test_input_that_a_write_ignores_causes_a_warning(attributes, content_type):
         encode_with(Value(body=b"", **attributes), JSON, content_type)
 
 
-def test_the_name_of_a_codec_is_not_taken_for_one():
+def test_codec_name_string_is_rejected():
     with pytest.raises(BadRequest):
         Client(["http://127.0.0.1:1"]).bucket("b", codec="json")
 
 
-def test_text_is_read_in_its_charset():
+def test_text_codec_uses_charset():
     assert decode_with(Value(body=b"\xe9", content_type="text/plain; charset=latin-1"), TEXT) == "é"
 
 
 @pytest.mark.parametrize(
     ("codec", "wrong"), [(JSON, {1}), (JSON, float("nan")), (TEXT, 3), (TEXT, "\udcff")]
 )
-def test_what_a_codec_cannot_write_is_refused(codec, wrong):
+def test_unencodable_object_is_rejected(codec, wrong):
     with pytest.raises(BadRequest):
         encode_with(wrong, codec)
 
@@ -122,13 +122,13 @@ def test_what_a_codec_cannot_write_is_refused(codec, wrong):
     ],
     ids=["cut", "deep", "bytes", "charset"],
 )
-def test_what_a_codec_cannot_read_is_an_error_that_has_the_value(codec, value):
+def test_undecodable_error_includes_value(codec, value):
     with pytest.raises(Undecodable) as failed:
         decode_with(value, codec)
     assert failed.value.value == value
 
 
-async def test_resolvers_and_changes_get_objects():
+async def test_resolver_and_update_receive_decoded_objects():
     part = b"\r\n--x\r\nContent-Type: application/json\r\n\r\n"
     both = shows(part + b"3" + part + b"5\r\n--x--\r\n", 300, "multipart/mixed; boundary=x")
     async with node(both, says(200, b'{"props":{"allow_mult":true}}'), STORED) as one:

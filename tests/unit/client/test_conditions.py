@@ -44,7 +44,7 @@ def written(asked):
     ],
     ids=["a value", "a missing key", "a tombstone"],
 )
-async def test_a_write_can_require_what_a_read_has_found(read, conditions):
+async def test_if_match_accepts_read_result(read, conditions):
     async with node(read, STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
         found = await bucket.get("k")
@@ -67,7 +67,7 @@ async def test_etag_of_a_missing_key_requires_that_it_is_still_missing(read):
 
 
 @pytest.mark.parametrize(("given", "sent"), [("a1", '"a1"'), ('"a1"', '"a1"'), ("*", "*")])
-async def test_an_etag_is_sent_in_quotes(given, sent):
+async def test_etag_is_quoted(given, sent):
     async with node(STORED) as one, Client([one.url]) as client:
         await client.bucket("b").put("k", b"", if_match=given)
     assert conditions_of(one.requests[0]) == [sent, None, None]
@@ -85,7 +85,7 @@ async def test_an_etag_is_sent_in_quotes(given, sent):
         {"if_match": "a", "if_none_match": True},
     ],
 )
-async def test_a_condition_that_names_no_version_is_not_sent_as_a_plain_write(conditions):
+async def test_empty_condition_is_rejected_before_sending(conditions):
     async with node(STORED) as one, Client([one.url]) as client:
         with pytest.raises(BadRequest):
             await client.bucket("b").put("k", b"", **conditions)
@@ -93,7 +93,7 @@ async def test_a_condition_that_names_no_version_is_not_sent_as_a_plain_write(co
 
 
 @pytest.mark.parametrize("method", ["put", "put_returning", "delete"])
-async def test_a_failed_condition_is_a_definite_refusal(method):
+async def test_failed_condition_is_definite(method):
     arguments = ["k"] if method == "delete" else ["k", b""]
     async with node(STALE) as one, Client([one.url]) as client:
         with pytest.raises(ConditionFailed) as caught:
@@ -103,7 +103,7 @@ async def test_a_failed_condition_is_a_definite_refusal(method):
     assert (error.status, error.definite) == (412, True)
 
 
-async def test_a_key_of_a_bulk_write_can_fail_its_condition():
+async def test_bulk_write_reports_failed_condition_per_key():
     page = says(200, b'{"failed": 1, "results": [{"key": "k", "status": 412, "error": "stale"}]}')
     async with node(page) as one, Client([one.url]) as client:
         with pytest.raises(BulkError) as caught:
@@ -111,7 +111,7 @@ async def test_a_key_of_a_bulk_write_can_fail_its_condition():
     assert isinstance(caught.value.errors[0], ConditionFailed)
 
 
-async def test_failover_does_not_let_a_conditional_write_meet_itself():
+async def test_lost_conditional_write_does_not_fail_over():
     async with node(hangs_up) as one, node(STALE) as two:
         async with Client([one.url, two.url], direct=False) as client:
             with pytest.raises(Lost) as caught:
@@ -120,14 +120,14 @@ async def test_failover_does_not_let_a_conditional_write_meet_itself():
         assert not two.requests
 
 
-async def test_an_update_that_loses_changes_the_winner_s_value():
+async def test_update_retries_with_winning_value():
     async with node(holds(1), STALE, holds(5), STORED) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).update("k", increment) == 6
     assert written(one) == [2, 6]
     assert conditions_of(one.requests[1]) == [None, None, "AQI="]
 
 
-async def test_the_blocking_client_retries_too():
+async def test_sync_client_update_retries():
     def update(url):
         with SyncClient([url]) as client:
             return client.bucket("b", codec=JSON).update("k", increment, conditional=True)
@@ -138,7 +138,7 @@ async def test_the_blocking_client_retries_too():
     assert sent == [[None, "*", None], ['"tag5"', None, "AQI="]]
 
 
-async def test_an_update_that_always_loses_backs_off_and_ends_at_its_deadline():
+async def test_update_backs_off_until_deadline_under_contention():
     async def loses(request):
         return await (holds(1) if request.method == "GET" else STALE)(request)
 
@@ -152,13 +152,13 @@ async def test_an_update_that_always_loses_backs_off_and_ends_at_its_deadline():
 
 
 @pytest.mark.parametrize("retry_s", [-1, float("inf"), float("nan"), None])
-async def test_an_update_needs_a_deadline(retry_s):
+async def test_update_rejects_invalid_retry_s(retry_s):
     async with node(holds(1)) as one, Client([one.url]) as client:
         with pytest.raises(BadRequest):
             await client.bucket("b", codec=JSON).update("k", increment, retry_s=retry_s)
 
 
-async def test_a_failed_condition_in_the_application_s_function_is_not_retried():
+async def test_condition_failed_from_callback_is_not_retried():
     def change(_):
         raise ConditionFailed
 
@@ -168,7 +168,7 @@ async def test_a_failed_condition_in_the_application_s_function_is_not_retried()
     assert len(one.requests) == 1
 
 
-async def test_an_update_without_a_quorum_fails_at_once():
+async def test_update_fails_immediately_without_quorum():
     async with node(holds(1), NO_QUORUM) as one, Client([one.url]) as client:
         with pytest.raises(QuorumError) as caught:
             await client.bucket("b", codec=JSON).update("k", increment)
@@ -176,7 +176,7 @@ async def test_an_update_without_a_quorum_fails_at_once():
     assert len(one.requests) == 2
 
 
-async def test_a_write_of_unknown_outcome_is_settled_by_its_repetition():
+async def test_unknown_outcome_is_resolved_by_repeating_write():
     script = holds(1), hangs_up, CONSISTENT, NO_QUORUM, STORED
     async with node(*script) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).update("k", increment) == 2
@@ -191,7 +191,7 @@ async def test_a_write_of_unknown_outcome_is_settled_by_its_repetition():
         pytest.param([holds(1), hangs_up, CONSISTENT, NO_QUORUM], id="no quorum returns"),
     ],
 )
-async def test_an_outcome_that_stays_unknown_is_no_loss(script):
+async def test_unresolved_outcome_raises_indefinite_error(script):
     async with node(*script) as one, Client([one.url]) as client:
         with pytest.raises(DynamoError) as caught:
             await client.bucket("b", codec=JSON).update("k", increment, retry_s=1)
@@ -208,7 +208,7 @@ async def test_an_outcome_that_stays_unknown_is_no_loss(script):
         pytest.param([MISSING, hangs_up, CONSISTENT, STORED], id="a new key"),
     ],
 )
-async def test_a_write_that_could_hold_twice_is_not_repeated(script):
+async def test_write_that_could_apply_twice_is_not_repeated(script):
     async with node(*script) as one, Client([one.url]) as client:
         with pytest.raises(Lost) as caught:
             await client.bucket("b", codec=JSON).update("k", increment, conditional=True)
@@ -216,6 +216,6 @@ async def test_a_write_that_could_hold_twice_is_not_repeated(script):
     assert len(written(one)) == 1
 
 
-async def test_a_load_that_loses_to_another_process_returns_the_stored_value():
+async def test_get_or_load_returns_stored_value_after_lost_race():
     async with node(MISSING, MISSING, STALE, holds(5)) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).get_or_load("k", lambda: 1) == 5

@@ -34,7 +34,7 @@ def _files(tmp_path, monkeypatch):
         ({"LOGIN_FILE": "good"}, {"user": "given", "password": SECRET}, "given"),
     ],
 )
-def test_arguments_come_before_the_environment(monkeypatch, variables, arguments, user):
+def test_arguments_override_environment(monkeypatch, variables, arguments, user):
     for name, text in variables.items():
         monkeypatch.setenv(f"DYNAMO_{name}", text)
     found = find_credentials(**arguments)
@@ -44,23 +44,21 @@ def test_arguments_come_before_the_environment(monkeypatch, variables, arguments
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_login_file_may_be_read_by_its_group_and_come_from_any_editor(tmp_path, encoding):
+def test_login_file_may_be_group_readable_in_any_encoding(tmp_path, encoding):
     (tmp_path / "secret").write_bytes("app:pässword\r\n".encode(encoding))
     (tmp_path / "secret").chmod(0o440)
     assert read_login_file("secret") == ("app", "pässword")
 
 
 @pytest.mark.parametrize(("content", "mode"), [(b"app:p\xe4ss", 0o600), (b"app:pass", 0o660)])
-def test_a_login_file_that_is_no_text_or_that_its_group_can_change_is_refused(
-    tmp_path, content, mode
-):
+def test_binary_or_group_writable_login_file_is_rejected(tmp_path, content, mode):
     (tmp_path / "secret").write_bytes(content)
     (tmp_path / "secret").chmod(mode)
     with pytest.raises(ConfigError):
         read_login_file("secret")
 
 
-def test_a_login_file_appears_whole_and_replaces_none_by_accident(tmp_path, monkeypatch):
+def test_write_login_file_is_atomic_and_does_not_overwrite(tmp_path, monkeypatch):
     seen = []
     monkeypatch.setattr(os, "fsync", lambda _: seen.append(read_login_file("good")))
     with pytest.raises(FileExistsError):
@@ -70,7 +68,7 @@ def test_a_login_file_appears_whole_and_replaces_none_by_accident(tmp_path, monk
     assert sorted(os.listdir()) == ["good", "nameless", "shared"]
 
 
-def test_a_line_feed_after_the_password_in_the_variable_is_dropped_or_named(monkeypatch):
+def test_trailing_newline_in_password_variable_is_stripped_or_warns(monkeypatch):
     monkeypatch.setenv("DYNAMO_PASSWORD", "dyn_generated\n")
     assert find_credentials("app") == find_credentials("app", "dyn_generated")
     monkeypatch.setenv("DYNAMO_PASSWORD", "chosen\n")
@@ -79,7 +77,7 @@ def test_a_line_feed_after_the_password_in_the_variable_is_dropped_or_named(monk
 
 
 @pytest.mark.parametrize("text", ["app:dyn_a \t\n", " app : dyn_a\u00a0\r\n\r\n", "\napp:dyn_a"])
-def test_blanks_that_cannot_belong_to_a_login_are_dropped(tmp_path, text):
+def test_login_file_whitespace_is_stripped(tmp_path, text):
     (tmp_path / "good").write_text(text)
     assert read_login_file("good") == ("app", "dyn_a")
 
@@ -88,7 +86,7 @@ def test_blanks_that_cannot_belong_to_a_login_are_dropped(tmp_path, text):
     ("text", "password", "named"),
     [("app:chosen \n", "chosen ", "blank"), ("app:chosen\nbob:other\n", "chosen", "first line")],
 )
-def test_what_may_be_a_mistake_in_a_login_file_is_named(tmp_path, text, password, named):
+def test_suspicious_login_file_warns(tmp_path, text, password, named):
     (tmp_path / "good").write_text(text)
     with pytest.warns(UserWarning, match=named):
         assert read_login_file("good") == ("app", password)
@@ -110,7 +108,7 @@ def test_what_may_be_a_mistake_in_a_login_file_is_named(tmp_path, text, password
         ("https://db.invalid:1", {"ca_file": "good"}, "ca.pem"),
     ],
 )
-def test_a_mistake_is_named_before_anything_is_sent(kind, url, arguments, remedy):
+def test_invalid_credential_options_fail_before_sending(kind, url, arguments, remedy):
     with pytest.raises(ConfigError, match=remedy) as raised:
         kind([url], **arguments)
     assert SECRET not in repr(raised.value)
@@ -125,7 +123,7 @@ def test_a_mistake_is_named_before_anything_is_sent(kind, url, arguments, remedy
         (429, RateLimited, "in 7 s"),
     ],
 )
-async def test_a_refusal_is_final_and_definite(status, kind, remedy):
+async def test_auth_or_rate_limit_error_is_definite_and_not_retried(status, kind, remedy):
     refusal = says(status, b"no", Retry_After="7")
     async with node(refusal) as one, node(refusal) as other:
         async with Client([one.url, other.url], login_file="good") as client:

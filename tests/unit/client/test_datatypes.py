@@ -24,7 +24,7 @@ def typed(client):
 
 
 @pytest.mark.parametrize("unknown", [hangs_up, says(503, b"request timed out")])
-async def test_an_increment_of_unknown_outcome_is_not_sent_again(unknown):
+async def test_increment_with_unknown_outcome_is_not_retried(unknown):
     async with node(unknown) as one, node(holds("counter", 1)) as two:
         async with Client([one.url, two.url], direct=False) as client:
             with pytest.raises(DynamoError) as failed:
@@ -32,14 +32,14 @@ async def test_an_increment_of_unknown_outcome_is_not_sent_again(unknown):
         assert (failed.value.definite, len(one.requests), two.requests) == (False, 1, [])
 
 
-async def test_an_increment_that_had_no_effect_goes_to_the_next_endpoint():
+async def test_definitely_failed_increment_fails_over():
     async with node(says(503, X_Dynamo_Definite="true")) as one, node(holds("counter", 7)) as two:
         async with Client([one.url, two.url], direct=False) as client:
             assert await typed(client).counter("k").increment(-2) == 7
         assert one.bodies == two.bodies == [b"-2"]
 
 
-async def test_a_removal_carries_the_given_context_or_that_of_a_read():
+async def test_remove_sends_given_or_fetched_context():
     async with node(STORED, holds("set", ["a"], context="AwQ="), STORED) as one:
         async with Client([one.url]) as client:
             await typed(client).set("k").remove("a", context=CONTEXT)
@@ -48,7 +48,7 @@ async def test_a_removal_carries_the_given_context_or_that_of_a_read():
         assert sent == [{"remove_all": ["a"], "context": seen} for seen in ("AQI=", "AwQ=")]
 
 
-async def test_nothing_is_removed_from_a_missing_key_unless_it_only_seems_missing():
+async def test_remove_skips_missing_key_only_if_primary_was_reached():
     script = lacks("set"), lacks("map"), STORED, lacks("set", X_Dynamo_Primaries="0")
     async with node(*script) as one, Client([one.url]) as client:
         await typed(client).set("k").remove("a")
@@ -71,7 +71,7 @@ async def test_nothing_is_removed_from_a_missing_key_unless_it_only_seems_missin
         (says(200, b"[]"), BadAnswer),
     ],
 )
-async def test_no_other_answer_is_taken_for_a_counter_of_zero(answer, error):
+async def test_error_response_is_not_read_as_zero_counter(answer, error):
     async with node(lacks("counter"), answer) as one, Client([one.url]) as client:
         missing = await typed(client).counter("k").get()
         with pytest.raises(error):
@@ -91,12 +91,12 @@ async def test_no_other_answer_is_taken_for_a_counter_of_zero(answer, error):
         Members(add=iter("a")),
     ],
 )
-def test_a_change_of_a_field_that_could_be_misunderstood_is_refused(change):
+def test_ambiguous_map_field_change_is_rejected(change):
     with pytest.raises(BadRequest):
         map_operation({"outer": {"field": change}})
 
 
-def test_no_field_of_a_map_hides_another():
+def test_map_fields_with_same_name_do_not_collide():
     fields = {"a_counter": 1, "a_set": ["x"], "a_set_flag": True, "b_map": {"c_d_register": "e"}}
     assert decode_map_value(fields) == {
         "a_counter": 1,
@@ -106,7 +106,7 @@ def test_no_field_of_a_map_hides_another():
     }
 
 
-async def test_a_missing_key_is_false_and_a_counter_of_zero_is_true():
+async def test_missing_counter_is_falsy_and_zero_counter_is_truthy():
     async with node(lacks("counter"), holds("counter", 0)) as one, Client([one.url]) as client:
         assert not await typed(client).counter("k").get()
         assert await typed(client).counter("k").get()
@@ -135,7 +135,7 @@ def invalid(kind, quoted):
         ),
     ],
 )
-async def test_the_error_of_a_mistake_names_what_to_do_instead(answer, mistake, advice):
+async def test_usage_error_suggests_alternative(answer, mistake, advice):
     async with node(answer) as one, Client([one.url]) as client:
         with pytest.raises(BadRequest, match=advice):
             await mistake(typed(client))

@@ -25,7 +25,7 @@ def copied(error):
     return pickle.loads(pickle.dumps(error))
 
 
-def test_every_error_keeps_its_class_text_facts_and_notes():
+def test_errors_keep_type_message_and_attributes_when_copied():
     for kind in KINDS.values():
         if inspect.isfunction(kind.__init__):
             error = kind(
@@ -49,7 +49,7 @@ def test_every_error_keeps_its_class_text_facts_and_notes():
         ({"codec": Codec(lambda _: ONE, lambda _: "own")}, ONE),
     ],
 )
-def test_a_failed_read_of_many_keys_keeps_its_results(reader, value):
+def test_bulk_error_keeps_results_when_copied(reader, value):
     results = [Found(siblings=(ONE,), context=None, **reader), Refused(400, "no")]
     copy = copied(BulkError(results, is_read=True))
     assert (copy.results[0].value, copy.errors[1].status) == (value, 400)

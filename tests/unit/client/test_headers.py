@@ -30,33 +30,33 @@ LINES = {
 }
 
 
-def test_a_value_with_metadata_has_a_header_for_each() -> None:
+def test_headers_for_put_includes_all_metadata() -> None:
     assert headers_for_put(EVERYTHING, Context(b"\1\2")) == LINES
 
 
-def test_headers_become_the_same_value() -> None:
+def test_parse_value_reads_all_metadata() -> None:
     assert parse_value(LINES, b"body") == EVERYTHING
     assert parse_context(LINES) == Context(b"\1\2")
 
 
-def test_a_bare_value_needs_a_content_type_only() -> None:
+def test_bare_value_needs_only_content_type() -> None:
     assert headers_for_put(Value(body=b"", content_type="a/b"), None) == {"content-type": "a/b"}
     assert parse_value({"content-type": "a/b"}, b"") == Value(body=b"", content_type="a/b")
     assert parse_context({}) is None
 
 
-def test_the_link_of_the_bucket_itself_is_none() -> None:
+def test_bucket_up_link_is_ignored() -> None:
     link = '</buckets/b/keys/k+1>; riaktag="t", </buckets/b>; rel="up"'
     value = parse_value({"content-type": "a/b", "link": link}, b"")
     assert value.links == ((b"b", b"k 1", b"t"),)
 
 
-def test_the_time_of_change_is_read() -> None:
+def test_last_modified_is_parsed() -> None:
     headers = {"content-type": "a/b", "last-modified": "Fri, 20 Nov 2026 06:32:13 GMT"}
     assert parse_value(headers, b"").modified_at_ms == 1795156333_000
 
 
-def test_a_tombstone_is_a_value_that_is_deleted() -> None:
+def test_deleted_header_marks_tombstone() -> None:
     headers = {"x-riak-deleted": "true", "last-modified": "Fri, 20 Nov 2026 06:32:13 GMT"}
     assert parse_value(headers, b"") == Value(body=b"", modified_at_ms=1795156333_000, deleted=True)
 
@@ -70,12 +70,12 @@ def test_a_tombstone_is_a_value_that_is_deleted() -> None:
         ({"content-type": "a/b", "link": '</else/b/keys/k>; riaktag="t"'}, "Link"),
     ],
 )
-def test_a_malformed_header_is_named(headers: dict[str, str], text: str) -> None:
+def test_malformed_header_raises_bad_answer(headers: dict[str, str], text: str) -> None:
     with pytest.raises(BadAnswer, match=text):
         parse_value(headers, b"")
 
 
-def test_a_context_that_is_no_base64_is_named() -> None:
+def test_invalid_base64_context_raises_bad_answer() -> None:
     with pytest.raises(BadAnswer):
         parse_context({"x-riak-vclock": "%%%"})
 
@@ -91,6 +91,6 @@ def test_a_context_that_is_no_base64_is_named() -> None:
         Value(body=b"", indexes=(("f\n", "1"),)),
     ],
 )
-def test_what_cannot_stand_in_a_header_is_refused(value: Value) -> None:
+def test_invalid_header_content_is_rejected(value: Value) -> None:
     with pytest.raises(BadRequest):
         headers_for_put(value, None)

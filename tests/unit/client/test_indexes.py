@@ -20,7 +20,7 @@ async def bucket():
         yield client.bucket("b", codec=JSON)
 
 
-async def test_entries_are_written_kept_by_an_update_and_found_in_pages(bucket, monkeypatch):
+async def test_index_entries_survive_update_and_are_paginated(bucket, monkeypatch):
     monkeypatch.setattr(indexes, "PAGE_RESULTS", 2)
     await bucket.put("a/1", {}, indexes={"User_bin": "ann+ä/b", "n_int": [10, -1]})
     await bucket.put_many([Put(b"a/\xff", {}, indexes={"n_int": 9}), Put("b", {})])
@@ -41,13 +41,13 @@ async def test_entries_are_written_kept_by_an_update_and_found_in_pages(bucket, 
     "wrong",
     [{"user": "a"}, {"n_int": 1.5}, {"n_int": "x"}, {"t_bin": None}, {"t_bin": "a, b"}, ["t_bin"]],
 )
-async def test_an_entry_that_would_not_be_found_is_refused_before_it_is_sent(wrong):
+async def test_invalid_index_entry_is_rejected_before_sending(wrong):
     async with scripted.node(scripted.STORED) as one, Client([one.url]) as client:
         with pytest.raises(BadRequest):
             await client.bucket("b").put("k", b"", indexes=wrong)
 
 
-async def test_a_prefix_holds_at_a_node_that_ignores_it():
+async def test_prefix_is_filtered_locally_for_older_node():
     listing = scripted.says(200, b'{"keys":["ab","b"]}{"keys":[]}')
     async with scripted.node(listing) as old, Client([old.url]) as client:
         assert [key async for key in client.bucket("b").list_keys(prefix="a")] == ["ab"]

@@ -15,7 +15,7 @@ KEYS = ["a", "b}{", "é", 'ü"]}']
 
 @settings(deadline=None)
 @given(st.lists(st.integers(0, len(STREAM)), max_size=8))
-def test_chunks_may_be_cut_anywhere(cuts: list[int]) -> None:
+def test_parser_accepts_any_chunk_boundaries(cuts: list[int]) -> None:
     listing = ListingParser("keys")
     edges = [0, *sorted(cuts), len(STREAM)]
     names = [
@@ -25,13 +25,13 @@ def test_chunks_may_be_cut_anywhere(cuts: list[int]) -> None:
     assert listing.finished
 
 
-def test_a_listing_is_not_finished_before_its_empty_end() -> None:
+def test_listing_is_unfinished_without_terminator() -> None:
     listing = ListingParser("keys")
     assert list(listing.feed(b'{"keys":["a"]}')) == ["a"]
     assert not listing.finished
 
 
-def test_names_before_an_error_are_given_out() -> None:
+def test_names_are_yielded_before_error() -> None:
     names = ListingParser("keys").feed(b'{"keys":["a"]}{"error":"timeout"}')
     assert next(names) == "a"
     with pytest.raises(Unavailable):
@@ -49,12 +49,12 @@ def test_names_before_an_error_are_given_out() -> None:
         b"\xff\xff",
     ],
 )
-def test_a_malformed_listing_is_refused(body: bytes) -> None:
+def test_malformed_listing_is_rejected(body: bytes) -> None:
     with pytest.raises(BadAnswer):
         list(ListingParser("keys").feed(body))
 
 
-def test_an_object_that_does_not_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_object_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.client.listing._OBJECT_CHARACTERS_MAX", 100)
     listing = ListingParser("keys")
     assert list(listing.feed(b'{"keys":["' + b"a" * 90)) == []
@@ -62,6 +62,6 @@ def test_an_object_that_does_not_end_is_refused(monkeypatch: pytest.MonkeyPatch)
         list(listing.feed(b"a"))
 
 
-def test_a_listing_that_is_nested_too_deeply_is_a_bad_answer():
+def test_deeply_nested_listing_is_rejected():
     with pytest.raises(BadAnswer):
         list(ListingParser("keys").feed(b'{"keys":' + b"[" * 10**6 + b"}"))

@@ -43,7 +43,7 @@ async def cold():
         yield one, source, callers
 
 
-async def test_callers_share_one_load_and_one_write_but_no_object(cold):
+async def test_concurrent_callers_share_load_but_get_separate_objects(cold):
     one, source, callers = cold
     source.answer.set_result([1])
     first, second, third = await asyncio.gather(*callers)
@@ -52,7 +52,7 @@ async def test_callers_share_one_load_and_one_write_but_no_object(cold):
     assert source.calls == [request.method for request in one.requests].count("POST") == 1
 
 
-async def test_they_share_its_error(cold):
+async def test_concurrent_callers_share_loader_error(cold):
     one, source, callers = cold
     source.answer.set_exception(TimeoutError())
     failures = await asyncio.gather(*callers, return_exceptions=True)
@@ -61,7 +61,7 @@ async def test_they_share_its_error(cold):
     assert {request.method for request in one.requests} == {"GET"}
 
 
-async def test_another_takes_over_from_a_cancelled_loader(cold):
+async def test_waiter_takes_over_from_cancelled_loader(cold):
     _, source, (first, *others) = cold
     first.cancel()
     source.answer.set_result(7)
@@ -69,6 +69,6 @@ async def test_another_takes_over_from_a_cancelled_loader(cold):
 
 
 @pytest.mark.parametrize("script", [[shows(b"null")], [MISSING, shows(b"null")]])
-async def test_a_value_that_is_there_or_has_just_come_is_not_loaded(script):
+async def test_loader_is_not_called_if_value_exists(script):
     async with node(*script) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).get_or_load("k", pytest.fail) is None

@@ -24,7 +24,7 @@ def first(values):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-async def test_a_misspelt_property_is_stored_with_a_warning_that_names_the_right_one(change):
+async def test_misspelled_property_warns_with_suggestion(change):
     async with node(STORED) as one, Client([one.url]) as client:
         with pytest.warns(UserWarning, match="alow_mult.*allow_mult") as warned:
             await change(client, {"alow_mult": True})
@@ -64,7 +64,7 @@ async def test_server_warnings_are_issued_for_requests_without_a_key():
     assert warned[0].filename == __file__
 
 
-async def test_a_misspelt_parameter_is_refused_with_the_right_one():
+async def test_misspelled_parameter_raises_with_suggestion():
     async with Client([refusing_url()]) as client:
         with pytest.raises(TypeError, match=r"'timeout'.*timeout_s\?"):
             await client.bucket("b").get("k", timeout=1)
@@ -72,7 +72,7 @@ async def test_a_misspelt_parameter_is_refused_with_the_right_one():
             await client.bucket("b").put("k", b"", r=1)
 
 
-async def test_the_value_of_a_parameter_is_never_ignored_or_taken_for_another():
+async def test_parameter_values_are_escaped_and_validated():
     async with node(shows()) as one, Client([one.url]) as client:
         await client.bucket("b").get("k", sloppy_quorum=0, r="1&pr=2")
         with pytest.warns(UserWarning, match="sloppy_quorum"):
@@ -95,7 +95,7 @@ async def test_a_resolver_in_a_bucket_without_siblings_warns_once(properties):
         assert [request.method for request in one.requests] == ["GET", "GET", "POST", "GET", "POST"]
 
 
-async def test_a_write_goes_on_if_the_bucket_cannot_be_checked_and_the_next_checks_again():
+async def test_failed_bucket_check_is_retried_without_blocking_write():
     script = says(503), STORED, has(allow_mult=True), STORED
     async with node(*script) as one, Client([one.url]) as client:
         for _ in range(3):
@@ -103,7 +103,7 @@ async def test_a_write_goes_on_if_the_bucket_cannot_be_checked_and_the_next_chec
     assert [request.method for request in one.requests] == ["GET", "POST", "GET", "POST", "POST"]
 
 
-async def test_the_wrong_kind_of_with_names_the_other_client():
+async def test_wrong_context_manager_suggests_other_client():
     with pytest.raises(TypeError, match="use SyncClient"), Client([refusing_url()]):
         pass
     with pytest.raises(TypeError, match="use Client"):

@@ -18,15 +18,15 @@ PARTS = [
 ]
 
 
-def test_parts_come_with_their_headers_in_lower_case() -> None:
+def test_part_headers_are_lowercased() -> None:
     assert split_parts(TWO, "XyZ") == PARTS
 
 
-def test_the_line_end_before_the_first_boundary_may_be_missing() -> None:
+def test_leading_crlf_is_optional() -> None:
     assert split_parts(TWO[2:], "XyZ") == PARTS
 
 
-def test_the_last_line_end_may_be_missing() -> None:
+def test_trailing_crlf_is_optional() -> None:
     assert split_parts(TWO[:-2], "XyZ") == PARTS
 
 
@@ -39,14 +39,14 @@ def test_a_part_may_have_no_headers() -> None:
     assert split_parts(b"\r\n--b\r\n\r\nx\r\n--b--\r\n", "b") == [({}, b"x")]
 
 
-def test_a_boundary_that_goes_on_is_part_of_the_body() -> None:
+def test_boundary_prefix_is_treated_as_body() -> None:
     body = b"\r\n--b\r\n\r\n1\r\n--bb\r\n2\r\n--b--"
     assert split_parts(body, "b") == [({}, b"1\r\n--bb\r\n2")]
 
 
 @settings(deadline=None)
 @given(st.lists(st.lists(st.sampled_from([b"\r", b"\n", b"-", b"--", b"\0", b":"])), min_size=1))
-def test_bodies_of_line_ends_and_dashes_come_back_whole(pieces: list[list[bytes]]) -> None:
+def test_bodies_with_newlines_and_dashes_are_preserved(pieces: list[list[bytes]]) -> None:
     bodies = [b"".join(body) for body in pieces]
     text = b"".join(b"\r\n--bound\r\na: b\r\n\r\n" + body for body in bodies) + b"\r\n--bound--\r\n"
     assert split_parts(text, "bound") == [({"a": "b"}, body) for body in bodies]
@@ -66,7 +66,7 @@ def test_bodies_of_line_ends_and_dashes_come_back_whole(pieces: list[list[bytes]
         b"\r\n--other\r\n\r\nx\r\n--other--",
     ],
 )
-def test_what_is_cut_short_or_malformed_is_refused(body: bytes) -> None:
+def test_truncated_or_malformed_body_is_rejected(body: bytes) -> None:
     with pytest.raises(BadAnswer):
         split_parts(body, "b")
 
@@ -79,13 +79,13 @@ def test_what_is_cut_short_or_malformed_is_refused(body: bytes) -> None:
         'Multipart/Mixed; charset=x; boundary="XyZ"',
     ],
 )
-def test_the_boundary_is_found(content_type: str) -> None:
+def test_boundary_is_parsed_from_content_type(content_type: str) -> None:
     assert boundary_of(content_type) == "XyZ"
 
 
 @pytest.mark.parametrize(
     "content_type", ["", "text/plain", "multipart/mixed", "text/plain; boundary=b"]
 )
-def test_siblings_without_a_boundary_are_refused(content_type: str) -> None:
+def test_missing_boundary_is_rejected(content_type: str) -> None:
     with pytest.raises(BadAnswer):
         boundary_of(content_type)

@@ -43,21 +43,21 @@ def leaves(kind):
 
 
 @pytest.mark.parametrize("awaited", [Client, BucketClient, Users, *leaves(DataTypeKey)])
-def test_it_has_the_methods_and_arguments_of_the_asynchronous_client(awaited):
+def test_methods_match_async_client(awaited):
     assert surface(getattr(sync_client, f"Sync{awaited.__name__}")) == surface(awaited)
 
 
-def test_it_administers_regions_as_the_asynchronous_client_does():
+def test_region_methods_match_async_client():
     assert surface(sync_client.SyncRegions) == surface(RegionAdmin)
 
 
-def test_it_is_created_like_the_asynchronous_client_and_raises_the_same_errors():
+def test_constructor_and_errors_match_async_client():
     assert inspect.signature(SyncClient) == inspect.signature(Client)
     with SyncClient([refusing_url()]) as client, pytest.raises(Unreachable):
         client.bucket("b").get("k")
 
 
-async def test_threads_get_their_own_answers_while_others_close_the_client():
+async def test_concurrent_reads_survive_close_from_other_threads():
     def read(client, key):
         with client:
             value = client.bucket("b", codec=TEXT).get(key).value
@@ -74,14 +74,14 @@ async def test_threads_get_their_own_answers_while_others_close_the_client():
     assert client_threads() == []
 
 
-async def test_a_client_that_is_dropped_ends_its_thread():
+async def test_garbage_collected_client_stops_its_thread():
     async with node(STORED) as one:
         await asyncio.to_thread(lambda: SyncClient([one.url]).bucket("b").put("k", b""))
         gc.collect()
         assert client_threads() == []
 
 
-async def test_a_callback_runs_in_the_calling_thread_and_may_use_the_client():
+async def test_callback_runs_in_calling_thread_and_may_use_client():
     def use(url):
         def change(_):
             assert threading.current_thread() is caller
@@ -98,7 +98,7 @@ async def test_a_callback_runs_in_the_calling_thread_and_may_use_the_client():
         assert await asyncio.to_thread(use, one.url) == "other"
 
 
-async def test_a_loader_that_needs_an_event_loop_is_refused():
+async def test_async_loader_is_rejected():
     def use(url):
         with SyncClient([url]) as client, pytest.raises(BadRequest, match="coroutine"):
             client.bucket("b").get_or_load("k", lambda: asyncio.sleep(0))
@@ -107,7 +107,7 @@ async def test_a_loader_that_needs_an_event_loop_is_refused():
         await asyncio.to_thread(use, one.url)
 
 
-async def test_listings_are_iterators_that_may_be_left_early():
+async def test_listing_iterator_can_be_abandoned():
     def use(url):
         with SyncClient([url]) as client:
             assert next(client.bucket("b").list_keys()) == "a"
@@ -138,7 +138,7 @@ with SyncClient(sys.argv[1:], timeout_s=5) as client:
 
 
 @pytest.mark.slow
-async def test_forked_workers_get_their_own_answers_and_their_exit_does_not_harm_the_parent():
+async def test_forked_workers_do_not_interfere_with_parent():
     async with node(shows_its_key) as one:
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-c", FORKS, one.url, stderr=asyncio.subprocess.PIPE

@@ -10,7 +10,7 @@ from tests.unit.commands.reporting import run
 from tests.unit.commands.responses import CONTEXT, SIBLINGS, TWO, VALUE
 
 
-async def test_the_command_that_resolves_siblings_can_be_pasted(node):
+async def test_sibling_resolution_command_can_be_run_as_printed(node):
     node.says("GET /types/t/buckets/b/keys/-k", status=300, body=TWO, headers=SIBLINGS)
     async with fake_node() as default:
         done = await running.run(default, "get", "--node", node.url, "--type=t", "--", "b", "-k")
@@ -31,7 +31,7 @@ async def test_the_command_that_resolves_siblings_can_be_pasted(node):
         ("an administrator can allow it with `dynamo grant`", False),
     ],
 )
-async def test_a_command_in_an_error_gets_the_address_if_it_is_for_here(node, advice, is_for_here):
+async def test_command_in_error_gets_node_option_only_for_same_cluster(node, advice, is_for_here):
     node.says(VALUE, status=400, body=advice.encode())
     assert (f" --node {node.url}`" in (await run("get b k", node.url)).stderr) is is_for_here
 
@@ -44,7 +44,7 @@ async def test_a_command_in_an_error_gets_the_address_if_it_is_for_here(node, ad
         ("delete b k --pr 1 --pw 2", {"pr=1", "pw=2"}),
     ],
 )
-async def test_a_strict_request_that_is_refused_names_the_primaries(node, line, query):
+async def test_failed_strict_request_lists_primaries(node, line, query):
     for request in (VALUE, "POST /buckets/b/keys/k", "POST /buckets/b/keys/k/delete"):
         node.says(request, status=503, body=b"R-value unsatisfied: 1/2\n")
     assert "unsatisfied" in (await run(line, node.url)).stderr  # also if it cannot be located

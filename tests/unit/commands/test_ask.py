@@ -23,7 +23,7 @@ from tests.unit.commands.running import run
 SHOWN = {"X-Riak-Vclock": CONTEXT, "Content-Type": "text/plain"}
 
 
-async def test_a_value_is_printed_byte_for_byte(
+async def test_get_prints_value_byte_for_byte(
     node: FakeNode, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     node.says(VALUE, body=b"\xff\x00red", headers=SHOWN)
@@ -31,7 +31,7 @@ async def test_a_value_is_printed_byte_for_byte(
     assert capfdbinary.readouterr().out == b"\xff\x00red"
 
 
-async def test_a_terminal_gets_a_line_end_after_the_value(
+async def test_get_appends_newline_on_terminal(
     node: FakeNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
@@ -40,20 +40,20 @@ async def test_a_terminal_gets_a_line_end_after_the_value(
     assert capsys.readouterr().out == "red\n"
 
 
-async def test_a_read_asks_for_as_many_replicas_as_it_was_told(node: FakeNode) -> None:
+async def test_get_sends_read_quorum(node: FakeNode) -> None:
     node.says(VALUE, body=b"red", headers=SHOWN)
     await get(node.target(), r="all", as_json=True)
     assert "r=all" in node.asked[0][2].split("&")
 
 
-async def test_a_missing_key_has_a_status_of_its_own(
+async def test_get_returns_not_found_for_missing_key(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert await get(node.target(), r=None, as_json=False) is ExitStatus.NOT_FOUND
     assert capsys.readouterr() == ("", "not found\n")
 
 
-async def test_a_key_that_stand_ins_miss_is_not_said_to_be_missing_everywhere(
+async def test_get_warns_if_not_found_without_reaching_primary(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, body, headers = NOT_FOUND
@@ -67,7 +67,7 @@ async def test_a_key_that_stand_ins_miss_is_not_said_to_be_missing_everywhere(
     assert json.loads(capsys.readouterr().out)["reached_primary"] is False
 
 
-async def test_siblings_are_all_shown_with_the_write_that_settles_them(
+async def test_get_prints_all_siblings_and_resolution_command(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.says("GET /buckets/b/keys/a key", status=300, body=TWO, headers=SIBLINGS)
@@ -82,7 +82,7 @@ async def test_siblings_are_all_shown_with_the_write_that_settles_them(
     ]
 
 
-async def test_json_shows_siblings_whole(
+async def test_get_json_includes_complete_siblings(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.says(VALUE, status=300, body=TWO.replace(b"red", b"\xff"), headers=SIBLINGS)
@@ -102,7 +102,7 @@ async def test_json_shows_siblings_whole(
     }
 
 
-async def test_a_write_carries_its_context_and_type(node: FakeNode) -> None:
+async def test_put_sends_context_and_content_type(node: FakeNode) -> None:
     node.says("POST /buckets/b/keys/k", status=204)
     outcome = await put(node.target(), b"red", content_type="text/x", context=CONTEXT, w=2)
     assert outcome is ExitStatus.DONE
@@ -113,7 +113,7 @@ async def test_a_write_carries_its_context_and_type(node: FakeNode) -> None:
     assert node.headers[0]["content-type"] == "text/x"
 
 
-async def test_a_context_that_is_none_is_refused_before_anything_is_sent(node: FakeNode) -> None:
+async def test_invalid_context_is_rejected_before_sending(node: FakeNode) -> None:
     with pytest.raises(BadRequest):
         await put(node.target(), b"red", content_type="text/x", context="!", w=None)
     with pytest.raises(BadRequest):
@@ -121,7 +121,7 @@ async def test_a_context_that_is_none_is_refused_before_anything_is_sent(node: F
     assert node.asked == []
 
 
-async def test_a_delete_says_whether_there_was_something(
+async def test_delete_reports_whether_key_existed(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert await delete(node.target(), context=None, r=None, w=None) is ExitStatus.NOT_FOUND
@@ -130,12 +130,12 @@ async def test_a_delete_says_whether_there_was_something(
     assert await delete(node.target(), context=None, r=None, w=None) is ExitStatus.DONE
 
 
-async def test_a_delete_asks_for_as_many_replicas_as_it_was_told(node: FakeNode) -> None:
+async def test_delete_sends_quorums(node: FakeNode) -> None:
     await delete(node.target(), context=None, r="one", w=1)
     assert {"r=one", "w=1", "dw=1"} <= set(node.asked[0][2].split("&"))
 
 
-async def test_a_deleted_sibling_is_shown_as_deleted(
+async def test_get_marks_deleted_sibling(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deleted = TWO.replace(b"X-Riak-Meta-who: me", b"X-Riak-Deleted: true").replace(b"green", b"")
@@ -153,7 +153,7 @@ RECEIPT = (
 )
 
 
-async def test_a_receipt_is_printed_replica_by_replica(node: FakeNode, console: Console) -> None:
+async def test_trace_prints_one_row_per_replica(node: FakeNode, console: Console) -> None:
     node.says("POST /buckets/b/keys/k", status=204, headers={"X-Dynamo-Replicas": RECEIPT})
     await put(node.target(), b"x", content_type="a/b", context=None, w=None, trace=console)
     assert "trace=true" in node.asked[0][2].split("&")
@@ -167,9 +167,7 @@ async def test_a_receipt_is_printed_replica_by_replica(node: FakeNode, console: 
     ]
 
 
-async def test_a_request_that_fails_prints_its_receipt_first(
-    node: FakeNode, console: Console
-) -> None:
+async def test_failed_request_prints_trace(node: FakeNode, console: Console) -> None:
     receipt = '{"read":{"coordinator":"n1","replicas":[{"node":"n1","answer":"missing","ms":1}]}}'
     headers = {"X-Dynamo-Replicas": receipt}
     node.says(VALUE, status=503, body=b"R-value unsatisfied: 1/2\n", headers=headers)
@@ -178,9 +176,7 @@ async def test_a_request_that_fails_prints_its_receipt_first(
     assert " ".join(printed(console)[0]) == "read coordinated by n1, its quorum was not met"
 
 
-async def test_a_receipt_that_makes_no_sense_is_passed_over(
-    node: FakeNode, console: Console
-) -> None:
+async def test_malformed_trace_is_ignored(node: FakeNode, console: Console) -> None:
     node.says("POST /buckets/b/keys/k/delete", status=204, headers={"X-Dynamo-Replicas": "["})
     outcome = await delete(node.target(), context=None, r=None, w=None, trace=console)
     assert outcome is ExitStatus.DONE
@@ -198,7 +194,7 @@ LOCATED = {
 }
 
 
-async def test_locate_shows_primaries_before_stand_ins(node: FakeNode, console: Console) -> None:
+async def test_locate_lists_primaries_before_stand_ins(node: FakeNode, console: Console) -> None:
     node.reports("/admin/locate/types/default/buckets/b/keys/k", LOCATED)
     assert await locate(node.target(), console, as_json=False) is ExitStatus.DONE
     first, _, *rows = printed(console)
@@ -210,7 +206,7 @@ async def test_locate_shows_primaries_before_stand_ins(node: FakeNode, console: 
     ]
 
 
-async def test_locate_gives_json_as_the_node_sent_it(
+async def test_locate_json_is_passed_through(
     node: FakeNode, console: Console, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.reports("/admin/locate/types/default/buckets/b/keys/k", LOCATED)
@@ -218,13 +214,13 @@ async def test_locate_gives_json_as_the_node_sent_it(
     assert json.loads(capsys.readouterr().out) == LOCATED
 
 
-async def test_a_report_that_is_none_is_an_error(node: FakeNode, console: Console) -> None:
+async def test_locate_raises_on_malformed_report(node: FakeNode, console: Console) -> None:
     node.reports("/admin/locate/types/default/buckets/b/keys/k", {"partition": "x"})
     with pytest.raises(BadAnswer):
         await locate(node.target(), console, as_json=False)
 
 
-async def test_a_read_that_fails_says_why_and_who_was_not_there(node: FakeNode) -> None:
+async def test_failed_get_reports_cause_and_unreachable_nodes(node: FakeNode) -> None:
     node.says(VALUE, status=503, body=b"R-value unsatisfied: 1/2\n")
     dead = [f"http://127.0.0.1:{unused_port()}" for _ in range(2)]
     words = ["get", "--node", ",".join([node.url, *dead]), "b", "k"]
@@ -236,7 +232,7 @@ async def test_a_read_that_fails_says_why_and_who_was_not_there(node: FakeNode) 
 
 
 @pytest.mark.parametrize(("given", "ttl_s"), [("90", 90), ("1.5s", 1.5), ("30m", 1800), ("0", 0)])
-async def test_a_put_and_a_touch_take_a_time_to_live(node, given, ttl_s):
+async def test_put_and_touch_accept_ttl(node, given, ttl_s):
     for request in ("POST /buckets/b/keys/k", "POST /buckets/b/keys/k/touch"):
         node.says(request, status=204, headers={"X-Dynamo-TTL": "1"})
     assert (await run(node, "put", "b", "k", "v", "--ttl", given)).exit_code == 0
@@ -248,14 +244,14 @@ async def test_a_put_and_a_touch_take_a_time_to_live(node, given, ttl_s):
 
 
 @pytest.mark.parametrize("given", ["-1", "nan", "soon", "1w", ""])
-async def test_a_time_to_live_that_is_none_is_wrong_usage(node, given):
+async def test_invalid_ttl_is_usage_error(node, given):
     assert (await run(node, "put", "b", "k", "v", "--ttl", given)).exit_code == 2
 
 
 @pytest.mark.parametrize(
     ("ttl_s", "said"), [("0.25", "0.2 s"), ("1799.9", "29 min 59 s"), ("90000", "1 d 1 h")]
 )
-async def test_the_time_left_is_shown_apart_from_the_value(node, ttl_s, said):
+async def test_get_prints_remaining_ttl_to_stderr(node, ttl_s, said):
     node.says(VALUE, body=b"red", headers=SHOWN | {"X-Dynamo-TTL": ttl_s})
     done = await run(node, "get", "b", "k")
     assert (done.stdout, done.stderr) == ("red", f"expires in {said}\n")
@@ -274,7 +270,7 @@ async def test_the_time_left_is_shown_apart_from_the_value(node, ttl_s, said):
     ],
 )
 @pytest.mark.parametrize(("status", "exit_code"), [(204, 0), (412, 7)])
-async def test_a_failed_condition_has_a_status_of_its_own(
+async def test_failed_precondition_has_distinct_exit_code(
     node, words, header, sent, status, exit_code
 ):
     for path in ("k", "k/delete"):
@@ -305,11 +301,11 @@ async def test_bucket_commands_print_the_warning_header(node, words, route):
     assert (result.exit_code, result.stderr) == (0, "Warning: ignored: x\n")
 
 
-async def test_a_put_takes_one_condition(node):
+async def test_put_rejects_multiple_conditions(node):
     result = await run(node, "put", "b", "k", "v", "--if-absent", "--if-match", "a1")
     assert (result.exit_code, node.asked) == (2, [])
 
 
-async def test_json_shows_the_etag_for_a_condition(node):
+async def test_get_json_includes_etag(node):
     node.says(VALUE, body=b"red", headers={**SHOWN, "ETag": '"a1"'})
     assert json.loads((await run(node, "get", "b", "k", "--json")).stdout)["etag"] == "a1"

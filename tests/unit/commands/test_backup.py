@@ -40,9 +40,7 @@ async def node(tmp_path: Path) -> Path:
     return directory.path
 
 
-async def test_the_copy_of_a_node_is_a_data_directory_of_that_node(
-    tmp_path: Path, node: Path
-) -> None:
+async def test_backup_creates_usable_data_directory(tmp_path: Path, node: Path) -> None:
     done = backup(tmp_path / "copy", "--data-dir", node)
     assert done.exit_code == 0
     assert "1.0 MB" in done.output
@@ -53,7 +51,7 @@ async def test_the_copy_of_a_node_is_a_data_directory_of_that_node(
     directory.close()
 
 
-def test_new_directories_and_backups_are_private_and_old_ones_keep_their_mode(tmp_path, node):
+def test_new_directories_and_backups_are_private(tmp_path, node):
     (tmp_path / "mounted").mkdir()
     (tmp_path / "mounted").chmod(0o755)
     before = os.umask(0)
@@ -68,7 +66,7 @@ def test_new_directories_and_backups_are_private_and_old_ones_keep_their_mode(tm
     assert (tmp_path / "mounted").stat().st_mode & 0o777 == 0o755
 
 
-def test_a_directory_that_holds_something_is_left_alone(tmp_path: Path, node: Path) -> None:
+def test_backup_rejects_non_empty_destination(tmp_path: Path, node: Path) -> None:
     (tmp_path / "copy").mkdir()
     (tmp_path / "copy" / "letters").write_text("dear")
     refused = backup(tmp_path / "copy", "--data-dir", node)
@@ -76,16 +74,14 @@ def test_a_directory_that_holds_something_is_left_alone(tmp_path: Path, node: Pa
     assert os.listdir(tmp_path / "copy") == ["letters"]
 
 
-def test_what_is_no_data_directory_is_not_copied(tmp_path: Path) -> None:
+def test_backup_rejects_invalid_data_directory(tmp_path: Path) -> None:
     refused = backup(tmp_path / "copy", "--data-dir", tmp_path)
     assert (refused.exit_code, refused.output.count("\n")) == (1, 1)
     assert str(tmp_path) in refused.output
     assert not (tmp_path / "copy").exists()
 
 
-def test_a_directory_that_its_cluster_has_refused_is_copied_only_once_it_is_detached(
-    tmp_path, node
-):
+def test_backup_of_rejected_directory_requires_detach(tmp_path, node):
     LineageFile(node).write(Lineage(directory=bytes(8), shut_out="b knows a by newer data"))
     refused = backup(tmp_path / "copy", "--data-dir", node)
     assert refused.exit_code == 1
@@ -95,7 +91,7 @@ def test_a_directory_that_its_cluster_has_refused_is_copied_only_once_it_is_deta
     assert backup(tmp_path / "copy", "--data-dir", node).exit_code == 0
 
 
-def test_nothing_is_left_of_a_copy_that_fails(
+def test_failed_backup_leaves_no_files(
     tmp_path: Path, node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(descriptor: int) -> None:
@@ -107,7 +103,7 @@ def test_nothing_is_left_of_a_copy_that_fails(
     assert os.listdir(tmp_path / "copy") == []
 
 
-def test_a_backup_says_when_it_was_made_and_when_its_data_last_changed(tmp_path, node):
+def test_backup_records_creation_and_modification_times(tmp_path, node):
     os.utime(node / "engine" / "data.mdb", (1000, 1000))
     (node / "lineage.json.new").touch()
     assert backup(tmp_path / "copy", "--data-dir", node).exit_code == 0

@@ -28,7 +28,7 @@ async def run(node: FakeNode, command: str, *arguments: str) -> Result:
 
 
 @pytest.mark.parametrize("given", ['{"props":{"n_val":5}}', '{"n_val": 5}'])
-async def test_a_type_is_created_from_either_form_of_properties(node: FakeNode, given: str) -> None:
+async def test_create_accepts_wrapped_or_bare_properties(node: FakeNode, given: str) -> None:
     node.says(f"PUT {CARTS}", status=204)
     done = await run(node, "create", "carts", given)
     assert done.output.startswith("carts created; ")
@@ -37,7 +37,9 @@ async def test_a_type_is_created_from_either_form_of_properties(node: FakeNode, 
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-async def test_properties_may_be_in_a_file(node: FakeNode, tmp_path: Path, encoding: str) -> None:
+async def test_create_reads_properties_from_file(
+    node: FakeNode, tmp_path: Path, encoding: str
+) -> None:
     file = tmp_path / "carts.json"
     file.write_bytes('{\r\n  "props": {"n_val": 5}\r\n}\r\n'.encode(encoding))
     node.says(f"PUT {CARTS}", status=204)
@@ -46,7 +48,7 @@ async def test_properties_may_be_in_a_file(node: FakeNode, tmp_path: Path, encod
 
 
 @pytest.mark.parametrize("content", [None, b'{"n_val": 5, "note": "\xe9"}', b""])
-async def test_a_file_that_holds_no_properties_is_wrong_usage(
+async def test_invalid_properties_file_is_usage_error(
     node: FakeNode, tmp_path: Path, content: bytes | None
 ) -> None:
     if content is not None:
@@ -57,14 +59,14 @@ async def test_a_file_that_holds_no_properties_is_wrong_usage(
     assert node.asked == []
 
 
-async def test_a_type_is_created_without_properties_and_by_any_name(node: FakeNode) -> None:
+async def test_create_accepts_special_name_without_properties(node: FakeNode) -> None:
     node.says("PUT /admin/bucket-types/a/ü", status=204)
     assert (await run(node, "create", "a/ü")).exit_code == 0
     assert json.loads(node.asked[0][3]) == {"props": {}}
 
 
 @pytest.mark.parametrize("given", ["x", "[1]", '"props"', "[" * 100_000])
-async def test_properties_that_are_none_are_wrong_usage(node: FakeNode, given: str) -> None:
+async def test_invalid_properties_are_usage_error(node: FakeNode, given: str) -> None:
     for command in ("create", "update"):
         done = await run(node, command, "carts", given)
         assert done.exit_code == 2
@@ -72,9 +74,7 @@ async def test_properties_that_are_none_are_wrong_usage(node: FakeNode, given: s
 
 
 @pytest.mark.parametrize("given", ['{"props":[1]}', '{"props":{"n_val":3},"other":1}'])
-async def test_what_stands_beside_props_or_in_its_place_is_wrong_usage(
-    node: FakeNode, given: str
-) -> None:
+async def test_malformed_props_wrapper_is_usage_error(node: FakeNode, given: str) -> None:
     done = await run(node, "create", "carts", given)
     assert done.exit_code == 2
     assert '"props"' in done.output
@@ -84,7 +84,7 @@ async def test_what_stands_beside_props_or_in_its_place_is_wrong_usage(
 @pytest.mark.parametrize(
     ("command", "request_"), [("create", CARTS), ("update", "/types/carts/props")]
 )
-async def test_a_misspelt_property_is_taken_only_if_it_is_meant(
+async def test_misspelled_property_requires_allow_unknown(
     node: FakeNode, command: str, request_: str
 ) -> None:
     node.says(f"PUT {request_}", status=204)
@@ -102,7 +102,7 @@ async def test_a_misspelt_property_is_taken_only_if_it_is_meant(
 @pytest.mark.parametrize(
     ("command", "request_"), [("create", CARTS), ("update", "/types/carts/props")]
 )
-async def test_a_property_of_the_user_s_own_passes_with_a_warning(node, command, request_, own):
+async def test_custom_property_is_accepted_with_warning(node, command, request_, own):
     node.says(f"PUT {request_}", status=204)
     done = await run(node, command, "carts", json.dumps({own: 1}))
     assert done.exit_code == 0
@@ -117,7 +117,7 @@ async def test_a_property_of_the_user_s_own_passes_with_a_warning(node, command,
         ("update", "/types/carts/props", b'{"w":"x","n_val":"not_integer"}'),
     ],
 )
-async def test_riak_s_codes_have_words_beside_them(
+async def test_riak_error_codes_are_explained(
     node: FakeNode, command: str, request_: str, body: bytes
 ) -> None:
     node.says(f"PUT {request_}", status=400, body=body)
@@ -128,19 +128,19 @@ async def test_riak_s_codes_have_words_beside_them(
 
 @pytest.mark.parametrize("command", ["create", "activate", "status", "update"])
 @pytest.mark.parametrize("name", ["", ".", "..", "a\nb", "\udcff\udcfe"])
-async def test_a_name_that_is_none_is_wrong_usage(node: FakeNode, command: str, name: str) -> None:
+async def test_invalid_type_name_is_usage_error(node: FakeNode, command: str, name: str) -> None:
     done = await run(node, command, name, *(["{}"] if command == "update" else []))
     assert done.exit_code == 2
     assert node.asked == []
 
 
-async def test_a_refusal_is_shown_without_its_status(node: FakeNode) -> None:
+async def test_server_error_is_printed_without_status_code(node: FakeNode) -> None:
     node.says(f"PUT {CARTS}", status=400, body=b"carts is active already\n")
     done = await run(node, "create", "carts")
     assert (done.exit_code, done.output) == (1, "Error: carts is active already\n")
 
 
-async def test_an_activation_says_whether_it_changed_something(node) -> None:
+async def test_activate_reports_whether_type_was_already_active(node) -> None:
     outputs = set()
     for was_active in (False, True):
         body = json.dumps({"name": "carts", "was_active": was_active}).encode()
@@ -164,9 +164,7 @@ async def test_an_activation_says_whether_it_changed_something(node) -> None:
         ({"created": False}, ["settings"], ExitStatus.UNSETTLED),
     ],
 )
-async def test_the_status_tells_how_far_a_type_is_and_its_properties(
-    node, changes, facts, status
-) -> None:
+async def test_status_prints_state_and_properties(node, changes, facts, status) -> None:
     node.reports(CARTS, STATUS | changes)
     done = await run(node, "status", "carts")
     assert done.exit_code == status
@@ -183,11 +181,11 @@ async def test_the_status_tells_how_far_a_type_is_and_its_properties(
     assert json.loads(as_json.output) == STATUS | changes
 
 
-async def test_the_status_of_no_type_is_not_found(node: FakeNode) -> None:
+async def test_status_of_unknown_type_exits_with_not_found(node: FakeNode) -> None:
     assert (await run(node, "status", "carts")).exit_code == ExitStatus.NOT_FOUND
 
 
-async def test_the_list_names_types_and_whether_they_are_active(node: FakeNode) -> None:
+async def test_list_prints_types_and_activation_state(node: FakeNode) -> None:
     types = [{"name": "default", "active": True}, {"name": "n5", "active": False}]
     node.reports("/admin/bucket-types", {"types": types})
     assert (await run(node, "list")).output == "default (active)\nn5 (not active)\n"
@@ -203,14 +201,14 @@ async def test_the_list_names_types_and_whether_they_are_active(node: FakeNode) 
         (b"something else\n", "something else"),
     ],
 )
-async def test_an_update_that_is_refused_says_why(node, body, fact) -> None:
+async def test_rejected_update_prints_reason(node, body, fact) -> None:
     node.says("PUT /types/carts/props", status=400, body=body)
     done = await run(node, "update", "carts", '{"n_val":"x"}')
     assert done.exit_code == 1
     assert fact in done.output
 
 
-async def test_an_update_changes_an_active_type(node: FakeNode) -> None:
+async def test_update_changes_active_type(node: FakeNode) -> None:
     node.says("PUT /types/carts/props", status=204)
     done = await run(node, "update", "carts", '{"props":{"r":1}}')
     assert (done.exit_code, done.output) == (0, "carts updated\n")

@@ -21,7 +21,7 @@ CLOCKS = f"/admin/clocks/types/default{K}"
         (False, [b"milk", b"tea"], 0, [["tea", "n1:2"]]),
     ],
 )
-async def test_each_sibling_is_shown_with_its_dot(node, keeps_siblings, writes, status, rows):
+async def test_clocks_shows_dot_of_each_sibling(node, keeps_siblings, writes, status, rows):
     async with running() as real, serving_client(real) as talk:
         await real.bucket_properties.change(
             Bucket(b"default", b"b"), {"allow_mult": keeps_siblings}
@@ -37,6 +37,6 @@ async def test_each_sibling_is_shown_with_its_dot(node, keeps_siblings, writes, 
     assert {*node.asked[0][2].split("&")} >= {"r=1", "sloppy_quorum=false"}
 
 
-async def test_a_node_without_the_report_is_not_taken_for_a_missing_key(node):
+async def test_clocks_reports_older_release_instead_of_missing_key(node):
     done = await run("get b k --clocks", node.url)
     assert (done.exit_code, "older release" in done.stderr) == (1, True)

@@ -33,7 +33,7 @@ async def run(node, line):
     return await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
 
 
-async def test_all_changes_go_into_one_plan_which_is_only_shown(node):
+async def test_change_previews_all_options_in_one_plan(node):
     answers(node, PLANS, PREVIEW)
     line = "--leave a,b --leave c --join d --dead e --replace f=g --weight h=2 --zone i=x,j="
     done = await run(node, f"change {line} --accept-loss 3")
@@ -52,14 +52,14 @@ async def test_all_changes_go_into_one_plan_which_is_only_shown(node):
     assert f"dynamo cluster change --commit 8f3a02c1 --node {node.url}" in done.output
 
 
-async def test_a_plan_is_committed_by_its_id(node):
+async def test_change_commits_plan_by_id(node):
     answers(node, COMMIT, PREVIEW)
     done = await run(node, "change --commit 8f3a02c1 --json")
     assert json.loads(node.asked[0][3]) == {"plan": "8f3a02c1"}
     assert json.loads(done.output) == msgspec.to_builtins(PREVIEW)
 
 
-async def test_a_move_is_given_up(node):
+async def test_abort_cancels_move(node):
     answers(node, ABORT, move_status_of(surveyed(FOUR)))
     assert (await run(node, "abort")).exit_code == 0
 
@@ -80,7 +80,7 @@ async def test_a_move_is_given_up(node):
         "status --wait-s nan",
     ],
 )
-async def test_wrong_usage_asks_no_node(node, line):
+async def test_usage_error_sends_no_request(node, line):
     assert (await run(node, line)).exit_code == 2
     assert not node.asked
 
@@ -89,7 +89,7 @@ async def test_wrong_usage_asks_no_node(node, line):
     ("line", "request_"),
     [("change", PLANS), ("change --commit \udcff", COMMIT), ("status", STATUS), ("abort", ABORT)],
 )
-async def test_a_refusal_or_a_strange_answer_ends_with_an_error(node, line, request_):
+async def test_error_or_malformed_response_fails_command(node, line, request_):
     node.says(request_, status=400, body=b"14 partitions\n")
     done = await run(node, line)
     assert (done.exit_code, "14 partitions" in done.output) == (1, True)
@@ -97,7 +97,7 @@ async def test_a_refusal_or_a_strange_answer_ends_with_an_error(node, line, requ
     assert (await run(node, line)).exit_code == 1
 
 
-async def test_a_status_names_what_needs_an_operator(node):
+async def test_status_reports_required_operator_actions(node):
     answers(node, STATUS, move_status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
     done = await run(node, "status")
     assert done.exit_code == 0
@@ -105,7 +105,7 @@ async def test_a_status_names_what_needs_an_operator(node):
         assert fact in done.output
 
 
-async def test_zones_are_printed_as_text(node):
+async def test_status_escapes_zone_names(node):
     answers(node, STATUS, move_status_of(surveyed(born(2, ["[/b]", "\x1b[2J"]))))
     printed = (await run(node, "status")).output
     assert printed.count("[/b]") == 2
@@ -122,12 +122,12 @@ async def test_zones_are_printed_as_text(node):
         (surveyed(finished(LEAVING)), ExitStatus.UNSETTLED),
     ],
 )
-async def test_a_cluster_is_settled_if_nothing_more_happens_by_itself(node, survey, exit_code):
+async def test_status_wait_exit_code_reflects_pending_work(node, survey, exit_code):
     answers(node, STATUS, move_status_of(survey))
     assert (await run(node, "status --wait-s 0")).exit_code == exit_code
 
 
-async def test_a_cluster_is_not_settled_while_a_node_refills(node):
+async def test_cluster_is_unsettled_while_node_refills(node):
     now = move_status_of(surveyed(FOUR))
     nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
     answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
@@ -135,7 +135,7 @@ async def test_a_cluster_is_not_settled_while_a_node_refills(node):
     assert (done.exit_code, "refilling" in done.stdout) == (ExitStatus.UNSETTLED, True)
 
 
-async def test_a_wait_ends_with_the_move(node, monkeypatch):
+async def test_status_wait_returns_when_move_finishes(node, monkeypatch):
     monkeypatch.setattr(cluster, "POLL_S", 0.001)
     answers(node, STATUS, move_status_of(surveyed(LEAVING)))
     waiting = asyncio.create_task(run(node, "status --wait-s 60"))
@@ -144,5 +144,5 @@ async def test_a_wait_ends_with_the_move(node, monkeypatch):
     assert (await waiting).exit_code == ExitStatus.DONE
 
 
-def test_durations_are_rough():
+def test_format_duration_rounds():
     assert [*map(format_duration, (0, 89, 600, 9000))] == ["1 s", "89 s", "10 min", "2.5 h"]

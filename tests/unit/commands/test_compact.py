@@ -38,7 +38,7 @@ async def node(tmp_path):
     return directory.path
 
 
-async def test_the_file_shrinks_and_a_log_that_a_crash_left_still_belongs_to_it(tmp_path, node):
+async def test_compact_shrinks_file_and_preserves_crash_log(tmp_path, node):
     engine = LmdbEngine(node / "engine", log_limits=LogLimits(2**21, 1000, rest_s=3600))
     await committed(engine, PutRow(OBJECTS, b"logged", b"w"))
     crashed = shutil.copytree(node, tmp_path / "crashed", ignore=shutil.ignore_patterns("in-use"))
@@ -53,7 +53,7 @@ async def test_the_file_shrinks_and_a_log_that_a_crash_left_still_belongs_to_it(
     await engine.close()
 
 
-async def test_pages_that_random_writes_left_half_empty_are_filled(node, monkeypatch):
+async def test_compact_fills_half_empty_pages(node, monkeypatch):
     monkeypatch.setattr(lmdb_compact, "_TRANSACTION_BYTES", 10**5)
     rng = random.Random(1)
     rows = {b"z" + rng.randbytes(19): rng.randbytes(100) for _ in range(10_000)}
@@ -67,7 +67,7 @@ async def test_pages_that_random_writes_left_half_empty_are_filled(node, monkeyp
     await engine.close()
 
 
-async def test_a_key_that_damage_has_put_out_of_order_is_not_dropped(node):
+async def test_compact_fails_on_out_of_order_key(node):
     engine = LmdbEngine(node / "engine", log_limits=NO_LOG)
     await committed(engine, PutRow(OBJECTS, b"later key", b"v"))
     await engine.close()
@@ -79,7 +79,7 @@ async def test_a_key_that_damage_has_put_out_of_order_is_not_dropped(node):
 
 
 @pytest.mark.parametrize("cause", ["in use", "free space", "damaged", "no data"])
-def test_a_refusal_names_its_cause_and_changes_nothing(node, monkeypatch, cause):
+def test_failed_compact_reports_cause_and_changes_nothing(node, monkeypatch, cause):
     data = node / "engine" / "data.mdb"
     if cause == "free space":
         monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
@@ -93,7 +93,7 @@ def test_a_refusal_names_its_cause_and_changes_nothing(node, monkeypatch, cause)
     assert (data.read_bytes(), sorted(os.listdir(data.parent))) == before
 
 
-def test_the_stores_of_all_processes_of_a_machine_shrink(tmp_path, node):
+def test_compact_shrinks_stores_of_all_processes(tmp_path, node):
     second = shutil.copytree(shutil.copytree(node, tmp_path / "copy"), node / "processes" / "2")
     assert compact(node).exit_code == 0
     assert all((one / "engine" / "data.mdb").stat().st_size < 100_000 for one in (node, second))

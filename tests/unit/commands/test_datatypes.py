@@ -15,25 +15,25 @@ KEY = ("--type", "t", "b", "k")
     ("kind", "value", "printed"),
     [("counter", -3, "-3\n"), ("hll", 2, "2\n"), ("set", ["b", "a\n"], '"a\\n"\nb\n')],
 )
-async def test_a_value_is_printed_for_scripts(node, kind, value, printed):
+async def test_get_prints_plain_value(node, kind, value, printed):
     node.reports(PATH, {"type": kind, "value": value})
     assert (await run(node, kind, "get", *KEY)).stdout == printed
 
 
-async def test_a_missing_key_has_a_status_of_its_own(node):
+async def test_get_exits_with_not_found_for_missing_key(node):
     node.says(f"GET {PATH}", status=404, body=b'{"type":"counter","error":"notfound"}')
     done = await run(node, "counter", "get", *KEY)
     assert (done.exit_code, done.stdout) == (ExitStatus.NOT_FOUND, "")
 
 
-async def test_an_increment_of_unknown_outcome_says_so(node):
+async def test_counter_update_warns_about_unknown_outcome(node):
     node.says(f"POST {PATH}", status=503, body=b"request timed out")
     done = await run(node, "counter", "decrement", *KEY, "2")
     assert (done.exit_code, [asked[3] for asked in node.asked]) == (1, [b"-2"])
     assert "twice" in done.stderr
 
 
-async def test_all_changes_of_a_map_are_one_request(node):
+async def test_map_update_sends_all_changes_in_one_request(node):
     node.reports(PATH, {"type": "map", "value": {}, "context": "AQI="})
     node.says(f"POST {PATH}", status=204)
     changes = "--assign a.b x --enable a.c --increment n -1 --add s y --remove s z --add s w"
@@ -49,5 +49,5 @@ async def test_all_changes_of_a_map_are_one_request(node):
 
 
 @pytest.mark.parametrize("changes", ["", "--enable a --delete a", "--assign a x --enable a.b.c"])
-async def test_no_change_of_a_map_is_dropped(node, changes):
+async def test_map_update_rejects_changes_that_would_be_dropped(node, changes):
     assert (await run(node, "map", "update", *KEY, *changes.split())).exit_code == 2

@@ -28,7 +28,7 @@ DIVERGENCE = {
 }
 
 
-async def test_divergence_shows_what_is_not_equal_and_has_a_status_for_it(node):
+async def test_divergence_lists_differences_and_exits_unsettled(node):
     node.reports("/admin/divergence", DIVERGENCE)
     done = await run("divergence --keys 7", node.url)
     assert done.exit_code == ExitStatus.UNSETTLED
@@ -40,7 +40,7 @@ async def test_divergence_shows_what_is_not_equal_and_has_a_status_for_it(node):
     assert lines[-1] == ["and", "more", "keys"]
 
 
-async def test_a_silent_node_is_named_once_for_all_its_partitions(node):
+async def test_unresponsive_node_is_listed_once(node):
     partitions = [
         {"partition": p, "n_val": n, "primaries": PRIMARIES[:n], "silent": ["n2"], "equal": True}
         for n in (2, 3)
@@ -57,7 +57,7 @@ async def test_a_silent_node_is_named_once_for_all_its_partitions(node):
     assert len(lines) < 5
 
 
-async def test_divergence_of_equal_replicas_is_one_line_and_status_0(node):
+async def test_divergence_succeeds_for_equal_replicas(node):
     equal = DIVERGENCE | {"equal": True, "partitions": [], "keys": [], "keys_left_out": False}
     node.reports("/admin/divergence", equal)
     done = await run("divergence", node.url)

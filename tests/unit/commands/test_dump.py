@@ -73,7 +73,7 @@ async def served(names=()):
             yield Served(node, url, client)
 
 
-async def test_a_file_or_a_pipe_brings_the_selected_keys_to_another_cluster():
+async def test_restore_copies_selected_keys_from_file_or_pipe():
     async with served(NAMES) as source, served() as target:
         assert (await source.run("dump", str(DUMP))).exit_code == 0
         assert (DUMP.stat().st_mode & 0o777, PARTIAL.exists()) == (0o600, False)
@@ -87,7 +87,7 @@ async def test_a_file_or_a_pipe_brings_the_selected_keys_to_another_cluster():
         assert await target.names() == NAMES
 
 
-async def test_a_dump_overwrites_no_file():
+async def test_dump_does_not_overwrite_existing_file():
     DUMP.write_text("mine")
     async with served() as source:
         assert (await source.run("dump", str(DUMP))).exit_code == 1
@@ -96,14 +96,14 @@ async def test_a_dump_overwrites_no_file():
 
 @pytest.mark.parametrize("name", ["/dev/stdout", "/dev/fd/1"])
 @pytest.mark.parametrize("words", [("dump",), ("export", "b"), ("export", "b", "--format", "csv")])
-async def test_standard_output_is_the_same_by_any_name(words, name):
+async def test_stdout_path_is_equivalent_to_dash(words, name):
     async with served({"k"}) as source:
         by_name, by_dash = await source.run(*words, name), await source.run(*words, "-")
     assert (by_name.exit_code, by_name.stderr) == (0, by_dash.stderr)
     assert by_name.stdout_bytes[:14] == by_dash.stdout_bytes[:14] != b""
 
 
-async def test_a_pipe_or_a_file_that_the_shell_opened_is_appended_to():
+async def test_output_appends_to_fifo_or_inherited_descriptor():
     os.mkfifo("fifo")
     Path("log").write_text("earlier\n")
     fifo, log = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK), os.open("log", os.O_WRONLY)
@@ -115,14 +115,14 @@ async def test_a_pipe_or_a_file_that_the_shell_opened_is_appended_to():
     assert Path("log").read_text().startswith('earlier\n{"key":"k"')
 
 
-async def test_an_export_reuses_what_a_killed_one_left():
+async def test_export_reuses_leftover_partial_file():
     Path("out.jsonl.partial").write_text("half\n" * 100)
     async with served({"k"}) as source:
         await source.run("export", "b", "out.jsonl")
     assert [path.read_text().count("\n") for path in Path().iterdir()] == [1]
 
 
-async def test_a_dump_without_keys_and_a_compressed_one_are_named():
+async def test_empty_and_compressed_dumps_are_reported():
     async with served({"k"}) as source:
         assert "warning" in (await source.run("dump", "--bucket", "typo", str(DUMP))).stderr
         assert "warning" in (await source.run("restore", "--check", str(DUMP))).stderr
@@ -130,7 +130,7 @@ async def test_a_dump_without_keys_and_a_compressed_one_are_named():
         assert "compressed" in (await source.run("restore", "-", input=packed)).stderr
 
 
-async def test_a_node_of_a_release_without_dumps_is_passed_over():
+async def test_node_without_dump_support_is_skipped():
     async def older(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 404 No\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n")
@@ -142,7 +142,7 @@ async def test_a_node_of_a_release_without_dumps_is_passed_over():
         assert (await new.run("restore", *nodes, str(DUMP))).exit_code == 0
 
 
-async def test_nothing_of_a_torn_dump_is_restored():
+async def test_truncated_dump_restores_nothing():
     async with served(NAMES) as source, served() as target:
         DUMP.write_bytes((await source.run("dump", "-")).stdout_bytes[:-1])
         refused = await target.run("restore", str(DUMP))
@@ -150,7 +150,7 @@ async def test_nothing_of_a_torn_dump_is_restored():
         assert "cut off" in refused.stderr
 
 
-async def test_a_dump_outlasts_failures_and_is_resumed_behind_its_last_whole_page():
+async def test_dump_retries_and_resumes_after_last_complete_page():
     async with served(NAMES) as source, served() as target:
         source.fail_pages(after=1, times=5)
         assert (await source.run("dump", "other.dump")).exit_code == 0
@@ -165,7 +165,7 @@ async def test_a_dump_outlasts_failures_and_is_resumed_behind_its_last_whole_pag
         assert await target.names() == NAMES
 
 
-async def test_deleted_keys_are_counted_and_come_back_on_request():
+async def test_deleted_keys_are_restored_only_with_undelete():
     async with served({"k"}) as own:
         await own.run("dump", str(DUMP))
         await own.bucket.delete("k")
@@ -175,7 +175,7 @@ async def test_deleted_keys_are_counted_and_come_back_on_request():
         assert await own.names() == {"k"}
 
 
-async def test_properties_that_would_hide_siblings_stop_a_restore_unless_they_are_accepted():
+async def test_restore_rejects_properties_that_would_hide_siblings():
     async with served({"k"}) as source, served() as target:
         await source.bucket.set_properties({"allow_mult": True})
         await target.bucket.set_properties({"r": 1})
@@ -187,7 +187,7 @@ async def test_properties_that_would_hide_siblings_stop_a_restore_unless_they_ar
         assert await target.names() == {"k"}
 
 
-async def test_a_pipe_is_judged_like_a_file():
+async def test_restore_validates_pipe_like_file():
     async with served(NAMES) as source, served() as target:
         page = source.node.dump_reader.read_page
 
@@ -202,7 +202,7 @@ async def test_a_pipe_is_judged_like_a_file():
                 assert (done.exit_code, done.stderr.count(said)) == (status, 1)
 
 
-async def test_a_conflict_is_named_with_the_command_that_resolves_it():
+async def test_restore_conflict_prints_resolution_command():
     async with served(NAMES) as source, served() as target:
         await source.run("dump", "my dump")
         # Both nodes have drawn the same actor.

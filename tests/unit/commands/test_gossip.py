@@ -25,7 +25,7 @@ def reaches(node, *reports):
     node.reports("/admin/each/gossip", {one["node"]: one for one in reports})
 
 
-async def test_a_node_of_each_side_shows_a_whole_split(node):
+async def test_gossip_combines_reports_from_both_sides_of_split(node):
     reaches(node, report(1, {1, 2}, learned_ms=1040), report(2, {1, 2}, learned_ms=1000))
     assert "No report from n3,n4" in (await run("gossip", node.url)).stdout
     async with fake_node() as other, fake_node() as broken:
@@ -36,7 +36,7 @@ async def test_a_node_of_each_side_shows_a_whole_split(node):
     assert ["news", "8", "s", "+40", "ms", "first", "known", "-"] in shown
 
 
-async def test_a_node_whose_records_begin_later_is_not_said_to_lack_a_change(node):
+async def test_restarted_node_is_not_reported_as_missing_older_change(node):
     restarted = report(2, {1, 2}, nodes=2, learned_ms=5000, digest="bb")
     restarted["changes"][0] |= {"id": "02", "text": "restart"}
     reaches(node, report(1, {1, 2}, nodes=2, learned_ms=1000), restarted)
@@ -45,12 +45,12 @@ async def test_a_node_whose_records_begin_later_is_not_said_to_lack_a_change(nod
     assert ["restart", "4", "s", "-", "first"] in shown
 
 
-async def test_an_older_release_tells_its_opinions(node):
+async def test_gossip_shows_peer_status_from_older_release(node):
     knows(node, 2, n2={"opinion": "down"})
     assert ["n1", "believes", "up", "down"] in words(await run("gossip", node.url))
 
 
-async def test_a_hundred_nodes_fit_on_a_screen(node):
+async def test_gossip_summarizes_hundred_nodes(node):
     up = range(1, 100)
     reaches(node, *(report(one, up, nodes=100, learned_ms=1000 + one) for one in up))
     done = await run("gossip", node.url)
@@ -59,5 +59,5 @@ async def test_a_hundred_nodes_fit_on_a_screen(node):
     assert (len(done.stdout) < 500, len(node.asked)) == (True, 2)
 
 
-async def test_it_fails_without_any_report(node):
+async def test_gossip_fails_without_reports(node):
     assert (await run("gossip", node.url)).exit_code == 1

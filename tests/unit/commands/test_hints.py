@@ -21,7 +21,7 @@ async def polled(node):
     await until(lambda: any(path == EACH for _, path, *_ in node.asked))
 
 
-async def test_hints_are_listed_by_who_holds_them_and_for_whom(node):
+async def test_hints_are_listed_by_holder_and_target(node):
     rows = [kept("n3", 2, reachable=False), kept("n4", 1, removed=True, oldest_age_s=None)]
     knows(node, 3)
     hold(node, n1=[], n2=rows, n3=None)
@@ -36,7 +36,7 @@ async def test_hints_are_listed_by_who_holds_them_and_for_whom(node):
 
 
 @pytest.mark.parametrize("known", [1, 2])
-async def test_a_node_that_does_not_serve_speaks_only_for_itself(node, known):
+async def test_joining_node_reports_only_own_hints(node, known):
     knows(node, known)
     hold(node)
     node.says(f"GET {EACH}", status=503, body=b"joining\n")
@@ -45,7 +45,7 @@ async def test_a_node_that_does_not_serve_speaks_only_for_itself(node, known):
     assert ("no answer from n2" in done.stderr) == (known == 2)
 
 
-async def test_a_wait_tells_of_the_hints_and_the_silence_of_other_nodes(node):
+async def test_wait_timeout_lists_remaining_hints_and_unresponsive_nodes(node):
     knows(node, 3)
     hold(node, n1=[], n2=[kept("n3", 20)], n3=None)
     done = await run("hints wait --timeout-s 0.01", node.url)
@@ -56,7 +56,7 @@ async def test_a_wait_tells_of_the_hints_and_the_silence_of_other_nodes(node):
     ]
 
 
-async def test_a_wait_outlasts_a_start_and_ends_although_later_hints_come(node):
+async def test_wait_survives_node_startup_and_ignores_later_hints(node):
     knows(node, 3)
     node.says(f"GET {EACH}", status=503, body=b"joining\n")
     waiting = asyncio.create_task(run("hints wait", node.url))
@@ -68,7 +68,7 @@ async def test_a_wait_outlasts_a_start_and_ends_although_later_hints_come(node):
     assert (await waiting).exit_code == 0
 
 
-async def test_a_wait_does_not_trust_what_an_old_node_collected_before_it(node, monkeypatch):
+async def test_wait_ignores_stale_report_from_older_node(node, monkeypatch):
     monkeypatch.setattr(hints, "OLD_AGE_S_MAX", 0.2)
     knows(node, 1, level=None)
     hold(node, n1=[])

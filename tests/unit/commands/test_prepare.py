@@ -60,7 +60,7 @@ def shop(tmp_path):
     return tmp_path / "shop"
 
 
-def test_each_node_is_locked_and_ready_for_redis_clients_and_regions(shop):
+def test_nodes_are_secured_and_configured_for_redis_and_regions(shop):
     for number, host in enumerate(THREE, 1):
         settings = load(shop / f"n{number}/node.toml")
         node = settings.node
@@ -73,7 +73,7 @@ def test_each_node_is_locked_and_ready_for_redis_clients_and_regions(shop):
     assert written.partition("\n")[2] == read_sample("haproxy.cfg").partition("\n")[2]
 
 
-def test_each_secret_is_in_one_private_file(shop):
+def test_each_secret_is_stored_in_one_private_file(shop):
     passwords = {read_login_file(file)[1] for file in shop.glob("logins/*.login")}
     assert [*map(is_generated, passwords)] == [True] * 4
     files = contents(shop)
@@ -84,7 +84,7 @@ def test_each_secret_is_in_one_private_file(shop):
 
 
 @pytest.mark.parametrize("words", [["10.0.0.4"], [*FIRST, "10.0.0.4"]])
-def test_a_further_node_changes_only_the_lists(shop, words):
+def test_adding_node_changes_only_node_lists(shop, words):
     before = contents(shop)
     prepare(shop, *words)
     after = contents(shop)
@@ -96,7 +96,7 @@ def test_a_further_node_changes_only_the_lists(shop, words):
     assert contents(shop) == after
 
 
-def test_a_node_that_has_left_is_in_no_list_and_its_name_is_not_used_again(shop):
+def test_removed_node_is_unlisted_and_its_name_is_not_reused(shop):
     prepare(shop, "--without", "n1", "--without", "n3")
     assert [
         path for path in (*LISTS, "logins/install") if b"10.0.0.1" in contents(shop)[path]
@@ -105,7 +105,7 @@ def test_a_node_that_has_left_is_in_no_list_and_its_name_is_not_used_again(shop)
     assert [seed.node_id for seed in load(shop / "n4/node.toml").node.seeds] == ["n2"]
 
 
-def test_edits_stay_and_a_further_node_gets_those_of_the_cluster_settings(shop):
+def test_manual_edits_are_kept_and_applied_to_new_node(shop):
     def edit(path, text):
         (shop / path).write_text((shop / path).read_text() + text)
 
@@ -123,7 +123,7 @@ def test_edits_stay_and_a_further_node_gets_those_of_the_cluster_settings(shop):
     assert b"server n4 10.0.0.4:6379" in files["haproxy/haproxy.cfg.new"]
 
 
-def test_a_further_balancer_waits_for_certificates_that_name_it(shop):
+def test_new_balancer_requires_reissued_certificates(shop):
     remedy = prepare(shop, "--balancer", "10.0.0.11", status=1).splitlines()[-1]
     assert CliRunner().invoke(main, shlex.split(remedy)[1:]).exit_code == 0
     assert "Nothing has changed" not in prepare(shop, "--balancer", "10.0.0.11")
@@ -132,7 +132,7 @@ def test_a_further_balancer_waits_for_certificates_that_name_it(shop):
         assert {"10.0.0.10", "10.0.0.11"} <= set(hosts_in_certificate(shop / node))
 
 
-def test_names_ipv6_zones_and_ports_reach_all_files(tmp_path):
+def test_hostnames_ipv6_zones_and_ports_appear_in_all_files(tmp_path):
     words = "DB1.example.=a fd00:0::2=b n1=c --balancer fd00::9 --partitions 8 --http-port 6379"
     prepare(shop := tmp_path / "a shop/shop", *words.split(), status=1)
     shop.parent.mkdir()
@@ -151,7 +151,7 @@ class Terminal(io.BytesIO):
         return True
 
 
-def test_partitions_are_never_chosen_unseen(tmp_path):
+def test_partition_count_must_be_given_or_prompted(tmp_path):
     assert "never change" in prepare(tmp_path / "shop", *THREE, status=2)
     prepare(tmp_path / "shop", *THREE, "--partitions", "100", status=2, typed=Terminal())
     assert contents(tmp_path) == {}
@@ -174,7 +174,7 @@ def test_partitions_are_never_chosen_unseen(tmp_path):
         PrepareArguments([Machine("10.0.0.1")], without=["n1"]),
     ],
 )
-def test_a_contradiction_is_refused(wish):
+def test_contradictory_options_are_rejected(wish):
     with pytest.raises(ConfigError):
         update_deployment(SITE, wish)
 
@@ -194,12 +194,12 @@ def test_a_contradiction_is_refused(wish):
         "-a",
     ],
 )
-def test_what_is_not_one_machine_is_refused(text):
+def test_parse_machine_rejects_invalid_input(text):
     with pytest.raises(ConfigError):
         parse_machine(text)
 
 
-def test_a_directory_that_is_foreign_damaged_or_in_use_is_left_alone(shop):
+def test_foreign_damaged_or_locked_directory_is_not_modified(shop):
     before = contents(shop)
     assert "did not make it" in prepare(shop / "n1", *FIRST, status=1)
     assert "no prepared cluster" in prepare(shop / "shop", "10.0.0.4", status=1)
@@ -212,7 +212,7 @@ def test_a_directory_that_is_foreign_damaged_or_in_use_is_left_alone(shop):
     assert "damaged" in prepare(shop, "10.0.0.4", status=1)
 
 
-def test_a_record_that_no_run_would_write_is_refused(shop):
+def test_invalid_record_is_rejected(shop):
     record = (shop / "prepared.json").read_text()
     for old, new in [
         ('"named": 3', '"named": 0'),
@@ -227,14 +227,14 @@ def test_a_record_that_no_run_would_write_is_refused(shop):
         assert "prepared.json is damaged" in prepare(shop, "10.0.0.4", status=1)
 
 
-def test_an_edited_host_is_known_in_any_spelling(shop):
+def test_edited_hostname_is_normalized(shop):
     record = shop / "prepared.json"
     record.write_text(record.read_text().replace('"10.0.0.3"', '"DB3."'))
     prepare(shop, "db3")
     assert not (shop / "n4").exists()
 
 
-def test_a_wrong_key_of_the_authority_is_named_and_signs_nothing(shop):
+def test_invalid_ca_key_is_reported(shop):
     prepare(other := shop.parent / "other", *FIRST)
     for content in (b"damaged", (other / "ca.key").read_bytes()):
         (shop / "ca.key").write_bytes(content)
@@ -242,7 +242,7 @@ def test_a_wrong_key_of_the_authority_is_named_and_signs_nothing(shop):
 
 
 @pytest.mark.parametrize("name", [".", "../link"])
-def test_an_empty_directory_is_filled_where_it_is(tmp_path, monkeypatch, name):
+def test_empty_directory_is_populated_in_place(tmp_path, monkeypatch, name):
     (tmp_path / "shop").mkdir()
     (tmp_path / "link").symlink_to("shop")
     monkeypatch.chdir(tmp_path / "shop")
@@ -251,7 +251,7 @@ def test_an_empty_directory_is_filled_where_it_is(tmp_path, monkeypatch, name):
     assert [*Path().glob(".*")] == []
 
 
-def test_odd_paths_end_in_no_traceback(tmp_path):
+def test_unusual_paths_do_not_cause_traceback(tmp_path):
     (tmp_path / "loop").symlink_to("loop")
     prepare(tmp_path / "loop", *FIRST, status=1)
     if sys.platform == "linux":
@@ -269,7 +269,7 @@ def check_before_install(folder, installed, monkeypatch, resolved):
     exec(program.replace("/etc/dynamo", str(installed)), {})
 
 
-def test_the_folder_of_a_retired_node_does_not_replace_its_successor(shop, monkeypatch):
+def test_install_rejects_directory_of_retired_node(shop, monkeypatch):
     prepare(shop, "--without", "n2")
     prepare(shop, "10.0.0.2")
     installed = shutil.copytree(shop / "n4", shop.parent / "etc")
@@ -278,7 +278,7 @@ def test_the_folder_of_a_retired_node_does_not_replace_its_successor(shop, monke
         check_before_install(shop / "n2", installed, monkeypatch, "10.0.0.2")
 
 
-def test_a_name_that_is_loopback_or_unknown_on_its_machine_is_not_installed(tmp_path, monkeypatch):
+def test_install_rejects_loopback_or_unresolvable_hostname(tmp_path, monkeypatch):
     prepare(shop := tmp_path / "shop", "db1", "db2", "127.0.0.3", "--partitions", "8")
     check_before_install(shop / "n1", tmp_path / "etc", monkeypatch, "10.0.0.1")
     check_before_install(shop / "n3", tmp_path / "etc", monkeypatch, "127.0.0.3")
@@ -287,7 +287,7 @@ def test_a_name_that_is_loopback_or_unknown_on_its_machine_is_not_installed(tmp_
             check_before_install(shop / "n1", tmp_path / "etc", monkeypatch, resolved)
 
 
-def test_an_error_at_the_last_step_leaves_all_as_it_was(shop, monkeypatch):
+def test_failure_in_last_step_rolls_back(shop, monkeypatch):
     def full(real):
         def move(path, target):
             if target in (shop / "prepared.json", shop.parent / "other"):
@@ -304,7 +304,7 @@ def test_an_error_at_the_last_step_leaves_all_as_it_was(shop, monkeypatch):
     assert contents(shop.parent) == before
 
 
-def test_ctrl_c_while_files_are_written_leaves_nothing_half_made(shop, monkeypatch):
+def test_interrupt_leaves_no_partial_files(shop, monkeypatch):
     def interrupted(*arguments):
         signal.raise_signal(signal.SIGINT)
         return node_files(*arguments)
@@ -317,7 +317,7 @@ def test_ctrl_c_while_files_are_written_leaves_nothing_half_made(shop, monkeypat
     assert "Nothing has changed" in prepare(shop, "10.0.0.4")
 
 
-def test_an_ipv6_address_may_be_in_brackets():
+def test_parse_machine_accepts_bracketed_ipv6():
     assert parse_machine("[FD00:0::1]=rack1") == Machine("fd00::1", "rack1")
     for wrong in ("[fd00::1]:8098", "[fd00::1", "[db1]"):
         with pytest.raises(ConfigError):

@@ -13,7 +13,7 @@ from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
 
 
 @pytest.mark.parametrize("names", [("carts", ""), ("", "b")])
-def test_an_empty_name_shares_nothing(names):
+def test_share_rejects_empty_name(names):
     words = ["share", "--type", names[0], "--bucket", names[1], "--among", "eu,us"]
     result = CliRunner().invoke(region, words)
     assert result.exit_code == 2
@@ -61,7 +61,7 @@ class Terminal(io.BytesIO):
         ("share --type carts --among eu,us,asia --claims eu", "Take the claims over?", ""),
     ],
 )
-def test_what_may_not_be_undone_is_asked_on_a_terminal_only(shared, line, asks, in_a_script):
+def test_irreversible_change_prompts_only_on_terminal(shared, line, asks, in_a_script):
     def run(stdin, *more):
         shared.clear()
         return CliRunner().invoke(region, [*line.split(), *more], input=stdin)
@@ -76,7 +76,7 @@ def test_what_may_not_be_undone_is_asked_on_a_terminal_only(shared, line, asks, 
     assert in_a_script in scripted.output
 
 
-def test_a_missing_login_is_answered_with_the_option_for_the_machine_of_a_node(monkeypatch):
+def test_missing_login_suggests_config_option(monkeypatch):
     async def refuse(*_, **__):
         raise Denied(401, "this request needs a user and a password")
 

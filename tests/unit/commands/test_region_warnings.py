@@ -10,7 +10,7 @@ SHARE = {"bucket_type": "t", "bucket": "", "among": ["eu", "us"], "claims": "", 
 
 
 @pytest.mark.parametrize("others", [[], ["us"]])
-async def test_regions_that_differ_in_their_deletes_get_a_warning(node, others):
+async def test_different_delete_policies_cause_warning(node, others):
     report = {"name": "eu", "shares": [SHARE | {"other_deletes": others}]}
     node.reports("/admin/regions", report)
     node.says("POST /admin/regions/share", body=json.dumps(report).encode())

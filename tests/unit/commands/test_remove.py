@@ -25,7 +25,7 @@ async def removed(node, *options):
 
 @pytest.mark.parametrize("options", [(), ("--yes",)])
 @pytest.mark.parametrize(("n", "gone"), [(1, []), (3, ["n2", "n3"])])
-async def test_a_removal_tells_first_how_many_partitions_lose_keys(node, options, n, gone):
+async def test_remove_warns_about_partitions_that_lose_keys(node, options, n, gone):
     placement = born(4, n=n)
     says_status(node, surveyed(placement, silent=["n4"], removed=gone))
     done, is_removed = await removed(node, *options)
@@ -34,21 +34,21 @@ async def test_a_removal_tells_first_how_many_partitions_lose_keys(node, options
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-async def test_a_removal_without_a_loss_warns_only_if_that_is_not_known(node, is_known):
+async def test_lossless_remove_warns_only_if_status_is_unknown(node, is_known):
     if is_known:
         says_status(node, surveyed(born(5), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node, "--yes")
     assert (done.exit_code, is_removed, not done.stderr) == (0, True, is_known)
 
 
-async def test_a_removal_tells_first_that_fewer_members_than_n_val_will_be_left(node):
+async def test_remove_warns_if_fewer_than_n_val_members_remain(node):
     says_status(node, surveyed(born(4), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node)
     assert "2 members will be left, fewer than n_val" in done.stderr
     assert not is_removed
 
 
-async def test_a_removal_is_asked_for_and_told(node):
+async def test_remove_sends_request_and_prints_result(node):
     done, _ = await removed(node, "--force", "--yes")
     method, path, query, _ = node.asked[-1]
     assert (method, path) == ("DELETE", "/admin/members/n4")

@@ -43,7 +43,7 @@ def starts(node):
         node.says(f"GET {path}", status=503, body=b"joining\n")
 
 
-async def test_a_dead_node_is_down_although_another_answers_at_its_address(node):
+async def test_dead_node_is_down_even_if_its_address_is_reused(node):
     is_in(node, situation(3, down=["n3"]))
     done = await run("status", node.url)
     first, _, n1, _, n3, *_ = map(" ".join, words(done))
@@ -53,7 +53,7 @@ async def test_a_dead_node_is_down_although_another_answers_at_its_address(node)
     assert (done.exit_code, "all reads and writes" in done.stdout) == (0, True)
 
 
-async def test_json_counts_what_the_others_say(node):
+async def test_json_includes_peer_votes(node):
     is_in(node, situation(3, down=["n3"], n2={"unreached": []}))
     shown = json.loads((await run("status --json", node.url)).stdout)
     assert (shown["cluster"], shown["verdict"]["tone"]) == ("c", "warn")
@@ -65,12 +65,12 @@ async def test_json_counts_what_the_others_say(node):
 
 
 @pytest.mark.parametrize(("down", "exit_code"), [([], 0), (["n3"], 5), (["n2", "n3"], 6)])
-async def test_a_check_exits_by_the_verdict(node, down, exit_code):
+async def test_check_exit_code_follows_verdict(node, down, exit_code):
     is_in(node, situation(3, down=down))
     assert (await run("status --check", node.url)).exit_code == exit_code
 
 
-async def test_a_node_without_a_verdict_passes_no_check_and_is_asked_last(node):
+async def test_starting_node_fails_check_and_is_queried_last(node):
     starts(node)
     assert (await run("status", node.url)).exit_code == 0
     assert (await run("status --check", node.url)).exit_code == 5
@@ -80,7 +80,7 @@ async def test_a_node_without_a_verdict_passes_no_check_and_is_asked_last(node):
         assert (await run("status --check", node.url, other.url)).exit_code == 0
 
 
-async def test_a_wait_ends_when_the_refill_does(node, monkeypatch):
+async def test_wait_returns_when_refill_finishes(node, monkeypatch):
     monkeypatch.setattr(status, "POLL_S", 0.001)
     is_in(node, situation(3, n2={"refills": True}))
     assert (await run("status --wait-s 0", node.url)).exit_code == 5
@@ -91,7 +91,7 @@ async def test_a_wait_ends_when_the_refill_does(node, monkeypatch):
     assert (await waiting).exit_code == 0
 
 
-async def test_the_promise_of_an_old_node_is_not_passed_on(node):
+async def test_can_wait_advice_from_older_node_is_hidden(node):
     now = situation(3, down=["n3"])
     old = replace(judge_health(now), can_wait="Until morning, yes.", next_failure=None)
     is_in(node, now, verdict=old, level=None)
@@ -101,26 +101,26 @@ async def test_the_promise_of_an_old_node_is_not_passed_on(node):
 
 
 @pytest.mark.parametrize("is_due", [True, False])
-async def test_an_upgrade_that_is_due_is_named_and_fails_no_check(node, is_due):
+async def test_pending_upgrade_is_reported_without_failing_check(node, is_due):
     is_in(node, situation(3), level=1, can_upgrade=is_due)
     done = await run("status --check", node.url)
     assert (done.exit_code, "dynamo cluster upgrade" in done.stdout) == (0, is_due)
 
 
-async def test_an_open_port_is_named_and_fails_no_check(node):
+async def test_unprotected_port_is_reported_without_failing_check(node):
     is_in(node, situation(3, n2={"is_unprotected": True}))
     done = await run("status --check", node.url)
     assert (done.exit_code, "reach n2 without a login" in done.stdout) == (0, True)
 
 
-async def test_a_node_that_another_saw_twice_is_named_with_both_addresses(node):
+async def test_duplicate_node_is_reported_with_both_addresses(node):
     is_in(node, situation(3, n2={"duplicates": {"n3": "twin:9098"}}))
     assert "example.org:9098 and twin:9098" in (await run("status", node.url)).stdout
     members = json.loads((await run("status --json", node.url)).stdout)["members"]
     assert [len(member["runs_twice_at"]) for member in members] == [0, 0, 2]
 
 
-async def test_expired_keys_that_wait_are_told_and_a_terminal_obeys_nothing(node):
+async def test_pending_expired_keys_are_reported_with_escaped_obstacle(node):
     expired = ExpiredKeys(
         keys=12_000, size_bytes=14 * 10**6, obstacle="n3\x1b[2J cannot be reached"
     )
@@ -130,18 +130,18 @@ async def test_expired_keys_that_wait_are_told_and_a_terminal_obeys_nothing(node
     assert "n3\\x1b[2J" in said
 
 
-async def test_no_address_is_cut_short_however_narrow_the_terminal(node):
+async def test_addresses_are_not_truncated_on_narrow_terminal(node):
     is_in(node, situation(1))
     said = (await run("status", node.url, columns=40)).stdout.split()
     assert {node.address, "n1.storage.eu-central.example.org:9098"} <= set(said)
 
 
 @pytest.mark.parametrize("line", ["status --check", "hints", "hints wait", "tombstones"])
-async def test_no_answer_at_all_is_an_error(line):
+async def test_status_fails_if_no_node_responds(line):
     assert (await run(line, f"http://127.0.0.1:{unused_port()}")).exit_code == 1
 
 
-async def test_hidden_writes_are_named_with_their_remedies_and_are_no_warning(node):
+async def test_hidden_writes_are_reported_with_remedies_and_pass_check(node):
     is_in(node, situation(3, n2={"hidden_writes": 7}))
     count = NodeHiddenWrites(name=("default", "carts", "\x1b[red]alice"), writes=7, age_ms=0)
     report = add_up_hidden_writes({"n2": [count]}, NOW_MS)
@@ -153,7 +153,7 @@ async def test_hidden_writes_are_named_with_their_remedies_and_are_no_warning(no
     assert shown["hidden_writes"]["buckets"][0]["writes"] == 7
 
 
-async def test_hidden_writes_are_counted_although_their_report_fails(node):
+async def test_hidden_writes_are_counted_even_if_report_fails(node):
     is_in(node, situation(3, n2={"hidden_writes": 7}))
     node.says("GET /admin/hidden-writes", status=403, body=b"no\n")
     assert "7 concurrent writes" in (await run("status", node.url)).stdout

@@ -38,7 +38,7 @@ def printed(words, kind):
         return output.getvalue()
 
 
-async def test_no_command_lets_a_name_or_a_value_control_the_terminal():
+async def test_commands_escape_control_characters_on_terminal():
     odd = f"odd{CONTROLS}"
     async with running() as node, serving(node) as server:
         url = f"http://127.0.0.1:{server.port}"
@@ -69,7 +69,7 @@ async def test_no_command_lets_a_name_or_a_value_control_the_terminal():
         assert await output("get", odd, odd, kind=io.BytesIO) == odd.encode()
 
 
-def test_text_stays_readable_and_tables_keep_their_own_styles(monkeypatch):
+def test_escaping_preserves_text_and_table_styles(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     attached(monkeypatch, screen := Screen())
     escape_terminal_output()

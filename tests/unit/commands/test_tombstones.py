@@ -24,7 +24,7 @@ TOMBSTONES = {
 }
 
 
-async def test_tombstones_are_told_by_node_and_by_what_they_wait_for(node):
+async def test_tombstones_are_listed_by_node_and_reason(node):
     expired = {"keys": 12, "bytes": 900, "obstacle": "n2 cannot be reached"}
     each = {"n1": TOMBSTONES | {"expired": expired}, "n2": None, "n3": TOMBSTONES | {"waits": []}}
     knows(node, 3)
@@ -41,7 +41,7 @@ async def test_tombstones_are_told_by_node_and_by_what_they_wait_for(node):
     assert json.loads((await run("tombstones --json", node.url)).stdout) == each
 
 
-async def test_the_age_of_an_old_nodes_answer_is_told(node):
+async def test_report_from_older_node_shows_staleness_warning(node):
     knows(node, 1, level=None)
     node.reports("/admin/each/tombstones", {"n1": TOMBSTONES})
     assert "15 s" in (await run("tombstones", node.url)).stderr

@@ -71,7 +71,7 @@ async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, n
     assert (refused.exit_code, "allow_mult" in refused.stderr, await texts(at)) == (1, True, {})
 
 
-async def test_a_consistent_bucket_is_exported_and_imported(at, tmp_path):
+async def test_consistent_bucket_round_trips(at, tmp_path):
     await at.node.bucket_types.create(b"one", {"consistent": True, "n_val": 1})
     await at.node.bucket_types.activate(b"one")
     source, copy = (at.client.bucket(bucket, bucket_type="one") for bucket in "ab")
@@ -85,7 +85,7 @@ async def test_a_consistent_bucket_is_exported_and_imported(at, tmp_path):
     assert await texts(at, "one") == {"j": ["1"], "k": ["2"]}
 
 
-async def test_existing_keys_stay_unless_they_are_to_be_replaced(at, file):
+async def test_import_overwrites_existing_keys_only_with_replace(at, file):
     bucket = at.client.bucket("b", bucket_type="multi", codec=TEXT)
     await bucket.put_many([("a", "old"), ("two", "1"), ("two", "2"), ("gone", "old")])
     await bucket.delete("gone")
@@ -97,7 +97,7 @@ async def test_existing_keys_stay_unless_they_are_to_be_replaced(at, file):
     assert await texts(at, "multi") == {"a": ["new"], "two": ["new"], "gone": ["new"]}
 
 
-async def test_the_lines_of_one_key_take_effect_in_order(at, file, monkeypatch):
+async def test_import_applies_lines_of_same_key_in_order(at, file, monkeypatch):
     monkeypatch.setattr(importer, "PAGE_KEYS", 2)
     path = file("key,value\n" + "".join(f"{number % 3},{number}\n" for number in range(12)))
     await run(at, "import", "--type", "multi", "b", path)
@@ -106,13 +106,13 @@ async def test_the_lines_of_one_key_take_effect_in_order(at, file, monkeypatch):
     assert await texts(at, "multi") == {"0": ["9"], "1": ["10"], "2": ["11"]}
 
 
-async def test_a_value_that_has_expired_since_its_export_does_not_come_back(at, file):
+async def test_import_skips_expired_values(at, file):
     path = file("key,value,expires_at\na,old,2001-01-01T00:00:00Z\nb,new,\n")
     await run(at, "import", "b", path)
     assert await texts(at) == {"b": ["new"]}
 
 
-async def test_a_wrong_line_stores_nothing_of_a_file_and_all_before_it_of_a_pipe(at, file):
+async def test_bad_line_aborts_whole_file_but_only_rest_of_pipe(at, file):
     text = "key,value\na,1\nb,2,3\nc,4\n"
     done = await run(at, "import", "b", file(text))
     assert (done.exit_code, "line 3" in done.stderr, await texts(at)) == (1, True, {})
@@ -124,7 +124,7 @@ async def test_a_wrong_line_stores_nothing_of_a_file_and_all_before_it_of_a_pipe
     assert (done.exit_code, "line 3" in done.stderr, await texts(at)) == (1, True, {"a": ["1"]})
 
 
-async def test_a_key_that_fails_is_named_with_its_line(at, file, monkeypatch):
+async def test_failed_key_is_reported_with_line_number(at, file, monkeypatch):
     monkeypatch.setattr(
         TransferClient, "read_limits", lambda _: None
     )  # as at nodes of an older release
@@ -150,9 +150,7 @@ async def test_a_key_that_fails_is_named_with_its_line(at, file, monkeypatch):
         ("redis", [{"value": {"a": {}}, "content_type": "application/riak_hash"}]),
     ],
 )
-async def test_what_the_bucket_would_not_take_is_refused_before_any_write(
-    at, file, bucket_type, records
-):
+async def test_import_validates_records_before_writing(at, file, bucket_type, records):
     lines = [{"key": "a", "value": "1"}, *({"key": "b", **record} for record in records)]
     path = file("\n".join(map(json.dumps, lines)))
     done = await run(at, "import", "--type", bucket_type, "0", path)
@@ -161,7 +159,7 @@ async def test_what_the_bucket_would_not_take_is_refused_before_any_write(
 
 
 @pytest.mark.parametrize("name", ["out.jsonl", "out.csv"])
-async def test_the_ttl_and_jitter_of_a_bucket_change_no_exported_expiry(at, tmp_path, name):
+async def test_import_keeps_expiry_despite_bucket_ttl_and_jitter(at, tmp_path, name):
     bucket, path = at.client.bucket("b"), str(tmp_path / name)
     await bucket.set_properties({"ttl_s": 60, "ttl_jitter": 0.9})
     await bucket.put("pinned", b"", ttl_s=0)
@@ -172,7 +170,7 @@ async def test_the_ttl_and_jitter_of_a_bucket_change_no_exported_expiry(at, tmp_
     assert 99_900 < (await bucket.get("timed")).ttl_s <= 100_000.001
 
 
-async def test_a_value_with_the_most_index_entries_is_exported_and_imported(tmp_path):
+async def test_value_with_maximum_index_entries_round_trips(tmp_path):
     async with running() as node, serving(node) as server:
         at, path = SimpleNamespace(url=f"http://127.0.0.1:{server.port}"), str(tmp_path / "out")
         async with Client([at.url]) as client:
@@ -182,21 +180,21 @@ async def test_a_value_with_the_most_index_entries_is_exported_and_imported(tmp_
             assert len((await client.bucket("b").get("k")).value.indexes) == 4096
 
 
-async def test_keys_that_get_the_ttl_of_their_bucket_are_counted(at, file):
+async def test_import_counts_keys_that_get_bucket_ttl(at, file):
     await at.client.bucket("b").set_properties({"ttl_s": 60})
     done = await run(at, "import", "b", file("key,value,expires_at\na,1,\nb,1,never\n"))
     assert "1 key had no expiry" in done.stdout
     assert (await at.client.bucket("b").get("b")).ttl_s is None
 
 
-async def test_a_key_without_a_reachable_primary_is_not_taken_for_missing(at, file):
+async def test_import_fails_without_reachable_primary(at, file):
     add_members(at.node, n2=(0, 1, 2, 3))
     path = file("key,value\n" + "".join(f"k{number},v\n" for number in range(12)))
     done = await run(at, "import", "b", path, "--retry", "0")
     assert (done.exit_code, "PR-value" in done.stderr) == (1, True)
 
 
-async def test_an_export_that_fails_leaves_the_earlier_file(at, file, tmp_path):
+async def test_failed_export_keeps_existing_file(at, file, tmp_path):
     await at.client.bucket("b").put("a", b"1")
     assert json.loads((await run(at, "export", "b", "-")).stdout)["value"] == "1"
     add_members(at.node, n2=(0, 1, 2, 3))
@@ -204,7 +202,7 @@ async def test_an_export_that_fails_leaves_the_earlier_file(at, file, tmp_path):
     assert [path.read_text() for path in tmp_path.iterdir()] == ["earlier"]
 
 
-def test_only_what_surely_had_no_effect_is_repeated(monkeypatch):
+def test_only_definite_failures_are_retried(monkeypatch):
     monkeypatch.setattr(retries, "PAUSE_S", 0)
     lost = Lost("", definite=False)
     script = {"a": [Unreachable(), None], "b": [lost], "c": [RateLimited("", 1)] * 3 + [None]}

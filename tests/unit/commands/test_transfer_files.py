@@ -41,7 +41,7 @@ def pairs(data, **how):
 @pytest.mark.parametrize("text", [CSV, JSONL])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_encodings_and_line_ends_make_no_difference(text, encoding, end):
+def test_parser_accepts_any_encoding_and_line_ending(text, encoding, end):
     data = f"\n{text}\n \n".replace("\n", end).encode(encoding)
     assert pairs(data) == [("ä", "1,5"), ("007", f"two{end}lines" if text is CSV else "two\nlines")]
 
@@ -55,7 +55,7 @@ def test_encodings_and_line_ends_make_no_difference(text, encoding, end):
         'key, value\nä , "1,5"\nkey, value\n007, "two\nlines"\n\x1a',
     ],
 )
-def test_separators_titles_and_empty_cells_make_no_difference(text):
+def test_parser_accepts_separator_header_and_empty_cell_variants(text):
     assert pairs(text) == pairs(CSV)
 
 
@@ -68,7 +68,7 @@ _CELLS = st.text(" a\"',;\t\r\n\ufeff", max_size=6)
     separator=st.sampled_from(",;\t|"),
     quoting=st.sampled_from([csv.QUOTE_MINIMAL, csv.QUOTE_ALL]),
 )
-def test_valid_csv_is_stored_as_it_is_written(table, name, separator, quoting):
+def test_valid_csv_is_stored_verbatim(table, name, separator, quoting):
     text = io.StringIO(newline="")
     table = [[f"x{first}", "k", last] for first, last in table]
     csv.writer(text, delimiter=separator, quoting=quoting).writerows([[name, "id", "z"], *table])
@@ -96,12 +96,12 @@ def test_padding_is_dropped_only_outside_of_quotes():
         ('{"a.b":7,"a":{"b":8,"c":"Ann"}}', "a.b", "a.c"),
     ],
 )
-def test_the_files_of_other_programs_are_read(text, key, value):
+def test_third_party_formats_are_parsed(text, key, value):
     for data in (text, gzip.compress(text.encode())):
         assert pairs(data, layout=KeyValueFields(key, value)) == [("7", "Ann")]
 
 
-def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
+def test_unnamed_columns_are_kept_except_for_row_index():
     assert pairs(",id\n0,7\n", layout=KeyValueFields("id", None)) == [
         ("7", '{"column_1":"0","id":"7"}')
     ]
@@ -118,13 +118,13 @@ def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
         ("id,weight\n,kg\n", KeyValueFields("id", None), "column 'id'"),
     ],
 )
-def test_a_refusal_names_the_way_out(text, layout, said):
+def test_parse_error_suggests_remedy(text, layout, said):
     with pytest.raises(BadLine, match=said):
         entries(text, layout)
 
 
 @pytest.mark.parametrize("rest", ["--,--\na,b\n", "key,value\na,b\n", "a,b"])
-def test_a_skipped_row_and_a_doubtful_end_are_named(rest):
+def test_skipped_row_and_suspicious_ending_are_reported(rest):
     notes = []
     assert pairs(f"key,value\n{rest}", note=notes.append) == [("a", "b")]
     assert [note[:6] for note in notes] == ["line 2"]
@@ -133,7 +133,7 @@ def test_a_skipped_row_and_a_doubtful_end_are_named(rest):
 @pytest.mark.parametrize(
     "at", ["2030-01-01T00:00:00Z", "2030-01-01 00:00:00+00", "2030-01-01 05:30+05:30", int(NOW)]
 )
-def test_an_instant_has_several_forms(at):
+def test_expires_at_accepts_several_formats(at):
     for text in (
         f"key,value,expires_at\na,b,{at}\n",
         json.dumps({"key": 1, "value": 1, "expires_at": at}),
@@ -143,7 +143,7 @@ def test_an_instant_has_several_forms(at):
 
 @given(st.integers(0, NEVER_MS))
 @example(NEVER_MS)
-def test_each_instant_of_the_store_has_a_form(at_ms):
+def test_timestamp_round_trips(at_ms):
     assert parse_timestamp_s(format_timestamp(at_ms / 1000)) == pytest.approx(
         at_ms / 1000, abs=0.002, rel=0
     )
@@ -164,7 +164,7 @@ def test_each_instant_of_the_store_has_a_form(at_ms):
         ("{", '"{}":0,', '"key":1}', None),
     ],
 )
-def test_a_line_of_many_small_things_takes_memory_by_its_size(start, piece, end, key, monkeypatch):
+def test_parser_memory_is_proportional_to_line_size(start, piece, end, key, monkeypatch):
     for module in (json_lines, tables):
         monkeypatch.setattr(module, "SHORT_CHARS_MAX", 1000)
     monkeypatch.setattr(rows, "CELLS_MAX", 100)
@@ -180,7 +180,7 @@ def test_a_line_of_many_small_things_takes_memory_by_its_size(start, piece, end,
 
 @given(text=st.text('a=-@,;|\t\n" ', max_size=6), separator=st.sampled_from(",;\t"))
 @example(text="a;=1+1;b", separator=",")
-def test_no_cell_begins_a_formula_whichever_separator_is_taken(text, separator):
+def test_export_escapes_formulas_for_any_separator(text, separator):
     value = Value(body=text.encode(), indexes=(("a_bin", text.replace("\n", "")),))
     [record] = records_of_siblings(f"k{text}".encode(), found(value), NOW)
     for taken in ",;\t|":
@@ -194,11 +194,11 @@ _MEMBERS = st.binary(max_size=3) | st.sampled_from([b"\\xff", b"\\\\xff", b"\\\x
 
 
 @given(st.sets(_MEMBERS, min_size=1).map(sorted) | st.dictionaries(_MEMBERS, _MEMBERS, min_size=1))
-def test_a_hash_or_set_of_any_bytes_is_read_back_exactly(held):
+def test_binary_hash_or_set_round_trips(held):
     assert as_redis_value(as_record_value(held)) == held
 
 
-def test_the_siblings_of_a_key_are_bounded_together(monkeypatch):
+def test_size_limit_applies_to_all_siblings_of_key(monkeypatch):
     monkeypatch.setattr("dynamo.commands.transfer.records.ENTRY_BYTES_MAX", 250)
     two = f"a,{'x' * 80},2\n" * 2
     assert len(entries(f"key,value,siblings\n{two}{two}")) == 2
@@ -206,11 +206,11 @@ def test_the_siblings_of_a_key_are_bounded_together(monkeypatch):
         entries(f"key,value,siblings\n{two}{two}".replace(",2", ",4"))
 
 
-def test_a_key_may_be_called_total():
+def test_key_named_total_is_not_skipped():
     assert pairs("key,value\ntotal,\nsum,5\n") == [("total", ""), ("sum", "5")]
 
 
-def test_another_encoding_is_not_guessed():
+def test_legacy_encoding_is_not_guessed():
     with pytest.raises(BadLine, match=r"line 2: .*--encoding"):
         entries(CSV.encode("cp1252"))
     assert pairs(CSV.encode("cp1252"), encoding="cp1252") == pairs(CSV)
@@ -218,17 +218,17 @@ def test_another_encoding_is_not_guessed():
 
 @pytest.mark.parametrize("encoding", ["utf-16", "UTF16", "utf-32"])
 @pytest.mark.parametrize("order", ["le", "be"])
-def test_a_named_encoding_needs_no_byte_order_mark(encoding, order):
+def test_explicit_encoding_needs_no_bom(encoding, order):
     assert pairs(CSV.encode(f"utf-{encoding[-2:]}-{order}"), encoding=encoding) == pairs(CSV)
 
 
 @pytest.mark.parametrize("encoding", ["idna", "punycode", "undefined"])
-def test_a_codec_that_is_not_for_files_is_refused(encoding):
+def test_non_text_codec_is_rejected(encoding):
     with pytest.raises(BadLine, match=encoding):
         entries(CSV, encoding=encoding)
 
 
-def test_other_records_are_stored_as_json_and_no_number_is_changed():
+def test_custom_records_are_stored_as_json_with_exact_numbers():
     assert pairs("ID;zip\n7;007\n", layout=KeyValueFields("id", None)) == [
         ("7", '{"ID":"7","zip":"007"}')
     ]
@@ -271,7 +271,7 @@ def test_other_records_are_stored_as_json_and_no_number_is_changed():
         (b"PK\x03\x04", 1),
     ],
 )
-def test_what_cannot_be_read_for_sure_is_refused_with_its_line(text, line):
+def test_ambiguous_input_is_rejected_with_line_number(text, line):
     with pytest.raises(BadLine, match=f"^line {line}: "):
         entries(text)
 
@@ -282,7 +282,7 @@ def test_what_cannot_be_read_for_sure_is_refused_with_its_line(text, line):
     rest=st.text('{}[]":,;\n\r\0\\ud8 1akeyvlu') | st.text(),
     layout=st.sampled_from([None, KeyValueFields("key", None)]),
 )
-def test_any_text_is_read_or_refused(start, rest, layout):
+def test_arbitrary_text_raises_only_bad_line(start, rest, layout):
     with suppress(BadLine):
         entries(start + rest, layout)
 
@@ -304,14 +304,14 @@ def test_any_text_is_read_or_refused(start, rest, layout):
         "123456789012",
     ],
 )
-def test_what_a_spreadsheet_would_convert_is_marked_as_text(text):
+def test_export_escapes_values_that_spreadsheets_convert(text):
     [record] = records_of_siblings(text.strip().encode(), found(Value(body=text.encode())), NOW)
     [cells] = csv.reader([encode_row(record, ",").decode()])
     assert cells[:2] == [f"'{text.strip()}", f"'{text}"]
 
 
 @pytest.mark.parametrize("text", ["", "red", "42", "user1", "'tis", '{"a":-1}', "5 apples", "may"])
-def test_other_text_is_written_as_it_is(text):
+def test_escape_formula_keeps_ordinary_text(text):
     assert escape_formula(text) == text
 
 
@@ -336,7 +336,7 @@ _VALUES = st.builds(
     separator=st.sampled_from([None, ",", ";", "\t"]),
 )
 @example(key=b"key", values=[Value(body=b"value")], tombstones=0, separator=",")
-def test_what_is_exported_is_read_back_exactly(key, values, tombstones, separator):
+def test_exported_records_round_trip(key, values, tombstones, separator):
     values = [*values, *[Value(body=b"", deleted=True)] * tombstones]
     records = list(records_of_siblings(key, found(*values), NOW))
     if separator is None:

@@ -23,7 +23,7 @@ async def imported(at, tmp_path, text, *words):
 
 
 @pytest.mark.parametrize("name", ["out.jsonl", "out.csv"])
-async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, name):
+async def test_each_type_round_trips_with_expiry(at, tmp_path, name):
     await at.ask("SET", "text", b"\xff\0", "EX", "3600")
     await at.ask("SET", "far", "", "EX", "1800000000000")
     await at.ask("INCRBY", "count", "5")
@@ -58,14 +58,14 @@ async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, 
     assert await at.ask("INCR", "count") == 6
 
 
-async def test_a_table_gives_strings_unless_objects_are_asked_for(at, tmp_path):
+async def test_csv_imports_strings_unless_objects_is_set(at, tmp_path):
     await imported(at, tmp_path, "key,value\na,1\n", "--ttl", "60")
     await imported(at, tmp_path, "key,value\nb,1\n", "--objects")
     assert [await at.ask("INCR", "a"), await at.ask("TTL", "a")] == [2, 60]
     assert await at.ask("TYPE", "b") == "object"
 
 
-async def test_null_becomes_a_string_only_with_a_warning(at, tmp_path):
+async def test_null_is_imported_as_string_with_warning(at, tmp_path):
     lines = '{"key":"a","value":"null"}\n{"key":"b","value":null}\n{"key":"c","value":null}\n'
     for words in ((), ("--key", "key", "--value", "value")):
         [warning] = (await imported(at, tmp_path, lines, *words)).stderr.splitlines()
@@ -74,7 +74,7 @@ async def test_null_becomes_a_string_only_with_a_warning(at, tmp_path):
     assert (await imported(at, tmp_path, lines, "--objects")).stderr == ""
 
 
-async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp_path, monkeypatch):
+async def test_import_keeps_concurrent_write(at, tmp_path, monkeypatch):
     def line(key, value, kind="text/plain"):
         return f'{{"key":"{key}","value":{value},"content_type":"{kind}"}}\n'
 
@@ -90,7 +90,7 @@ async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp
     assert await at.ask("MGET", "a", "b") == [b"first", b"first"]
 
 
-async def test_the_console_changes_one_part_of_a_key_and_keeps_its_expiry():
+async def test_console_edit_keeps_key_expiry():
     async with front_end() as redis, serving_client(redis.node) as talk:
         ask = redis.client.ask
 

@@ -25,7 +25,7 @@ from dynamo.commands.transfer.from_redis.url import parse_url
         ("sentinel://old/1#shop", "old:26379", 1, ("", ""), False),
     ],
 )
-def test_what_a_url_says(text, address, database, login, is_tls):
+def test_parse_url_extracts_components(text, address, database, login, is_tls):
     url = parse_url(text)
     assert (str(url.address), url.database, url.logins) == (address, database, (login,))
     assert (url.is_tls, url.options, url.warnings) == (is_tls, {}, [])
@@ -34,11 +34,11 @@ def test_what_a_url_says(text, address, database, login, is_tls):
 @pytest.mark.parametrize(
     "option", ["ssl_cert_reqs=CERT_NONE", "ssl_cert_reqs=None", "ssl_cert_reqs=0", "skip_verify=1"]
 )
-def test_the_spellings_for_an_unchecked_certificate(option):
+def test_parse_url_accepts_aliases_for_cert_none(option):
     assert parse_url(f"rediss://old?{option}").options == {"ssl_cert_reqs": ssl.CERT_NONE}
 
 
-def test_an_option_without_effect_is_named():
+def test_ignored_option_causes_warning():
     url = parse_url("redis://old/1?decode_responses=True&db=2&socket_timeout=90")
     assert (url.database, url.options) == (2, {"socket_timeout": 90})
     assert ("decode_responses" in url.warnings[0], "db" in url.warnings[1]) == (True, True)
@@ -70,14 +70,14 @@ def test_an_option_without_effect_is_named():
         ("redis://old?password%3Dsecret", "password"),
     ],
 )
-def test_a_mistake_is_named_without_any_value(text, named):
+def test_url_error_omits_secrets(text, named):
     with pytest.raises(click.UsageError, match=named) as raised:
         parse_url(text)
     assert "secret" not in raised.value.message
 
 
 @given(st.lists(st.sampled_from([*"#/?@:&=%[]1 \0ä", "secret"])).map("".join))
-def test_whatever_a_password_has_no_part_of_it_is_shown_or_taken_for_the_host(password):
+def test_password_is_never_shown_or_parsed_as_host(password):
     try:
         url = parse_url(f"redis://user:{password}@old:7")
     except click.UsageError as error:
@@ -88,6 +88,6 @@ def test_whatever_a_password_has_no_part_of_it_is_shown_or_taken_for_the_host(pa
     assert "secret" not in shown
 
 
-def test_a_url_in_the_place_of_a_file_is_not_repeated():
+def test_url_given_as_file_is_not_echoed():
     done = CliRunner().invoke(main, ["import", "0", "redis://:secret@old"])
     assert (done.exit_code, "secret" in done.output, "--from" in done.output) == (2, False, True)

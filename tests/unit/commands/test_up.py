@@ -32,12 +32,12 @@ def view(
     return NodeSnapshot(state=state, seen_up_by=up_by, asked=asked, load=None)
 
 
-def test_nothing_is_said_of_a_node_that_is_well(node: NodeProcess) -> None:
+def test_healthy_node_produces_no_events(node: NodeProcess) -> None:
     assert state_change_lines(node, None, view()) == []
     assert state_change_lines(node, view(), view()) == []
 
 
-def test_a_death_is_told_once_with_its_last_words_and_the_way_back(node: NodeProcess) -> None:
+def test_node_death_is_reported_once_with_log_line_and_restart_command(node: NodeProcess) -> None:
     died = view(ProcessState.DIED)
     lines = state_change_lines(node, view(), died)
     assert lines[0].startswith("n2 died, ")
@@ -46,28 +46,28 @@ def test_a_death_is_told_once_with_its_last_words_and_the_way_back(node: NodePro
     assert state_change_lines(node, died, died) == []
 
 
-def test_a_change_of_what_the_others_say_is_told(node: NodeProcess) -> None:
+def test_suspicion_changes_are_reported(node: NodeProcess) -> None:
     assert state_change_lines(node, view(), view(up_by=3)) == ["n2 is suspected by some"]
     assert state_change_lines(node, view(up_by=3), view(up_by=0)) == ["n2 is suspected by all"]
     assert state_change_lines(node, view(up_by=0), view()) == ["n2 is up"]
 
 
-def test_a_node_that_is_suspected_from_the_start_is_told(node: NodeProcess) -> None:
+def test_initially_suspected_node_is_reported(node: NodeProcess) -> None:
     assert state_change_lines(node, None, view(up_by=0)) == ["n2 is suspected by all"]
 
 
-def test_silence_of_all_others_is_no_news_of_this_one(node: NodeProcess) -> None:
+def test_no_event_if_no_peer_responds(node: NodeProcess) -> None:
     assert state_change_lines(node, view(), view(up_by=0, asked=0)) == []
 
 
-def test_a_missing_log_has_no_last_words(node: NodeProcess) -> None:
+def test_last_log_line_handles_empty_or_missing_log(node: NodeProcess) -> None:
     node.log_path.write_text(" \n")
     assert node.last_log_line()
     node.log_path.unlink()
     assert str(node.log_path) in node.last_log_line()
 
 
-def test_a_node_that_somebody_started_again_serves_elsewhere(node: NodeProcess) -> None:
+def test_manually_restarted_node_is_shown_as_serving_elsewhere(node: NodeProcess) -> None:
     died = view(ProcessState.DIED)
     again = replace(died, other_pid=77)
     assert (died.process_state, again.process_state) == ("died", "serving elsewhere")
@@ -97,7 +97,7 @@ def shown(tmp_path: Path, nodes: int, *, width: int, height: int) -> list[str]:
 
 
 @pytest.mark.parametrize("width", [52, 80, 120])
-def test_addresses_and_processes_are_whole_at_any_width(tmp_path: Path, width: int) -> None:
+def test_table_does_not_truncate_addresses_or_process_states(tmp_path: Path, width: int) -> None:
     lines = shown(tmp_path, 9, width=width, height=24)
     assert len(lines) == 10
     for number, line in enumerate(lines[1:], start=1):
@@ -107,7 +107,7 @@ def test_addresses_and_processes_are_whole_at_any_width(tmp_path: Path, width: i
         assert len(line.rstrip()) <= width
 
 
-def test_nodes_that_there_is_no_room_for_are_counted(tmp_path: Path) -> None:
+def test_table_counts_nodes_that_do_not_fit(tmp_path: Path) -> None:
     lines = shown(tmp_path, 9, width=80, height=8)
     assert len(lines) == 7
     assert lines[-1].startswith("4 ")
@@ -115,7 +115,7 @@ def test_nodes_that_there_is_no_room_for_are_counted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("pids", [(None, 7), (None, None)])
-def test_the_first_steps_lead_to_no_node_that_has_exited(pids):
+def test_first_steps_omit_exited_nodes(pids):
     nodes = {
         name: SimpleNamespace(
             node_id=name, url=f"http://{name}", log_path="log", pid=pid, config=config

@@ -25,24 +25,24 @@ async def upgrade(node, *flags, typed="", level=1, obstacles=None):
 @pytest.mark.parametrize(
     ("flags", "typed", "agreed"), [((), "y\n", True), ((), "\n", False), (("--yes",), "", True)]
 )
-async def test_it_says_that_there_is_no_way_back_and_needs_a_yes(node, flags, typed, agreed):
+async def test_upgrade_warns_and_requires_confirmation(node, flags, typed, agreed):
     done, has_switched = await upgrade(node, *flags, typed=typed)
     assert "no way back" in done.output
     assert "mind" in done.output
     assert (has_switched, done.exit_code) == (agreed, 0 if agreed else 1)
 
 
-async def test_it_names_the_node_that_is_in_the_way(node):
+async def test_upgrade_reports_blocking_node(node):
     done, has_switched = await upgrade(node, "--yes", obstacles={"n3": "is down"})
     assert (has_switched, done.exit_code) == (False, 1)
     assert "n3 is down" in done.output
 
 
-async def test_it_can_be_run_again(node):
+async def test_upgrade_is_idempotent(node):
     done, has_switched = await upgrade(node, level=2)
     assert (has_switched, done.exit_code) == (False, 0)
 
 
-async def test_a_node_of_the_former_release_does_not_pass_for_upgraded(node):
+async def test_node_on_previous_release_is_not_reported_as_upgraded(node):
     done, _ = await upgrade(node, level=2)
     assert f"restart every node with {VERSION}" in done.stderr

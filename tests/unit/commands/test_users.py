@@ -42,7 +42,7 @@ async def run(tmp_path, monkeypatch):
         yield run
 
 
-async def test_a_user_may_do_what_is_granted_until_it_is_revoked_or_removed(run):
+async def test_grants_apply_until_revoked_or_user_is_removed(run):
     await run("user add shop --save shop --config node.toml")
     put = "put carts k v -w 1 --login-file shop"
     assert "dynamo grant" in (await run(put, 1)).stderr
@@ -59,7 +59,7 @@ async def test_a_user_may_do_what_is_granted_until_it_is_revoked_or_removed(run)
     assert "401" in (await run("get carts k --login-file shop", 1)).stderr
 
 
-async def test_a_password_is_changed_without_a_gap(run):
+async def test_password_rotation_keeps_old_password_until_dropped(run):
     old = (await run("user add ann --admin --config node.toml")).stdout.strip()
     changed = await run("user password ann --keep-old --save new --user ann", PASSWORD=old)
     assert read_login_file("new")[1] not in changed.output
@@ -69,7 +69,7 @@ async def test_a_password_is_changed_without_a_gap(run):
     await run("user list", 1, USER="ann", PASSWORD=old)
 
 
-async def test_a_grant_or_revocation_without_effect_is_warned_of_with_its_likely_meaning(run):
+async def test_ineffective_grant_or_revoke_warns_with_suggestion(run):
     async def warning_of(line):
         return (await run(f"{line} shop --config node.toml")).stderr
 
@@ -81,7 +81,7 @@ async def test_a_grant_or_revocation_without_effect_is_warned_of_with_its_likely
     assert "wider" in await warning_of("revoke riak_kv.get on default carts from")
 
 
-async def test_nodes_that_have_not_heard_are_named(run, monkeypatch):
+async def test_unacknowledged_user_change_lists_nodes(run, monkeypatch):
     async def publish(self, fact):
         return ["n7"]
 
@@ -91,7 +91,7 @@ async def test_nodes_that_have_not_heard_are_named(run, monkeypatch):
     assert result.stdout.startswith("dyn_")
 
 
-async def test_mistakes_change_nothing_and_name_the_remedy(run):
+async def test_usage_errors_change_nothing_and_suggest_remedy(run):
     for line, status, remedy in [
         ("user add shop --save node.toml", 1, "exists"),
         ("user add shop --choose", 2, "8 to 256"),
@@ -109,9 +109,7 @@ async def test_mistakes_change_nothing_and_name_the_remedy(run):
     assert "no users" in (await run("user list --config node.toml")).stdout
 
 
-async def test_status_waits_for_the_login_of_a_node_that_starts_but_for_no_other(
-    run, tmp_path, monkeypatch
-):
+async def test_status_waits_only_for_login_file_of_starting_node(run, tmp_path, monkeypatch):
     assert "login file" in (await run("status --wait-s 3600 --login-file typo", 1)).stderr
     written, read_login, missed = tmp_path / "local-admin", credentials.read_login_file, []
     written.rename("later")
@@ -131,7 +129,7 @@ async def test_status_waits_for_the_login_of_a_node_that_starts_but_for_no_other
 
 
 @pytest.mark.slow
-async def test_every_command_that_asks_a_node_sends_the_login(run):
+async def test_all_node_commands_send_credentials(run):
     bench = "bench --keys 2 --connections 1 --warmup-s 0 --duration-s 2 --n 1 --json out"
     for line in (
         *("status", "hints", "tombstones", "divergence", "cluster status", "cluster upgrade --yes"),
@@ -142,7 +140,7 @@ async def test_every_command_that_asks_a_node_sends_the_login(run):
         assert "credentials" not in json.load(report)["plan"]
 
 
-def test_all_commands_with_nodes_have_the_same_options_and_none_takes_a_password():
+def test_node_commands_share_login_options_without_password_flag():
     ctx, commands, asking = click.Context(main), [main], 0
     for command in commands:
         if isinstance(command, click.Group):
@@ -155,14 +153,14 @@ def test_all_commands_with_nodes_have_the_same_options_and_none_takes_a_password
     assert asking > 30
 
 
-async def test_a_login_before_the_first_user_is_told_that_there_is_none(run):
+async def test_login_before_first_user_reports_no_users(run):
     write_login_file("early", "admin", "prepared ahead")
     assert "no user yet" in (await run("status --login-file early", 1)).stderr
     await run("user add other --config node.toml")
     assert "password is wrong" in (await run("status --login-file early", 1)).stderr
 
 
-async def test_a_password_on_standard_input_is_read_as_in_a_login_file(run):
+async def test_stdin_password_is_parsed_like_login_file(run):
     password = generate_password(bytes(32))
     await run("user add app --admin --choose --config node.toml", typed=f"\ufeff{password} \r\n")
     await run("user list", USER="app", PASSWORD=password)

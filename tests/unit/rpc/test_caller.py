@@ -65,7 +65,7 @@ def reply(call_id: int) -> bytes:
     return ENCODER.encode_reply(call_id, Done())
 
 
-async def test_a_caller_sends_a_hello_and_waits_for_the_welcome() -> None:
+async def test_caller_sends_hello_and_waits_for_welcome() -> None:
     caller, transport, _ = dialled()
     assert transport.writes == [encode_hello(identity(N1), N2)]
     assert not caller.handshake_done.done()
@@ -74,7 +74,7 @@ async def test_a_caller_sends_a_hello_and_waits_for_the_welcome() -> None:
     caller.abort()
 
 
-async def test_a_refusal_is_reported_and_ends_the_connection() -> None:
+async def test_refusal_is_reported_and_closes_connection() -> None:
     caller, transport, _ = dialled()
     caller.data_received(encode_refusal("n2 is of cluster 'books', n1 of 'films'"))
     error = caller.handshake_done.result()
@@ -83,14 +83,14 @@ async def test_a_refusal_is_reported_and_ends_the_connection() -> None:
     assert transport.is_closing()
 
 
-async def test_nothing_after_a_refusal_is_read() -> None:
+async def test_data_after_refusal_is_ignored() -> None:
     caller, _, owner = dialled()
     caller.data_received(encode_refusal("no") + encode_frame(b"\x05"))
     assert isinstance(caller.handshake_done.result(), HandshakeRefused)
     assert owner.protocol_errors == 0
 
 
-async def test_a_connection_given_up_before_it_is_made_ends_when_it_is() -> None:
+async def test_abort_before_connect_closes_transport() -> None:
     caller = OutgoingConnection(asyncio.get_running_loop(), Owner(PeersLimits()), N2)
     caller.abort()
     transport = MemoryTransport(caller)
@@ -102,7 +102,7 @@ async def test_a_connection_given_up_before_it_is_made_ends_when_it_is() -> None
 @pytest.mark.parametrize(
     "answer", [encode_frame(b"\x05"), b"HTTP/1.1 400 Bad Request\r\n", bytes(8)]
 )
-async def test_a_malformed_welcome_ends_the_connection(answer: bytes) -> None:
+async def test_malformed_welcome_closes_connection(answer: bytes) -> None:
     caller, transport, owner = dialled()
     caller.data_received(answer)
     error = caller.handshake_done.result()
@@ -111,7 +111,7 @@ async def test_a_malformed_welcome_ends_the_connection(answer: bytes) -> None:
     assert owner.protocol_errors == 1
 
 
-async def test_a_connection_that_ends_in_the_handshake_is_reported() -> None:
+async def test_eof_during_handshake_is_reported() -> None:
     caller, transport, _ = dialled()
     caller.eof_received()
     await tick()
@@ -119,7 +119,7 @@ async def test_a_connection_that_ends_in_the_handshake_is_reported() -> None:
     assert transport.is_closing()
 
 
-async def test_a_late_welcome_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_late_welcome_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, transport, _ = dialled()
     loop = asyncio.get_running_loop()
     later_s = loop.time() + HANDSHAKE_S_MAX + 0.1
@@ -131,7 +131,7 @@ async def test_a_late_welcome_is_refused(monkeypatch: pytest.MonkeyPatch) -> Non
     assert transport.is_closing()
 
 
-async def test_a_request_carries_the_time_since_the_hello(
+async def test_request_includes_time_since_hello(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     caller, transport, _ = connected()
@@ -166,7 +166,7 @@ async def test_a_reply_read_after_the_deadline_is_ignored(
     caller.abort()
 
 
-async def test_calls_of_one_tick_leave_in_one_write() -> None:
+async def test_calls_in_one_tick_share_one_write() -> None:
     caller, transport, owner = connected()
     outcomes = Outcomes()
     for _ in range(5):
@@ -183,7 +183,7 @@ async def test_calls_of_one_tick_leave_in_one_write() -> None:
     caller.abort()
 
 
-async def test_replies_find_their_calls_in_any_order() -> None:
+async def test_replies_match_calls_in_any_order() -> None:
     caller, _, owner = connected()
     got: list[tuple[int, object]] = []
 
@@ -203,7 +203,7 @@ async def test_replies_find_their_calls_in_any_order() -> None:
 
 
 @pytest.mark.parametrize("answer", [[1, 65, [b"x", False]], [1, 99, []]], ids=["other", "unknown"])
-async def test_a_reply_that_does_not_fit_fails_only_its_call(answer) -> None:
+async def test_invalid_reply_fails_only_its_call(answer) -> None:
     caller, _, _ = connected()
     got = []
     for _ in range(2):
@@ -233,7 +233,7 @@ async def test_a_failing_callback_does_not_affect_other_calls(
     caller.abort()
 
 
-async def test_an_expired_call_is_lost_and_its_late_reply_is_dropped() -> None:
+async def test_expired_call_fails_and_late_reply_is_dropped() -> None:
     caller, _, owner = connected()
     short, long = Outcomes(), Outcomes()
     caller.send(Heartbeat(), 30.0, long)
@@ -249,7 +249,7 @@ async def test_an_expired_call_is_lost_and_its_late_reply_is_dropped() -> None:
     caller.abort()
 
 
-async def test_calls_expire_by_their_own_deadlines_whatever_their_order() -> None:
+async def test_calls_expire_in_deadline_order() -> None:
     caller, _, _ = connected()
     order: list[float] = []
 
@@ -283,7 +283,7 @@ async def test_one_timer_serves_all_calls(monkeypatch: pytest.MonkeyPatch) -> No
     caller.abort()
 
 
-async def test_calls_that_were_written_are_lost_and_others_unreachable_when_it_ends() -> None:
+async def test_disconnect_marks_sent_calls_lost_and_unsent_unreachable() -> None:
     caller, transport, owner = connected()
     written, kept = Outcomes(), Outcomes()
     caller.send(Heartbeat(), 5.0, written)
@@ -298,7 +298,7 @@ async def test_calls_that_were_written_are_lost_and_others_unreachable_when_it_e
     assert owner.seen.events == [("lost", N2), ("bad", N2)]
 
 
-async def test_nothing_is_called_inside_send() -> None:
+async def test_send_never_invokes_callback_synchronously() -> None:
     caller, _, _ = connected(PeersLimits(calls_in_flight_max=1, frame_bytes_max=1000))
     outcomes = Outcomes()
     caller.send(Heartbeat(), 0.0, outcomes)
@@ -328,7 +328,7 @@ async def test_calls_in_flight_are_bounded() -> None:
     caller.abort()
 
 
-async def test_unread_bytes_of_a_peer_are_bounded() -> None:
+async def test_write_buffer_is_bounded() -> None:
     caller, transport, _ = connected(PeersLimits(write_buffer_bytes_max=1000))
     outcomes = Outcomes()
     put = ReplicaPut(b"k", bytes(600), "")
@@ -351,7 +351,7 @@ async def test_unread_bytes_of_a_peer_are_bounded() -> None:
     caller.abort()
 
 
-async def test_one_frame_may_be_larger_than_the_bound_of_what_waits() -> None:
+async def test_single_frame_may_exceed_write_buffer_limit() -> None:
     caller, transport, _ = connected(PeersLimits(write_buffer_bytes_max=1000))
     caller.send(ReplicaPut(b"k", bytes(5000), ""), 5.0, Outcomes())
     await tick()
@@ -360,7 +360,7 @@ async def test_one_frame_may_be_larger_than_the_bound_of_what_waits() -> None:
 
 
 @pytest.mark.parametrize("call_id", [0, -1, 2, 2**63])
-async def test_a_reply_to_an_unknown_call_ends_the_connection(call_id: int) -> None:
+async def test_reply_to_unknown_call_closes_connection(call_id: int) -> None:
     caller, transport, owner = connected()
     outcomes = Outcomes()
     caller.send(Heartbeat(), 5.0, outcomes)
@@ -372,7 +372,7 @@ async def test_a_reply_to_an_unknown_call_ends_the_connection(call_id: int) -> N
     assert outcomes.kinds == [PeerLost]
 
 
-async def test_replies_before_bad_bytes_count_and_later_ones_do_not() -> None:
+async def test_only_replies_before_malformed_frame_are_delivered() -> None:
     caller, transport, _ = connected()
     outcomes = Outcomes()
     for _ in range(3):
@@ -385,7 +385,7 @@ async def test_replies_before_bad_bytes_count_and_later_ones_do_not() -> None:
     assert transport.is_closing()
 
 
-async def test_a_callback_may_send_and_may_end_the_connection() -> None:
+async def test_callback_may_send_and_abort() -> None:
     caller, transport, _ = connected()
     outcomes = Outcomes()
 
@@ -402,7 +402,7 @@ async def test_a_callback_may_send_and_may_end_the_connection() -> None:
     assert sent(transport) == [1]
 
 
-async def test_no_timer_is_left_behind(monkeypatch) -> None:
+async def test_abort_cancels_timer(monkeypatch) -> None:
     loop = asyncio.get_running_loop()
     timers = []
     call_at = loop.call_at

@@ -8,7 +8,7 @@ from dynamo.rpc.messages.membership import Heartbeat
 from tests.unit.rpc.harness import N2, PATIENCE_S, Held, Outcomes, connect, peering, serving, until
 
 
-async def test_calls_at_work_are_answered_and_all_later_ones_fail_definitely():
+async def test_drain_answers_active_calls_and_rejects_new_ones():
     held, outcomes = Held(), Outcomes()
     async with serving(held) as (server, wire), peering({N2: wire.address}) as peers:
         await connect(peers, N2)

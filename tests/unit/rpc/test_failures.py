@@ -41,7 +41,7 @@ def across(error: DynamoError) -> DynamoError:
         CodecError,
     ],
 )
-def test_an_error_keeps_its_class(cls: type[DynamoError]) -> None:
+def test_error_keeps_its_class(cls: type[DynamoError]) -> None:
     for definite in (False, True):
         error = cls("the disk is full")
         error.definite = definite
@@ -52,7 +52,7 @@ def test_an_error_keeps_its_class(cls: type[DynamoError]) -> None:
 
 
 @pytest.mark.parametrize("definite", [False, True])
-def test_a_quorum_error_keeps_its_numbers(definite: bool) -> None:
+def test_quorum_error_keeps_counts(definite: bool) -> None:
     arrived = across(QuorumError("PW", needed=3, got=1, definite=definite, acks=2))
     assert isinstance(arrived, QuorumError)
     assert str(arrived) == "PW-value unsatisfied: 1/3"
@@ -61,34 +61,34 @@ def test_a_quorum_error_keeps_its_numbers(definite: bool) -> None:
 
 
 @pytest.mark.parametrize("definite", [False, True])
-def test_a_passed_deadline_keeps_its_count(definite: bool) -> None:
+def test_deadline_error_keeps_acks(definite: bool) -> None:
     arrived = across(DeadlineExceeded("too slow", acks=2, definite=definite))
     assert isinstance(arrived, DeadlineExceeded)
     assert (str(arrived), arrived.acks, arrived.definite) == ("too slow", 2, definite)
 
 
-def test_an_error_keeps_its_receipt() -> None:
+def test_error_keeps_receipt() -> None:
     error = BadRequest("no")
     error.receipt = "{}"
     assert across(error).receipt == "{}"
 
 
-def test_a_class_without_a_code_is_sent_as_its_base_class() -> None:
+def test_error_without_code_is_sent_as_base_class() -> None:
     assert type(across(ProtocolError("x"))) is CodecError
     assert type(across(PeerLost("x"))) is RequestError
     assert not across(PeerLost("x")).definite
 
 
 @given(st.text(alphabet=st.characters(), max_size=20))
-def test_any_text_can_be_sent(text: str) -> None:
+def test_surrogates_in_message_are_escaped(text: str) -> None:
     assert str(across(BadRequest(text + "\udcff"))).endswith("\\udcff")
 
 
-def test_a_long_text_is_cut() -> None:
+def test_long_message_is_truncated() -> None:
     assert len(str(across(BadRequest("\udcff" * 5000)))) == TEXT_CHARS_MAX
 
 
-def test_a_code_of_a_later_version_is_a_request_error_with_its_text() -> None:
+def test_unknown_code_becomes_request_error() -> None:
     failed = Failed(code=99, text="new", what="", needed=0, got=0, definite=True)
     error = to_error(failed)
     assert type(error) is RequestError
@@ -96,7 +96,7 @@ def test_a_code_of_a_later_version_is_a_request_error_with_its_text() -> None:
     assert error.definite
 
 
-def test_the_wire_numbers_never_change() -> None:
+def test_failure_codes_are_stable() -> None:
     assert [(code.name, code.value) for code in FailureCode] == [
         ("OTHER", 0),
         ("BAD_REQUEST", 1),

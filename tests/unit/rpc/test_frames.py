@@ -61,9 +61,7 @@ def cut(stream: bytes, offsets: list[int]) -> list[bytes]:
 
 @settings(max_examples=200)
 @given(st.lists(st.binary(max_size=30), max_size=8), st.lists(st.integers(0, 400), max_size=30))
-def test_bodies_come_out_whole_however_the_stream_is_cut(
-    bodies: list[bytes], places: list[int]
-) -> None:
+def test_decoder_accepts_any_chunk_boundaries(bodies: list[bytes], places: list[int]) -> None:
     decoder = FrameDecoder(30)
     out = [
         bytes(body)
@@ -75,7 +73,7 @@ def test_bodies_come_out_whole_however_the_stream_is_cut(
 
 @settings(max_examples=200)
 @given(st.binary(max_size=60), st.lists(st.integers(0, 60), max_size=8))
-def test_any_bytes_decode_the_same_in_pieces_as_at_once(data: bytes, places: list[int]) -> None:
+def test_chunked_and_whole_input_decode_equally(data: bytes, places: list[int]) -> None:
     def outcome(pieces: list[bytes]) -> list[bytes] | None:
         decoder = FrameDecoder(300)
         out: list[bytes] = []
@@ -90,7 +88,7 @@ def test_any_bytes_decode_the_same_in_pieces_as_at_once(data: bytes, places: lis
 
 
 @pytest.mark.parametrize("read_before", [0, 1, 3])
-def test_a_length_above_the_limit_is_refused_at_once(read_before: int) -> None:
+def test_oversized_length_is_rejected_immediately(read_before: int) -> None:
     decoder = FrameDecoder(100)
     length = struct.pack(">I", 101)
     assert decoder.feed(length[:read_before]) == []
@@ -110,7 +108,7 @@ def test_a_declared_length_allocates_no_memory() -> None:
     assert peak < MIB
 
 
-def test_a_large_frame_in_small_pieces_is_not_copied_often() -> None:
+def test_large_frame_in_small_chunks_uses_bounded_memory() -> None:
     # Measures allocated memory instead of time: it stays near the size of the frame.
     body = bytes(50 * MIB)
     stream = encode_frame(body)
@@ -129,7 +127,7 @@ def test_a_large_frame_in_small_pieces_is_not_copied_often() -> None:
     assert peak < 120 * MIB
 
 
-def test_the_bound_may_rise_between_frames() -> None:
+def test_frame_limit_can_be_raised_between_frames() -> None:
     decoder = FrameDecoder(4)
     assert decoder.feed(encode_frame(b"1234")) == [b"1234"]
     decoder.frame_bytes_max = 5
@@ -137,9 +135,7 @@ def test_the_bound_may_rise_between_frames() -> None:
 
 
 @given(requests(), st.integers(0, 2**63), st.integers(0, 2**31), st.integers(0, 2**40))
-def test_a_request_survives_the_wire(
-    request: Request, call_id: int, timeout_ms: int, sent_ms: int
-) -> None:
+def test_request_round_trips(request: Request, call_id: int, timeout_ms: int, sent_ms: int) -> None:
     [body] = FrameDecoder(MIB).feed(
         FrameEncoder(MIB).encode_request(call_id, request, timeout_ms, sent_ms)
     )
@@ -148,7 +144,7 @@ def test_a_request_survives_the_wire(
 
 
 @given(replies(), st.integers(0, 2**63))
-def test_a_reply_survives_the_wire(reply: Reply, call_id: int) -> None:
+def test_reply_round_trips(reply: Reply, call_id: int) -> None:
     [body] = FrameDecoder(MIB).feed(FrameEncoder(MIB).encode_reply(call_id, reply))
     assert parse_reply(body) == (call_id, reply)
     assert type(parse_reply(body)[1]) is type(reply)
@@ -156,7 +152,7 @@ def test_a_reply_survives_the_wire(reply: Reply, call_id: int) -> None:
 
 @settings(max_examples=300)
 @given(st.binary(max_size=60))
-def test_any_body_is_a_message_or_a_protocol_error(body: bytes) -> None:
+def test_arbitrary_body_raises_only_protocol_error(body: bytes) -> None:
     for parse in (parse_request, parse_reply):
         with contextlib.suppress(ProtocolError):
             parse(body)
@@ -164,7 +160,7 @@ def test_any_body_is_a_message_or_a_protocol_error(body: bytes) -> None:
 
 @settings(max_examples=300)
 @given(requests(), st.integers(0, 10**6), st.integers(0, 255), st.booleans())
-def test_a_damaged_request_is_a_request_or_a_protocol_error(
+def test_corrupt_request_raises_only_protocol_error(
     request: Request, place: int, byte: int, drop: bool
 ) -> None:
     body = bytearray(FrameEncoder(MIB).encode_request(7, request, 1000, 0)[4:])
@@ -221,26 +217,26 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_hostile_request_is_one_protocol_error(name: str) -> None:
+def test_hostile_request_raises_short_protocol_error(name: str) -> None:
     with pytest.raises(ProtocolError) as error:
         parse_request(HOSTILE[name])
     assert len(str(error.value)) < 200
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_hostile_reply_is_one_protocol_error(name: str) -> None:
+def test_hostile_reply_raises_protocol_error(name: str) -> None:
     with pytest.raises(ProtocolError):
         parse_reply(HOSTILE[name])
 
 
 @pytest.mark.parametrize("filler", [0, 2 * LIST_LEN_MAX])
-def test_a_map_is_refused_before_it_is_built(filler: int) -> None:
+def test_map_field_is_rejected(filler: int) -> None:
     body = msgpack.packb([1, 2, 1000, 0, [bytes(filler), {1: 2}, ""]])
     with pytest.raises(ProtocolError):
         parse_request(body)
 
 
-def test_a_request_is_no_reply() -> None:
+def test_request_number_parses_as_unknown_reply() -> None:
     assert parse_reply(msgpack.packb([7, 1, []])) == (7, None)
 
 
@@ -249,7 +245,7 @@ def test_an_unknown_request_keeps_its_call_id(number: int) -> None:
     assert parse_request(msgpack.packb([7, number, 1000, 0, [{1: 2}]])) == (7, 1000, 0, None)
 
 
-def test_many_empty_lists_are_stopped_before_they_fill_the_memory() -> None:
+def test_many_empty_lists_are_rejected_with_bounded_memory() -> None:
     # One byte each in the frame, 56 in memory.
     many = b"\xdc\xff\xff" + b"\x90" * 65_535
     body = b"\x95\x01\x06\xcd\x03\xe8\x00\x92" + (b"\xdc\x00\x40" + many * 64) * 2
@@ -263,7 +259,7 @@ def test_many_empty_lists_are_stopped_before_they_fill_the_memory() -> None:
     assert peak < 3 * MIB
 
 
-def test_no_memory_is_allocated_for_a_list_above_its_limit() -> None:
+def test_list_above_limit_is_rejected() -> None:
     claimed = struct.pack(">I", LIST_LEN_MAX + 1)
     body = (
         b"\x95\x01\x06\xcd\x03\xe8\x00\x92\xdd"
@@ -275,12 +271,12 @@ def test_no_memory_is_allocated_for_a_list_above_its_limit() -> None:
         parse_request(body)
 
 
-def test_the_longest_list_passes_in_both_directions() -> None:
+def test_maximum_length_list_round_trips() -> None:
     facts = GossipFacts([b""] * LIST_LEN_MAX)
     assert parse_reply(FrameEncoder(MIB).encode_reply(1, facts)[4:]) == (1, facts)
 
 
-def test_an_encoder_refuses_what_the_decoder_would() -> None:
+def test_encoder_enforces_decoder_limits() -> None:
     encoder = FrameEncoder(MIB)
     with pytest.raises(BadRequest):
         encoder.encode_request(1, ReplicaPut(b"k", bytes(MIB), ""), 1000, 0)
@@ -299,6 +295,6 @@ def test_an_encoder_works_after_an_error() -> None:
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 501 Not Implemented", b"-ERR Protocol error"])
-def test_the_answer_of_a_port_for_clients_names_the_right_port(answer):
+def test_client_port_response_suggests_rpc_port(answer):
     with pytest.raises(ProtocolError, match="rpc_port"):
         FrameDecoder(4096).feed(answer)

@@ -43,7 +43,7 @@ def test_a_node_of_the_cluster_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("with_tls", "program"), [(True, ReleaseInfo()), (False, ReleaseInfo("0.2.0", 2, 1))]
 )
-def test_only_the_first_release_may_leave_out_its_standing(with_tls, program):
+def test_only_first_release_may_omit_standing(with_tls, program):
     silent = replace(identity(N1), program=lambda: program)
     proven = node_uri("books", N1) if with_tls else None
     assert "standing" in judge_hello(ME, encode_hello(silent, N2)[4:], proven).refusal
@@ -76,14 +76,14 @@ def test_both_sides_get_the_same_reason_for_a_refusal(body, incompatible) -> Non
 @pytest.mark.parametrize(
     "rest", [[], [{1: [b"x"]}, msgpack.ExtType(3, b"later")], [b"", 5, None, "", "", "", ""]]
 )
-def test_another_version_is_refused_whatever_follows_its_number(rest: list[object]) -> None:
+def test_other_version_is_refused_regardless_of_payload(rest: list[object]) -> None:
     judgement = judge_hello(ME, msgpack.packb([9, *rest]))
     assert judgement.refusal
     assert judgement.node is None
     assert judgement.incompatible
 
 
-def test_a_refusal_for_bucket_types_names_the_settings_and_shows_no_hashes() -> None:
+def test_bucket_type_mismatch_names_settings_without_hashes() -> None:
     settings = "partitions=256 hash=h"
     plain = identity(N1, fingerprint=settings)
     typed = identity(N2, fingerprint=f"{settings} bucket_types=12345678")
@@ -98,7 +98,7 @@ def test_a_refusal_for_bucket_types_names_the_settings_and_shows_no_hashes() -> 
     assert "partitions=8" in judge_hello(typed, encode_hello(other, N2)[4:]).refusal
 
 
-def test_a_later_version_may_add_parts_at_the_end() -> None:
+def test_extra_trailing_fields_are_accepted() -> None:
     longer = [*msgpack.unpackb(encode_hello(identity(N1), N2)[4:]), {"zone": "a"}]
     assert judge_hello(ME, msgpack.packb(longer)) == HelloVerdict(N1, "", process=FIRST_N1)
     answer = [*msgpack.unpackb(encode_welcome(ME)[4:]), {"more": 1}]
@@ -107,7 +107,7 @@ def test_a_later_version_may_add_parts_at_the_end() -> None:
     )
 
 
-def test_a_later_version_can_say_why_it_refuses() -> None:
+def test_refusal_reason_from_later_version_is_kept() -> None:
     with pytest.raises(HandshakeRefused) as refused:
         check_answer(identity(N1), msgpack.packb([9, False, "too old for me", 1, 2]), N2)
     assert str(refused.value) == "too old for me"
@@ -120,7 +120,7 @@ def test_a_welcome_from_another_version_or_node_is_refused() -> None:
         check_answer(identity(N1), encode_welcome(identity(N3))[4:], N2)
 
 
-def test_texts_of_strangers_stay_short_and_on_one_line() -> None:
+def test_peer_text_is_truncated_to_one_line() -> None:
     loud = "a\nb" * 1000
     assert (
         len(
@@ -138,7 +138,7 @@ def test_texts_of_strangers_stay_short_and_on_one_line() -> None:
         assert "\n" not in str(refused.value)
 
 
-def test_a_refused_duplicate_learns_the_address_of_the_other_process() -> None:
+def test_duplicate_refusal_includes_address_of_other_process() -> None:
     with pytest.raises(HandshakeRefused) as refused:
         check_answer(
             identity(N1), encode_refusal("n1 runs already", name_taken_at="10.0.0.1:9098")[4:], N2
@@ -168,7 +168,7 @@ def record(node: NodeId, start: bytes, host: str = "") -> dict[NodeId, MemberRec
     return {node: one}
 
 
-def test_a_copy_learns_that_its_node_has_started_elsewhere() -> None:
+def test_copy_detects_later_start_of_its_node() -> None:
     copy = identity(N1, start=b"1st copy")
     later = b"the disklater___"
     for answer in (encode_welcome(ME, later), encode_refusal("n1 runs already", last_start=later)):
@@ -182,7 +182,7 @@ def test_a_copy_learns_that_its_node_has_started_elsewhere() -> None:
         check_answer(copy, encode_welcome(ME, harmless)[4:], N2)
 
 
-def test_a_listener_refuses_a_dialler_that_knows_a_later_start_of_it() -> None:
+def test_listener_refuses_dialler_that_knows_later_start() -> None:
     dialler = identity(N1, known=record(N2, b"the disklater___"))
     assert judge_hello(ME, encode_hello(dialler, N2)[4:]).refusal
     dialler = identity(N1, known=record(N2, ME.lineage.last_start))
@@ -200,12 +200,12 @@ def test_a_detached_copy_and_the_original_refuse_each_other(host: str, *, in_pla
     assert judge_hello(copy, encode_hello(identity(N2, known=known), N1)[4:]).refusal
 
 
-def test_a_process_that_dials_its_own_node_id_is_refused() -> None:
+def test_dialling_own_node_id_is_refused() -> None:
     other = identity(N1, start=b"another_")
     assert judge_hello(identity(N1), encode_hello(other, N1)[4:]).name_taken_at == "n1:9098"
 
 
-def test_the_longest_hello_fits_its_bound() -> None:
+def test_longest_hello_fits_size_limit() -> None:
     name = NodeId("n" * 64)
     originals = (bytes(ID_BYTES),) * ORIGINALS_MAX
     me = identity(name, cluster="c" * 64, fingerprint="f" * 200, originals=originals)
@@ -258,7 +258,7 @@ def test_a_malformed_answer_is_a_protocol_error(parts: object) -> None:
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_judged_or_a_protocol_error(body: bytes) -> None:
+def test_arbitrary_bytes_are_refused_or_raise_protocol_error(body: bytes) -> None:
     for prefix in (b"", msgpack.packb([PROTOCOL_VERSION])[:-1] + b"\x01", b"\x95\x02\xa5books"):
         with contextlib.suppress(ProtocolError):
             assert judge_hello(ME, prefix + body).refusal

@@ -60,7 +60,7 @@ async def throw(address: Address, data: bytes) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(streams(), min_size=5, max_size=15))
-def test_no_bytes_on_the_port_disturb_other_connections(thrown: list[bytes]) -> None:
+def test_garbage_input_does_not_affect_other_connections(thrown: list[bytes]) -> None:
     async def scenario() -> None:
         async with serving() as (server, wire), peering({N2: wire.address}) as peers:
             await connect(peers, N2)
@@ -104,7 +104,7 @@ async def answering(data: bytes) -> AsyncIterator[Address]:
         st.integers(0, 3).map(lambda call_id: ENCODER.encode_reply(call_id, CopyReply(b"x"))),
     ),
 )
-def test_no_answer_of_a_peer_disturbs_calls_to_others(greets: bool, data: bytes) -> None:
+def test_garbage_reply_does_not_affect_other_peers(greets: bool, data: bytes) -> None:
     async def scenario() -> None:
         said = encode_welcome(identity(N3)) + data if greets else data
         async with (
@@ -128,7 +128,7 @@ def test_no_answer_of_a_peer_disturbs_calls_to_others(greets: bool, data: bytes)
         (b"\x16\x03\x01\x02\x00", "the most is 4096"),
     ],
 )
-async def test_a_wrong_kind_of_client_is_named_in_the_log_once(
+async def test_wrong_protocol_client_is_logged_once(
     data: bytes, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with serving() as (server, wire):
@@ -141,7 +141,7 @@ async def test_a_wrong_kind_of_client_is_named_in_the_log_once(
     assert reason in record.__dict__["reason"]
 
 
-async def test_many_connections_that_say_nothing_do_not_hinder_a_node() -> None:
+async def test_idle_connections_do_not_block_calls() -> None:
     async with serving() as (server, wire), peering({N2: wire.address}) as peers:
         silent = [await asyncio.open_connection(*wire.address) for _ in range(200)]
         assert await peers.call(N2, Heartbeat(), PATIENCE_S) == Done()
@@ -152,7 +152,7 @@ async def test_many_connections_that_say_nothing_do_not_hinder_a_node() -> None:
         await until(lambda: server.connection_count == 1)
 
 
-async def test_an_incomplete_frame_only_ends_its_connection() -> None:
+async def test_incomplete_frame_closes_only_its_connection() -> None:
     async with serving() as (server, wire), peering({N2: wire.address}, identity(N1)) as peers:
         for end in range(0, len(PUT), 7):
             await throw(wire.address, HELLO + PUT[:end])

@@ -30,7 +30,7 @@ def test_one_process_may_have_several_connections() -> None:
     assert instances.duplicate_nodes(9.0) == {}
 
 
-def test_another_process_is_refused_while_the_first_is_heard() -> None:
+def test_second_process_is_rejected_while_first_is_active() -> None:
     instances = PeerProcessRegistry(silence_s=3.0)
     old = Line("old", 0.0)
     assert instances.register_connection(old.claim) is None
@@ -40,7 +40,7 @@ def test_another_process_is_refused_while_the_first_is_heard() -> None:
     assert not old.ended
 
 
-def test_a_silent_process_loses_its_claim_and_its_connections() -> None:
+def test_silent_process_loses_claim_and_connections() -> None:
     instances = PeerProcessRegistry(silence_s=3.0)
     old, new = Line("old", 0.0), Line("new", 3.0)
     assert instances.register_connection(old.claim) is None
@@ -49,7 +49,7 @@ def test_a_silent_process_loses_its_claim_and_its_connections() -> None:
     assert instances.register_connection(Line("old", 3.1).claim) is new.claim
 
 
-def test_a_process_loses_its_claim_with_its_last_connection() -> None:
+def test_claim_is_released_with_last_connection() -> None:
     instances = PeerProcessRegistry(silence_s=3.0)
     lines = [Line("old", 0.0), Line("old", 0.0)]
     for line in lines:
@@ -63,7 +63,7 @@ def test_a_process_loses_its_claim_with_its_last_connection() -> None:
     assert instances.register_connection(refused.claim) is None
 
 
-def test_a_duplicate_is_reported_for_a_while_after_its_last_attempt() -> None:
+def test_duplicate_report_expires_after_last_attempt() -> None:
     instances = PeerProcessRegistry(silence_s=3.0)
     instances.register_connection(Line("old", 0.0).claim)
     instances.register_connection(Line("new", 1.0).claim)

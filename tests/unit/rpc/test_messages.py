@@ -29,7 +29,7 @@ def parsed(number, fields):
     return parse_reply(msgpack.packb([1, number, fields]))[1]
 
 
-def test_the_messages_of_level_1_keep_their_fields_and_their_bytes():
+def test_level_1_message_encoding_is_stable():
     encoder = FrameEncoder(2**20)
     for number, (name, names, sample) in LEVEL_1.items():
         message = parsed(number, msgpack.unpackb(bytes.fromhex(sample)))
@@ -45,11 +45,11 @@ def test_the_messages_of_level_1_keep_their_fields_and_their_bytes():
         assert sent.hex().endswith(sample), name
 
 
-def test_a_later_request_declares_its_level():
+def test_newer_requests_declare_their_level():
     assert {number for number, cls in REQUESTS.items() if cls.level == 1} <= LEVEL_1.keys()
 
 
-def test_a_field_of_another_type_is_refused():
+def test_wrong_field_type_is_rejected():
     others = [7, True, "x", b"x", 1.5, None, [[]], {}]
     for number, (_, _, sample) in LEVEL_1.items():
         fields = msgpack.unpackb(bytes.fromhex(sample))
@@ -67,12 +67,12 @@ def test_every_list_has_a_limit():
                 assert field.type.max_length <= LIST_LEN_MAX, (cls, field.name)
 
 
-def test_an_unknown_field_is_skipped_and_a_missing_one_gets_its_default():
+def test_unknown_field_is_skipped_and_missing_field_gets_default():
     assert parsed(2, [b"k", b"s", "", 3, b"", {"later": 1}]) == ReplicaPut(b"k", b"s", "", 3)
     assert parsed(2, [b"k", b"s", ""]) == ReplicaPut(b"k", b"s", "", 0)
 
 
-def test_a_request_has_the_fields_that_its_fence_reads():
+def test_requests_have_fields_required_by_fence():
     needed = {EpochCheck.KEY: "key", EpochCheck.KEYS: "keys", EpochCheck.PARTITION: "partition"}
     for cls in REQUESTS.values():
         assert cls.fence not in needed or needed[cls.fence] in cls.__struct_fields__
@@ -86,7 +86,7 @@ def test_an_epoch_cannot_be_declared_without_a_fence():
         request(63, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)(Careless)
 
 
-def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
+def test_request_awaiting_states_requires_key_field() -> None:
     class Keyless(Request[Done]):
         name: bytes
 
@@ -94,7 +94,7 @@ def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
         request(63, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES)(Keyless)
 
 
-def test_a_number_cannot_be_declared_twice():
+def test_duplicate_message_number_is_rejected():
     class Second(Request[Done]):
         pass
 

@@ -53,7 +53,7 @@ class HangsUp(asyncio.Protocol):
         transport.abort()
 
 
-async def test_dials_of_a_silent_name_delay_no_other(server, port):
+async def test_stalled_lookup_does_not_delay_other_names(server, port):
     server.silent_about.add("gone.test")
     server.answers["here.test"] = ["127.0.0.1"]
     wire = TcpWire()
@@ -64,12 +64,12 @@ async def test_dials_of_a_silent_name_delay_no_other(server, port):
     assert server.asked == {"gone.test": 1, "here.test": 1}
 
 
-async def test_each_address_of_a_name_is_tried(server, port):
+async def test_dial_tries_each_resolved_address(server, port):
     server.answers["n2.test"] = ["127.0.0.2", "127.0.0.1"]
     await TcpWire().dial(Address("n2.test", port), HangsUp)
 
 
-async def test_a_name_follows_its_peer_and_outlasts_its_server(server):
+async def test_resolver_follows_changes_and_survives_dns_outage(server):
     name = HostNameResolver("n2.test")
     for answer, used in ((["127.0.0.1"], 1), (["127.0.0.2"], 2), (SERVER_DOWN, 2)):
         server.answers["n2.test"] = answer
@@ -79,7 +79,7 @@ async def test_a_name_follows_its_peer_and_outlasts_its_server(server):
         await name.addresses()
 
 
-async def test_an_answer_that_is_too_late_for_one_dial_serves_the_next(server, monkeypatch):
+async def test_late_dns_response_is_used_by_next_dial(server, monkeypatch):
     server.silent_about.add("n2.test")
     server.answers["n2.test"] = ["127.0.0.1"]
     name = HostNameResolver("n2.test")

@@ -9,7 +9,7 @@ def complain(complaints: PeerWarnings, peer: str, now_s: float) -> None:
     complaints.log("refused", peer=peer, address="10.0.0.1:5", reason="stranger", now_s=now_s)
 
 
-def test_there_is_one_warning_a_minute_for_each_peer(caplog: pytest.LogCaptureFixture) -> None:
+def test_warnings_are_limited_to_one_per_minute_per_peer(caplog: pytest.LogCaptureFixture) -> None:
     complaints = PeerWarnings()
     for now_s in (0.0, 1.0, WARNING_PAUSE_S - 1, WARNING_PAUSE_S, WARNING_PAUSE_S + 1):
         complain(complaints, "n1", now_s)
@@ -23,7 +23,7 @@ def test_there_is_one_warning_a_minute_for_each_peer(caplog: pytest.LogCaptureFi
     assert caplog.records[0].__dict__["address"] == "10.0.0.1:5"
 
 
-def test_ever_new_names_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_number_of_warned_peers_is_bounded(caplog: pytest.LogCaptureFixture) -> None:
     complaints = PeerWarnings()
     for number in range(2 * WARNED_PEERS_MAX):
         complain(complaints, f"stranger{number}", 1.0)

@@ -82,7 +82,7 @@ async def refused_address() -> Address:
 # -- calls --
 
 
-async def test_a_call_dials_and_is_answered() -> None:
+async def test_call_dials_and_receives_reply() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         assert isinstance(message, ReplicaGet)
         respond(CopyReply(message.key * 2))
@@ -96,7 +96,7 @@ async def test_a_call_dials_and_is_answered() -> None:
         assert peers.bytes_in == server.bytes_out > 0
 
 
-async def test_many_calls_share_one_connection_and_few_writes() -> None:
+async def test_concurrent_calls_share_one_connection() -> None:
     held = harness.Held()
     async with serving(held) as (server, wire), peering({N2: wire.address}) as peers:
         await connect(peers, N2)
@@ -111,7 +111,7 @@ async def test_many_calls_share_one_connection_and_few_writes() -> None:
         assert server.connection_count == 1
 
 
-async def test_a_failed_call_raises_the_error_of_the_peer() -> None:
+async def test_failed_call_raises_peer_error() -> None:
     failed = BadRequest("no")
     async with (
         serving(lambda _n, _m, _d, respond: respond(failed)) as (_, wire),
@@ -121,7 +121,7 @@ async def test_a_failed_call_raises_the_error_of_the_peer() -> None:
             await peers.call(N2, Heartbeat(), 5.0)
 
 
-async def test_a_large_value_arrives_whole() -> None:
+async def test_large_value_round_trips() -> None:
     value = random.Random(1).randbytes(20 * 2**20)
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -131,7 +131,7 @@ async def test_a_large_value_arrives_whole() -> None:
         assert await peers.call(N2, ReplicaGet(value, "", False), 10.0) == CopyReply(value)
 
 
-async def test_send_without_a_connection_fails_soon() -> None:
+async def test_send_without_connection_fails_on_next_tick() -> None:
     async with serving() as (_, wire), peering({N2: wire.address}) as peers:
         outcomes = Outcomes()
         peers.send(N2, Heartbeat(), 5.0, outcomes)
@@ -142,13 +142,13 @@ async def test_send_without_a_connection_fails_soon() -> None:
         await until(lambda: peers.connected_peers == {N2})
 
 
-async def test_a_call_waits_for_a_dial_no_longer_than_its_timeout() -> None:
+async def test_call_times_out_during_dial() -> None:
     async with swallowing() as address, peering({N2: address}) as peers:
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 0.02)
 
 
-async def test_a_cancelled_call_does_no_harm(
+async def test_cancelled_call_does_not_affect_later_calls(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     held = harness.Held()
@@ -166,7 +166,7 @@ async def test_a_cancelled_call_does_no_harm(
     assert caplog.records == []
 
 
-async def test_a_call_without_an_answer_is_lost_at_its_deadline() -> None:
+async def test_unanswered_call_raises_peer_lost_at_deadline() -> None:
     seen = Seen()
     async with (
         serving(harness.Held()) as (_, wire),
@@ -179,7 +179,7 @@ async def test_a_call_without_an_answer_is_lost_at_its_deadline() -> None:
         assert seen.events == [("connected", N2), ("bad", N2)]
 
 
-async def test_too_many_calls_are_overload() -> None:
+async def test_too_many_calls_raise_overloaded() -> None:
     limits = PeersLimits(calls_in_flight_max=3)
     async with (
         serving(harness.Held()) as (_, wire),
@@ -195,7 +195,7 @@ async def test_too_many_calls_are_overload() -> None:
 # -- directions --
 
 
-async def test_requests_use_only_connections_that_their_sender_dialled() -> None:
+async def test_requests_use_only_outgoing_connections() -> None:
     asked: list[tuple[str, NodeId]] = []
 
     def handler(me: str) -> Callable[[NodeId, Request, float, Respond], None]:
@@ -233,7 +233,7 @@ async def test_requests_use_only_connections_that_their_sender_dialled() -> None
         ("books", "partitions=256", NodeId("n9")),
     ],
 )
-async def test_both_sides_say_why_one_is_refused(cluster, fingerprint, listener, caplog) -> None:
+async def test_both_sides_log_refusal_reason(cluster, fingerprint, listener, caplog) -> None:
     me = identity(N1, cluster, fingerprint)
     seen = Seen()
     async with (
@@ -273,7 +273,7 @@ async def test_another_protocol_version_is_refused_on_both_sides(
 # -- losing and regaining a connection --
 
 
-async def test_the_end_of_a_connection_loses_its_calls_at_once() -> None:
+async def test_disconnect_fails_pending_calls_immediately() -> None:
     held, seen = harness.Held(), Seen()
     async with serving(held) as (server, wire), peering({N2: wire.address}, seen=seen) as peers:
         await connect(peers, N2)
@@ -291,7 +291,7 @@ async def test_the_end_of_a_connection_loses_its_calls_at_once() -> None:
         assert seen.events[:3] == [("connected", N2), ("lost", N2), ("bad", N2)]
 
 
-async def test_a_returning_node_is_connected_to_again() -> None:
+async def test_peer_is_reconnected_after_restart() -> None:
     seen = Seen()
     async with serving() as (_, wire), peering({N2: wire.address}, seen=seen) as peers:
         await connect(peers, N2)
@@ -308,7 +308,7 @@ async def test_a_returning_node_is_connected_to_again() -> None:
             assert await peers.call(N2, Heartbeat(), 5.0) == Done()
 
 
-async def test_pauses_between_dials_grow_to_a_second() -> None:
+async def test_redial_backoff_grows_to_one_second() -> None:
     async with peering({N2: await refused_address()}, kind=HastyPeers) as peers:
         assert isinstance(peers, HastyPeers)
         peers.keep_connected_to([N2])
@@ -316,7 +316,7 @@ async def test_pauses_between_dials_grow_to_a_second() -> None:
         assert peers.pauses_s[:7] == [0.05, 0.1, 0.2, 0.4, 0.8, REDIAL_S_MAX, REDIAL_S_MAX]
 
 
-async def test_a_connection_that_ends_at_once_does_not_shorten_the_pauses() -> None:
+async def test_short_lived_connection_does_not_reset_backoff() -> None:
     async with serving() as (_, wire), peering({N2: wire.address}, kind=HastyPeers) as peers:
         assert isinstance(peers, HastyPeers)
         for _ in range(4):
@@ -325,7 +325,7 @@ async def test_a_connection_that_ends_at_once_does_not_shorten_the_pauses() -> N
         assert peers.pauses_s[:3] == [0.05, 0.1, 0.2]
 
 
-def test_silent_peers_are_dialled_in_turns_and_delay_no_restarting_or_urgent_one() -> None:
+def test_silent_peers_do_not_delay_restarting_or_urgent_dials() -> None:
     silent, dials_s = [NodeId(f"p{number}") for number in range(40)], defaultdict(list)
 
     class FailingPeers(Peers):
@@ -348,14 +348,14 @@ def test_silent_peers_are_dialled_in_turns_and_delay_no_restarting_or_urgent_one
     assert len(dials_s[N3]) >= 10 / (1.0 + REDIAL_S_MAX)
 
 
-async def test_pauses_between_dials_are_randomized() -> None:
+async def test_redial_backoff_has_jitter() -> None:
     async with peering({}) as peers:
         pauses = {peers.redial_backoff_s(REDIAL_S_MIN) for _ in range(20)}
         assert len(pauses) == 20
         assert all(REDIAL_S_MIN / 2 <= pause_s <= REDIAL_S_MIN for pause_s in pauses)
 
 
-async def test_reset_loses_the_calls_and_dials_anew() -> None:
+async def test_reset_fails_pending_calls_and_redials() -> None:
     held, seen = harness.Held(), Seen()
     async with serving(held) as (_, wire), peering({N2: wire.address}, seen=seen) as peers:
         await connect(peers, N2)
@@ -375,7 +375,7 @@ async def test_reset_loses_the_calls_and_dials_anew() -> None:
         peers.reset_connection(N3)
 
 
-async def test_after_a_lost_connection_errors_name_the_loss() -> None:
+async def test_error_reports_lost_connection() -> None:
     addresses = {N2: await refused_address()}
     async with serving() as (_, wire), peering(addresses) as peers:
         with pytest.raises(PeerUnreachable):
@@ -389,7 +389,7 @@ async def test_after_a_lost_connection_errors_name_the_loss() -> None:
         assert str(outcomes.all[0]) == "the connection to n2 has ended"
 
 
-async def test_a_dial_into_silence_is_given_up() -> None:
+async def test_dial_times_out() -> None:
     limits = PeersLimits(dial_timeout_s=0.05)
     async with swallowing() as address, peering({N2: address}, limits=limits) as peers:
         with pytest.raises(PeerUnreachable):
@@ -431,7 +431,7 @@ async def test_a_malformed_address_only_fails_the_dial(
 # -- which connections there are --
 
 
-async def test_keep_holds_connections_to_its_nodes_and_no_others() -> None:
+async def test_keep_connected_to_closes_other_connections() -> None:
     seen = Seen()
     async with (
         serving(me=identity(N2)) as (_, wire2),
@@ -467,7 +467,7 @@ async def test_a_call_to_an_unwanted_node_fails_without_a_dial() -> None:
         await connect(peers, N2)
 
 
-async def test_a_node_dropped_while_it_is_dialled_stays_dropped() -> None:
+async def test_node_dropped_during_dial_is_not_redialled() -> None:
     async with swallowing() as address, peering({N2: address}) as peers:
         peers.keep_connected_to([N2])
         peers.keep_connected_to([])
@@ -478,7 +478,7 @@ async def test_a_node_dropped_while_it_is_dialled_stays_dropped() -> None:
         assert peers.dials == 1
 
 
-async def test_the_view_of_connected_nodes_is_live() -> None:
+async def test_connected_peers_is_live_view() -> None:
     async with serving() as (_, wire), peering({N2: wire.address}) as peers:
         view = peers.connected_peers
         assert N2 not in view
@@ -505,7 +505,7 @@ async def test_a_failing_hook_does_not_end_the_link(caplog: pytest.LogCaptureFix
     assert "a hook failed" in caplog.text
 
 
-async def test_a_failed_link_is_created_again_by_the_next_call(
+async def test_failed_link_is_recreated_by_next_call(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     class Failing(Seen):
@@ -524,7 +524,7 @@ async def test_a_failed_link_is_created_again_by_the_next_call(
 # -- closing --
 
 
-async def test_close_ends_everything_and_later_calls_fail() -> None:
+async def test_close_stops_links_and_fails_later_calls() -> None:
     held, outcomes = harness.Held(), Outcomes()
     async with (
         serving(held) as (_, wire),
@@ -545,7 +545,7 @@ async def test_close_ends_everything_and_later_calls_fail() -> None:
         assert [t for t in asyncio.all_tasks() if t.get_name().startswith("link")] == []
 
 
-async def test_close_during_a_dial_leaves_nothing() -> None:
+async def test_close_during_dial_leaks_no_connection() -> None:
     class SlowWire(TcpWire):
         async def dial(self, address: Address, factory: ProtocolFactory) -> None:
             await super().dial(address, factory)
@@ -559,7 +559,7 @@ async def test_close_during_a_dial_leaves_nothing() -> None:
         await until(lambda: server.connection_count == 0)
 
 
-async def test_a_dial_that_is_cancelled_just_as_it_connects_leaves_nothing(monkeypatch):
+async def test_dial_cancelled_on_connect_leaks_no_connection(monkeypatch):
     async with serving() as (_, wire), peering({}) as peers:
         opened = peers.on_opened
 
@@ -573,7 +573,7 @@ async def test_a_dial_that_is_cancelled_just_as_it_connects_leaves_nothing(monke
         await until(lambda: peers.connection_count == 0)
 
 
-async def test_a_server_that_is_slow_to_read_is_not_sent_without_bound() -> None:
+async def test_slow_reader_causes_overloaded_error() -> None:
     held = harness.Held()
     limits = PeersLimits(write_buffer_bytes_max=2**20)
     async with (
@@ -591,7 +591,7 @@ async def test_a_server_that_is_slow_to_read_is_not_sent_without_bound() -> None
         assert outcomes.kinds == [Overloaded]
 
 
-async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
+async def test_replies_exceeding_server_buffer_all_arrive() -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
         respond(CopyReply(bytes(2**17)))
 
@@ -605,7 +605,7 @@ async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
         assert set(outcomes.kinds) == {CopyReply}
 
 
-async def test_a_request_that_is_too_large_is_not_kept_in_memory_by_its_error() -> None:
+async def test_error_does_not_keep_oversized_request_alive() -> None:
     kept = [bytes(2 * 2**20)]  # from 3.14 on, reading a local may or may not count as a reference
     limits = PeersLimits(frame_bytes_max=2**20)
     gc.disable()  # nobody is to have to look for it

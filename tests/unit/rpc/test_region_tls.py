@@ -45,7 +45,7 @@ def greeter_of(name, cards, wire):
 
 
 @pytest.mark.parametrize("shown", ["us", "asia", "stranger", "none"])
-async def test_only_the_authority_of_us_vouches_for_a_node_of_us(tmp_path, shown):
+async def test_only_region_ca_can_authenticate_its_nodes(tmp_path, shown):
     wires = {name: wire_of(tmp_path / name) for name in (*IDENTITIES, "stranger")}
     cards = [
         Card(
@@ -100,7 +100,7 @@ def card_of(wire, name="us"):
     )
 
 
-def test_files_that_the_node_has_refused_reach_neither_its_card_nor_the_link(tmp_path):
+def test_rejected_certificates_do_not_affect_card_or_link(tmp_path):
     folder = issued(tmp_path / "us", "n1")
     config = NodeConfig(node_id="n1", data_dir=Path("x"), certs_dir=str(folder))
     wire = region_wire(config, certificates := loaded(folder))
@@ -127,7 +127,7 @@ def links(us, eu, card_of_us):
     return True
 
 
-def test_a_card_takes_up_the_renewal_of_its_authority_and_nothing_else(tmp_path):
+def test_card_accepts_only_renewal_of_same_ca(tmp_path):
     expired = (issued(tmp_path / "us", "n1", days_ago=3700) / "ca.pem").read_text()
     us, eu, stranger = (wire_of(tmp_path / name) for name in ("us", "eu", "stranger"))
     old = replace(card_of(us), authority=expired)

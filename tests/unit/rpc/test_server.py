@@ -102,7 +102,7 @@ class World:
 # -- handshake --
 
 
-async def test_a_welcome_is_answered_and_requests_are_handled() -> None:
+async def test_server_sends_welcome_and_handles_requests() -> None:
     held = harness.Held()
     async with World(held) as world:
         line = world.connect()
@@ -119,7 +119,7 @@ async def test_a_welcome_is_answered_and_requests_are_handled() -> None:
         assert world.server.requests_in == 1
 
 
-async def test_a_refused_dialler_gets_a_reason_that_is_logged_once_a_minute(
+async def test_refusal_is_sent_and_logged_once_per_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with World(answer_done) as world:
@@ -142,7 +142,7 @@ async def test_a_refused_dialler_gets_a_reason_that_is_logged_once_a_minute(
         assert logged[1]["reason"] == sentence.replace("n1", "n3")
 
 
-async def test_a_second_process_of_a_node_is_refused_until_the_first_has_ended() -> None:
+async def test_second_process_is_refused_until_first_disconnects() -> None:
     async with World(answer_done) as world:
         first = world.connect()
         first.feed(request(1))
@@ -171,7 +171,7 @@ async def test_frames_after_a_refusal_are_ignored() -> None:
         assert held.requests == []
 
 
-async def test_a_silent_connection_is_closed() -> None:
+async def test_connection_without_hello_is_closed() -> None:
     limits = ServerLimits(handshake_timeout_s=0.02)
     async with serving(limits=limits) as (server, wire):
         reader, writer = await asyncio.open_connection(*wire.address)
@@ -183,7 +183,7 @@ async def test_a_silent_connection_is_closed() -> None:
         await writer.wait_closed()
 
 
-async def test_a_connection_may_be_silent_after_its_hello() -> None:
+async def test_idle_connection_stays_open_after_hello() -> None:
     limits = ServerLimits(handshake_timeout_s=0.01)
     async with World(answer_done, limits) as world:
         line = world.connect()
@@ -192,7 +192,7 @@ async def test_a_connection_may_be_silent_after_its_hello() -> None:
         assert not line.is_closing()
 
 
-async def test_the_first_frame_is_limited_in_size() -> None:
+async def test_first_frame_size_is_limited() -> None:
     async with World(answer_done) as world:
         line = world.wire.strange((4097).to_bytes(4, "big"))
         assert line.is_closing()
@@ -210,7 +210,7 @@ async def test_connections_are_bounded() -> None:
 # -- requests --
 
 
-async def test_replies_of_one_tick_leave_in_one_write() -> None:
+async def test_replies_in_one_tick_share_one_write() -> None:
     held = harness.Held()
     async with World(held) as world:
         line = world.connect()
@@ -223,7 +223,7 @@ async def test_replies_of_one_tick_leave_in_one_write() -> None:
         assert replies(line) == [(1, Done()), (2, Done()), (3, Done())]
 
 
-async def test_errors_of_a_handler_are_sent_and_the_connection_stays(
+async def test_handler_errors_are_sent_without_closing_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -268,7 +268,7 @@ async def test_an_unknown_request_gets_an_error_and_keeps_the_connection() -> No
         assert not line.is_closing()
 
 
-async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
+async def test_unsendable_reply_becomes_failure() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         too_large = isinstance(message, Heartbeat)
         respond(CopyReply(bytes(2 * MIB)) if too_large else Failed(0, "\udc80", "", 0, 0, True))
@@ -285,7 +285,7 @@ async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
         assert not second.definite
 
 
-async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
+async def test_oversized_reply_is_logged_once_per_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -302,7 +302,7 @@ async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
     assert record.exc_info is None
 
 
-async def test_a_second_answer_is_a_bug_and_is_not_sent(caplog: pytest.LogCaptureFixture) -> None:
+async def test_second_reply_is_logged_and_not_sent(caplog: pytest.LogCaptureFixture) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
         respond(Done())
         respond(CopyReply(b"again"))
@@ -315,7 +315,7 @@ async def test_a_second_answer_is_a_bug_and_is_not_sent(caplog: pytest.LogCaptur
     assert "a request was answered twice" in caplog.text
 
 
-async def test_an_answer_after_the_connection_is_gone_is_harmless() -> None:
+async def test_reply_after_disconnect_is_ignored() -> None:
     held = harness.Held()
     async with World(held) as world:
         line = world.connect()
@@ -329,7 +329,7 @@ async def test_an_answer_after_the_connection_is_gone_is_harmless() -> None:
         assert line.writes == [encode_welcome(identity(N2))]
 
 
-async def test_an_expired_request_is_dropped_without_work() -> None:
+async def test_expired_request_is_not_handled() -> None:
     held = harness.Held()
     async with World(held) as world:
         line = world.connect()
@@ -370,7 +370,7 @@ async def test_a_request_that_was_delayed_in_transit_is_dropped() -> None:
         assert world.server.requests_expired == 1
 
 
-async def test_a_clock_that_runs_ahead_does_not_prolong_a_request() -> None:
+async def test_fast_sender_clock_does_not_extend_deadline() -> None:
     held = harness.Held()
     async with World(held) as world:
         line = world.connect()
@@ -379,7 +379,7 @@ async def test_a_clock_that_runs_ahead_does_not_prolong_a_request() -> None:
         assert deadline_s <= asyncio.get_running_loop().time() + 1.001
 
 
-async def test_a_call_id_in_use_ends_the_connection() -> None:
+async def test_duplicate_call_id_closes_connection() -> None:
     held = harness.Held()
     async with World(held) as world:
         line = world.connect()
@@ -392,7 +392,7 @@ async def test_a_call_id_in_use_ends_the_connection() -> None:
         assert world.server.protocol_errors == 1
 
 
-async def test_a_reply_sent_to_the_server_ends_the_connection() -> None:
+async def test_reply_frame_closes_connection() -> None:
     async with World(answer_done) as world:
         line = world.connect()
         line.feed(ENCODER.encode_reply(1, Done()))
@@ -402,7 +402,7 @@ async def test_a_reply_sent_to_the_server_ends_the_connection() -> None:
 # -- bounds --
 
 
-async def test_requests_in_flight_are_bounded_and_reading_goes_on_at_half() -> None:
+async def test_reading_pauses_at_in_flight_limit_and_resumes_at_half() -> None:
     held = harness.Held()
     async with World(held, ServerLimits(requests_in_flight_max=4)) as world:
         line = world.connect()
@@ -426,7 +426,7 @@ async def test_requests_in_flight_are_bounded_and_reading_goes_on_at_half() -> N
         assert sorted(call_id for call_id, _ in replies(line)) == list(range(1, 8))
 
 
-async def test_a_long_backlog_answered_at_once_is_worked_off() -> None:
+async def test_long_backlog_is_drained() -> None:
     gate: list[Respond] = []
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -447,7 +447,7 @@ async def test_a_long_backlog_answered_at_once_is_worked_off() -> None:
         assert line.reading
 
 
-async def test_no_requests_are_read_from_a_peer_that_does_not_read_replies() -> None:
+async def test_reading_pauses_while_writing_is_paused() -> None:
     handled: list[Request] = []
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -467,7 +467,7 @@ async def test_no_requests_are_read_from_a_peer_that_does_not_read_replies() -> 
         assert line.reading
 
 
-async def test_replies_of_one_tick_are_bounded() -> None:
+async def test_reply_bytes_per_tick_are_bounded() -> None:
     handled: list[Request] = []
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -487,7 +487,7 @@ async def test_replies_of_one_tick_are_bounded() -> None:
         assert [call_id for call_id, _ in replies(line)] == list(range(1, 101))
 
 
-async def test_what_waits_to_be_read_leaves_less_room_for_replies() -> None:
+async def test_unread_bytes_reduce_reply_budget() -> None:
     handled: list[Request] = []
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
@@ -506,7 +506,7 @@ async def test_what_waits_to_be_read_leaves_less_room_for_replies() -> None:
         await until(lambda: line.reading)
 
 
-async def test_malformed_bytes_in_the_backlog_end_the_connection() -> None:
+async def test_malformed_frame_in_backlog_closes_connection() -> None:
     held = harness.Held()
     async with World(held, ServerLimits(requests_in_flight_max=1)) as world:
         line = world.connect()
@@ -521,7 +521,7 @@ async def test_malformed_bytes_in_the_backlog_end_the_connection() -> None:
 # -- one connection for a node --
 
 
-async def test_a_new_connection_takes_over_with_its_first_request() -> None:
+async def test_new_connection_replaces_old_on_first_request() -> None:
     async with World(answer_done) as world:
         old = world.connect()
         old.feed(request(1))
@@ -539,7 +539,7 @@ async def test_a_new_connection_takes_over_with_its_first_request() -> None:
         assert [call_id for call_id, _ in replies(new)] == [1, 2]
 
 
-async def test_a_connection_that_comes_while_closing_is_closed() -> None:
+async def test_connection_after_close_is_rejected() -> None:
     async with World(answer_done) as world:
         await world.server.close()
         assert world.connect().is_closing()
@@ -547,7 +547,7 @@ async def test_a_connection_that_comes_while_closing_is_closed() -> None:
         assert world.server.connection_count == 0
 
 
-async def test_close_sends_what_was_answered_and_leaves_nothing() -> None:
+async def test_close_flushes_replies_and_closes_connections() -> None:
     held = harness.Held()
     async with serving(held) as (server, wire):
         reader, writer = await asyncio.open_connection(*wire.address)
@@ -563,5 +563,5 @@ async def test_close_sends_what_was_answered_and_leaves_nothing() -> None:
         await writer.wait_closed()
 
 
-def test_hello_of_this_version_is_a_list_with_the_version_first() -> None:
+def test_hello_starts_with_protocol_version() -> None:
     assert msgpack.unpackb(encode_hello(identity(N1), N2)[4:])[0] == PROTOCOL_VERSION

@@ -72,7 +72,7 @@ async def tapped(address, passed):
 
 
 @pytest.mark.parametrize("with_tls", [False, True])
-async def test_a_port_takes_both_kinds_until_it_requires_tls_which_hides_values(tmp_path, with_tls):
+async def test_optional_tls_accepts_both_modes_and_tls_hides_values(tmp_path, with_tls):
     captured = bytearray()
     mine = loaded(issued(tmp_path, "n1")) if with_tls else None
     async with (
@@ -83,7 +83,7 @@ async def test_a_port_takes_both_kinds_until_it_requires_tls_which_hides_values(
     assert (PUT.state in captured) != with_tls
 
 
-async def test_a_request_that_is_changed_on_its_way_is_not_handled(tmp_path):
+async def test_tampered_request_is_not_handled(tmp_path):
     def changed_after_the_handshake(data):
         is_request = server.instances.nodes() and len(data) > len(large.state)
         return data[:5000] + bytes([data[5000] ^ 1]) + data[5001:] if is_request else data
@@ -101,9 +101,7 @@ async def test_a_request_that_is_changed_on_its_way_is_not_handled(tmp_path):
 
 
 @pytest.mark.parametrize("who", ["no certificate", "another authority", "another node"])
-async def test_a_dialler_that_cannot_prove_its_name_is_refused_and_logged_once(
-    tmp_path, caplog, who
-):
+async def test_unauthenticated_dialler_is_rejected_and_logged_once(tmp_path, caplog, who):
     theirs = loaded(issued(tmp_path / "certs", "n2"))
     mine = loaded(issued(tmp_path / "certs", "n3")) if who == "another node" else None
     if who == "another authority":  # it trusts the listener, so only the listener can refuse
@@ -124,7 +122,7 @@ async def test_a_dialler_that_cannot_prove_its_name_is_refused_and_logged_once(
 
 
 @pytest.mark.parametrize("who", ["no certificate", "another authority", "another node"])
-async def test_a_listener_that_cannot_prove_its_name_is_sent_nothing(tmp_path, who):
+async def test_unauthenticated_listener_receives_nothing(tmp_path, who):
     mine = loaded(issued(tmp_path / "certs", "n1"))
     directory, node = ("other", "n2") if who == "another authority" else ("certs", "n3")
     theirs = None if who == "no certificate" else loaded(issued(tmp_path / directory, node))

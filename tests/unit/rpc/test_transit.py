@@ -11,12 +11,12 @@ HELLO_READ_S = 1000.0
 delays_s = st.floats(0, 100)
 
 
-def test_a_request_as_fast_as_its_hello_was_sent_when_it_came() -> None:
+def test_undelayed_request_has_zero_age() -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     assert transit.sent_s(HELLO_READ_S + 5.0, 5000) == pytest.approx(HELLO_READ_S + 5.0)
 
 
-def test_the_age_of_a_delayed_request_is_known() -> None:
+def test_delayed_request_age_is_estimated() -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     assert transit.sent_s(HELLO_READ_S + 9.0, 5000) == pytest.approx(HELLO_READ_S + 5.0)
 
@@ -29,9 +29,7 @@ def test_a_request_faster_than_the_hello_corrects_the_estimate() -> None:
 
 
 @given(hello_s=st.floats(0, 1), delays=st.lists(delays_s, min_size=1, max_size=50))
-def test_without_drift_a_request_looks_younger_by_no_more_than_its_hello_took(
-    hello_s: float, delays: list[float]
-) -> None:
+def test_age_error_is_bounded_by_hello_latency(hello_s: float, delays: list[float]) -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     left_s = HELLO_READ_S - hello_s
     came_s = HELLO_READ_S
@@ -47,7 +45,7 @@ def test_without_drift_a_request_looks_younger_by_no_more_than_its_hello_took(
 
 
 @pytest.mark.parametrize("drift", [0.0002, -0.0002])
-def test_drifting_clocks_make_no_request_look_old(drift: float) -> None:
+def test_clock_drift_does_not_age_requests(drift: float) -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     day_s = 86_400
     for second in range(0, day_s, 2):
@@ -59,7 +57,7 @@ def test_drifting_clocks_make_no_request_look_old(drift: float) -> None:
     assert came_s - transit.sent_s(came_s, int(day_s * (1 - drift) * 1000)) > 29
 
 
-def test_requests_on_a_link_that_has_become_slow_stay_old() -> None:
+def test_slow_link_keeps_request_age() -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     for second in range(100):
         came_s = HELLO_READ_S + second + 5.0

@@ -8,7 +8,7 @@ from dynamo import Client
 from dynamo.client.network.transport import Transport
 
 
-async def test_a_task_that_is_cancelled_while_it_closes_leaves_no_session_open(monkeypatch):
+async def test_cancellation_during_close_leaves_no_open_session(monkeypatch):
     transports, close = [], Transport.close
 
     async def cancel_while_closing(transport):

@@ -10,7 +10,7 @@ from dynamo.errors import BadRequest
 from tests.unit.client.scripted import HELLO, node, shows
 
 
-async def test_a_second_user_does_not_close_the_client_under_the_first():
+async def test_nested_context_does_not_close_client():
     async with node(shows()) as one, Client([one.url]) as client:
         async with client:
             await client.bucket("b").get("k")
@@ -19,7 +19,7 @@ async def test_a_second_user_does_not_close_the_client_under_the_first():
         await client.ping()
 
 
-async def test_another_loop_is_refused_until_it_opens_the_client_for_itself():
+async def test_other_event_loop_must_open_client_first():
     async def read(client):
         with pytest.raises(BadRequest, match="event loop"):
             await client.bucket("b").get("k")
@@ -31,7 +31,7 @@ async def test_another_loop_is_refused_until_it_opens_the_client_for_itself():
         assert (await client.bucket("b").get("k")).value == HELLO
 
 
-async def test_a_forked_process_neither_uses_nor_closes_the_connections(monkeypatch):
+async def test_forked_process_does_not_use_or_close_connections(monkeypatch):
     async with node(shows()) as one, Client([one.url]) as client:
         with monkeypatch.context() as forked:
             forked.setattr(os, "getpid", lambda: 0)

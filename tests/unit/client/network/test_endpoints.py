@@ -8,7 +8,7 @@ from dynamo.errors import ConfigError
 A, B, C = "http://a:1", "http://b:2", "http://c:3"
 
 
-def test_endpoints_take_turns() -> None:
+def test_endpoints_rotate_round_robin() -> None:
     endpoints = EndpointSelector([A, B, C], rest_s=2)
     assert [endpoints.ordered_urls() for _ in range(4)] == [
         [A, B, C],
@@ -18,7 +18,7 @@ def test_endpoints_take_turns() -> None:
     ]
 
 
-def test_one_that_failed_is_tried_last_until_it_answers() -> None:
+def test_failed_endpoint_is_tried_last_until_it_recovers() -> None:
     endpoints = EndpointSelector([A, B, C], rest_s=2)
     endpoints.record_outcome(A, 10.0, answered=False)
     assert [endpoints.ordered_urls() for _ in range(3)] == [[B, C, A], [B, C, A], [C, B, A]]
@@ -26,14 +26,14 @@ def test_one_that_failed_is_tried_last_until_it_answers() -> None:
     assert endpoints.ordered_urls() == [A, B, C]
 
 
-def test_when_all_have_failed_the_first_to_fail_is_tried_first() -> None:
+def test_oldest_failure_is_tried_first_if_all_failed() -> None:
     endpoints = EndpointSelector([A, B, C], rest_s=2)
     for second, url in enumerate((C, A, B)):
         endpoints.record_outcome(url, float(second), answered=False)
     assert endpoints.ordered_urls() == [C, A, B]
 
 
-def test_a_failed_endpoint_is_pinged_after_its_pause() -> None:
+def test_failed_endpoint_is_pinged_after_rest_period() -> None:
     endpoints = EndpointSelector([A, B], rest_s=2)
     endpoints.record_outcome(A, 10.0, answered=False)
     endpoints.record_outcome(B, 10.0, answered=True)
@@ -41,7 +41,7 @@ def test_a_failed_endpoint_is_pinged_after_its_pause() -> None:
     assert endpoints.urls_due_for_ping(12.0) == [A]
 
 
-def test_an_observation_is_current_for_a_moment() -> None:
+def test_answered_recently_expires() -> None:
     endpoints = EndpointSelector([A, B, C], rest_s=2)
     endpoints.record_outcome(A, 10.0, answered=True)
     endpoints.record_outcome(B, 10.0, answered=False)
@@ -49,7 +49,7 @@ def test_an_observation_is_current_for_a_moment() -> None:
     assert [endpoints.answered_recently(url, 10.0 + SEEN_S) for url in (A, B)] == [None, None]
 
 
-def test_a_trailing_slash_is_no_path() -> None:
+def test_trailing_slash_is_stripped() -> None:
     assert EndpointSelector(["http://127.0.0.1:8098/"], rest_s=1).ordered_urls() == [
         "http://127.0.0.1:8098"
     ]
@@ -71,16 +71,16 @@ def test_a_trailing_slash_is_no_path() -> None:
         f"http://{'a' * 64}:1",
     ],
 )
-def test_an_invalid_endpoint_is_refused(url: str) -> None:
+def test_invalid_endpoint_is_rejected(url: str) -> None:
     with pytest.raises(ConfigError):
         EndpointSelector([url], rest_s=1)
 
 
-def test_no_endpoint_at_all_is_refused() -> None:
+def test_empty_endpoint_list_is_rejected() -> None:
     with pytest.raises(ConfigError):
         EndpointSelector([], rest_s=1)
 
 
-def test_a_single_url_instead_of_a_list_is_refused() -> None:
+def test_string_instead_of_list_is_rejected() -> None:
     with pytest.raises(ConfigError):
         EndpointSelector("http://a:1", rest_s=1)

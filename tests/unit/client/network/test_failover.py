@@ -76,7 +76,7 @@ def cluster(*nodes: Node) -> Cluster:
 
 @pytest.mark.parametrize("request_", [READ, WRITE, IDEMPOTENT], ids=["read", "write", "idempotent"])
 @pytest.mark.parametrize("silent", [1, 4])
-def test_silent_endpoints_cost_a_request_less_than_a_second(
+def test_unresponsive_endpoints_add_less_than_one_second(
     request_: ClientRequest, silent: int
 ) -> None:
     async def main(loop: VirtualLoop) -> None:
@@ -100,7 +100,7 @@ def test_read_at_a_frozen_last_endpoint_returns_to_one_that_has_recovered() -> N
     simulate(main)
 
 
-def test_a_silent_endpoint_is_looked_at_in_the_background() -> None:
+def test_unresponsive_endpoint_is_probed_in_background() -> None:
     async def main(loop: VirtualLoop) -> None:
         deaf = Node(silent=True)
         there = cluster(deaf, Node())
@@ -122,7 +122,7 @@ def test_a_silent_endpoint_is_looked_at_in_the_background() -> None:
     simulate(main)
 
 
-def test_an_endpoint_that_works_on_a_request_is_left_to_it() -> None:
+def test_slow_but_responsive_endpoint_keeps_request() -> None:
     async def main(loop: VirtualLoop) -> None:
         slow, other = Node(takes_s=4.0), Node()
         assert await cluster(slow, other).ask(READ) == ("http://n1:1", 4.0)
@@ -131,7 +131,7 @@ def test_an_endpoint_that_works_on_a_request_is_left_to_it() -> None:
     simulate(main)
 
 
-def test_an_endpoint_that_falls_silent_under_a_read_is_given_up() -> None:
+def test_read_fails_over_if_endpoint_stops_responding() -> None:
     async def main(loop: VirtualLoop) -> None:
         slow = Node(takes_s=4.0)
         there = cluster(slow, Node())
@@ -145,7 +145,7 @@ def test_an_endpoint_that_falls_silent_under_a_read_is_given_up() -> None:
     simulate(main)
 
 
-def test_a_write_that_was_sent_goes_to_no_other_endpoint() -> None:
+def test_sent_write_does_not_fail_over() -> None:
     async def main(loop: VirtualLoop) -> None:
         lost = Lost("ended", definite=False)
         failing, other = Node(error=lost), Node()
@@ -156,7 +156,7 @@ def test_a_write_that_was_sent_goes_to_no_other_endpoint() -> None:
     simulate(main)
 
 
-def test_when_all_are_silent_the_last_has_all_the_time_that_is_left() -> None:
+def test_last_endpoint_gets_remaining_time() -> None:
     async def main(loop: VirtualLoop) -> None:
         paused = [Node(silent=True), Node(takes_s=8.0)]
         there = cluster(*paused)
@@ -165,7 +165,7 @@ def test_when_all_are_silent_the_last_has_all_the_time_that_is_left() -> None:
     simulate(main)
 
 
-def test_one_ping_is_enough_for_all_who_wait() -> None:
+def test_concurrent_requests_share_one_ping() -> None:
     async def main(loop: VirtualLoop) -> None:
         deaf = Node(silent=True)
         there = cluster(deaf, Node())
@@ -175,7 +175,7 @@ def test_one_ping_is_enough_for_all_who_wait() -> None:
     simulate(main)
 
 
-def test_an_endpoint_alone_is_never_pinged() -> None:
+def test_single_endpoint_is_never_pinged() -> None:
     async def main(loop: VirtualLoop) -> None:
         alone = Node(error=UNSATISFIED)
         there = cluster(alone)
@@ -197,7 +197,7 @@ def test_an_endpoint_alone_is_never_pinged() -> None:
         (UNSATISFIED, Unavailable(503, "joining", acks=None, definite=True), REFUSED),
     ],
 )
-def test_the_most_informative_error_is_raised(errors: tuple[DynamoError, ...]) -> None:
+def test_most_informative_error_is_raised(errors: tuple[DynamoError, ...]) -> None:
     async def main(loop: VirtualLoop) -> None:
         with pytest.raises(QuorumError) as caught:
             await cluster(*(Node(error=error) for error in errors)).ask(READ)
@@ -207,7 +207,7 @@ def test_the_most_informative_error_is_raised(errors: tuple[DynamoError, ...]) -
     simulate(main)
 
 
-def test_an_error_of_a_node_is_not_delayed_by_silent_endpoints() -> None:
+def test_node_error_is_not_delayed_by_unresponsive_endpoints() -> None:
     async def main(loop: VirtualLoop) -> None:
         there = cluster(Node(error=UNSATISFIED), Node(silent=True), Node(silent=True))
         for request in (READ, WRITE, READ):
@@ -219,7 +219,7 @@ def test_an_error_of_a_node_is_not_delayed_by_silent_endpoints() -> None:
     simulate(main)
 
 
-def test_an_unknown_outcome_is_the_most_informative_failure() -> None:
+def test_unknown_outcome_takes_precedence_over_other_errors() -> None:
     async def main(loop: VirtualLoop) -> None:
         lost = Lost("ended", definite=False)
         with pytest.raises(Lost):
@@ -228,7 +228,7 @@ def test_an_unknown_outcome_is_the_most_informative_failure() -> None:
     simulate(main)
 
 
-def test_a_wrong_request_is_wrong_for_all() -> None:
+def test_bad_request_does_not_fail_over() -> None:
     async def main(loop: VirtualLoop) -> None:
         other = Node()
         with pytest.raises(BadRequest):
@@ -238,7 +238,7 @@ def test_a_wrong_request_is_wrong_for_all() -> None:
     simulate(main)
 
 
-def test_closing_ends_what_goes_on_in_the_background() -> None:
+def test_close_cancels_background_tasks() -> None:
     async def main(loop: VirtualLoop) -> None:
         there = cluster(Node(silent=True), Node())
         waiting = asyncio.create_task(there.ask(READ))

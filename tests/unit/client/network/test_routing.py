@@ -75,7 +75,7 @@ async def cluster(monkeypatch):
         yield made
 
 
-async def test_the_placement_is_fetched_once_and_again_when_it_is_old(cluster, monkeypatch):
+async def test_placement_is_cached_until_epoch_changes(cluster, monkeypatch):
     monkeypatch.setattr(routing, "FETCH_PAUSE_S", 0.3)
     async with Client(cluster.urls()) as client:
         await cluster.until_direct(client)
@@ -85,13 +85,13 @@ async def test_the_placement_is_fetched_once_and_again_when_it_is_old(cluster, m
         assert cluster.fetches == 2
 
 
-async def test_an_address_that_was_not_given_is_not_used(cluster):
+async def test_unlisted_member_is_not_used(cluster):
     async with Client(cluster.urls("ab")) as client:
         await cluster.until_direct(client, among="ab")
     assert cluster.nodes["c"].requests == []
 
 
-async def test_all_members_are_used_if_that_is_wanted_and_may_fail(cluster):
+async def test_all_members_uses_unlisted_nodes_with_failover(cluster):
     async with Client(cluster.urls("a"), all_members=True) as client:
         await cluster.until_direct(client)
         cluster.instead["b"] = hangs_up
@@ -100,7 +100,7 @@ async def test_all_members_are_used_if_that_is_wanted_and_may_fail(cluster):
             assert (await client.bucket("b").get(key)).value is None
 
 
-async def test_a_login_goes_to_no_member_that_would_get_it_in_clear(cluster, monkeypatch):
+async def test_credentials_are_not_sent_to_member_in_plaintext(cluster, monkeypatch):
     monkeypatch.setattr(credentials, "is_this_machine", lambda host: host == "127.0.0.1")
     cluster.advertised["c"] = cluster.advertised["c"].replace("127.0.0.1", "localhost")
     async with Client(cluster.urls("a"), all_members=True, user="u", password="p") as client:
@@ -108,7 +108,7 @@ async def test_a_login_goes_to_no_member_that_would_get_it_in_clear(cluster, mon
     assert cluster.nodes["c"].requests == []
 
 
-async def test_endpoints_with_other_addresses_than_advertised_are_asked_who_they_are(cluster):
+async def test_endpoints_are_identified_if_advertised_addresses_differ(cluster):
     cluster.advertised = {name: f"[{name}" for name in "abc"}
     async with Client(cluster.urls()) as client:
         await cluster.until_direct(client)
@@ -118,7 +118,7 @@ async def test_endpoints_with_other_addresses_than_advertised_are_asked_who_they
 @pytest.mark.parametrize(
     ("names", "direct", "epoch"), [("a", True, 1), ("ab", False, 1), ("ab", True, 0)]
 )
-async def test_nothing_is_fetched_without_a_choice_or_without_epochs(cluster, names, direct, epoch):
+async def test_placement_is_not_fetched_if_routing_is_unavailable(cluster, names, direct, epoch):
     cluster.epoch = epoch
     async with Client(cluster.urls(names), direct=direct) as client:
         assert "".join(await cluster.written_through(client)) == (names * 16)[:16]
@@ -131,7 +131,7 @@ NO_PARTITIONS = b'{"node": "a", "epoch": 1, "moving": 0, "members": {}, "replica
 @pytest.mark.parametrize(
     "answer", [is_silent, hangs_up, says(404), says(200, b"{}"), says(200, NO_PARTITIONS)]
 )
-async def test_a_fetch_that_fails_disturbs_no_request_and_is_not_repeated_at_once(cluster, answer):
+async def test_failed_placement_fetch_is_harmless_and_backs_off(cluster, answer):
     cluster.instead["/admin/placement"] = answer
     async with asyncio.timeout(4), Client(cluster.urls("ab")) as client:
         assert "".join(await cluster.written_through(client)) == "ab" * 8
@@ -146,7 +146,7 @@ async def test_a_malformed_epoch_is_ignored(cluster, epoch):
     assert cluster.fetches == 0
 
 
-async def test_a_primary_that_answers_pings_and_fails_writes_fails_only_one(cluster):
+async def test_failing_primary_is_avoided_after_one_failed_write(cluster):
     async with Client(cluster.urls()) as client:
         await cluster.until_direct(client)
         cluster.instead["a"] = says(500)
@@ -155,6 +155,6 @@ async def test_a_primary_that_answers_pings_and_fails_writes_fails_only_one(clus
         await cluster.until_direct(client, among="bc")
 
 
-def test_all_members_cannot_be_used_without_routing():
+def test_all_members_requires_direct_routing():
     with pytest.raises(ConfigError):
         Client(["http://127.0.0.1:14000"], all_members=True, direct=False)

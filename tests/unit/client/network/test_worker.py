@@ -25,7 +25,7 @@ def fails(error):
     return fail
 
 
-def test_a_stuck_thread_holds_up_neither_a_request_nor_close(monkeypatch):
+def test_stuck_thread_does_not_block_request_or_close(monkeypatch):
     async def stuck(*_):
         threads.append(threading.current_thread())
         released.wait(20)
@@ -42,13 +42,13 @@ def test_a_stuck_thread_holds_up_neither_a_request_nor_close(monkeypatch):
         thread.join()
 
 
-def test_a_thread_that_cannot_begin_is_a_definite_error(monkeypatch):
+def test_thread_setup_failure_is_definite_error(monkeypatch):
     monkeypatch.setattr(client_module, "Transport", fails(OSError("Too many open files")))
     with pytest.raises(Unreachable, match="open files"):
         SyncClient([refusing_url()]).ping()
 
 
-async def test_a_request_is_made_although_no_thread_can_be_started(monkeypatch):
+async def test_request_succeeds_if_no_thread_can_be_started(monkeypatch):
     def write(url):
         with monkeypatch.context() as patch:
             patch.setattr(threading.Thread, "start", fails(RuntimeError("interpreter shutdown")))
@@ -107,7 +107,7 @@ threading.Thread(target=after_main).start()
 
 
 @pytest.mark.slow
-async def test_writes_are_made_after_the_main_thread_and_in_atexit_and_then_refused():
+async def test_writes_work_until_atexit_and_fail_afterwards():
     async with node(STORED) as one:
         assert await output_of(EXITS, one) == (0, "definite: True\n")
     assert one.bodies == [b"main", b"thread", b"async", b"atexit", b"atexit, new client"]
@@ -133,7 +133,7 @@ assert len(os.listdir("/dev/fd")) < before + 5
 
 
 @pytest.mark.slow
-async def test_under_gevent_greenlets_wait_together_see_no_loop_and_leak_no_descriptors():
+async def test_gevent_requests_run_concurrently_without_leaks():
     async def once_three_wait(request):
         if len(one.requests) == 3:
             three_wait.set()
