@@ -67,14 +67,14 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[KeyTarget, dict[str, ob
 # -- help ----------------------------------------------------------------------------------------
 
 
-def test_the_help_names_every_command_once_and_the_demo_first() -> None:
+def test_help_lists_each_command_once_with_demo_first() -> None:
     listed = re.findall(r"^  (\w[a-z-]*)  ", run("--help").output, re.M)
     assert sorted(listed) == main.list_commands(None)
     assert listed[0] == "demo"
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_explains_itself_with_an_example(command: str) -> None:
+def test_every_command_help_has_example(command: str) -> None:
     shown = run(command, "--help")
     assert shown.exit_code == 0
     assert f"    dynamo {command} " in shown.output or f"    dynamo {command}\n" in shown.output
@@ -88,7 +88,7 @@ def test_help_does_not_truncate_command_summaries(name: str) -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_option_is_explained(command: str) -> None:
+def test_every_option_has_help(command: str) -> None:
     found = main.get_command(click.Context(main), command)
     assert found is not None
     options = [param for param in found.params if isinstance(param, click.Option)]
@@ -96,7 +96,7 @@ def test_every_option_is_explained(command: str) -> None:
 
 
 @pytest.mark.slow
-def test_python_m_dynamo_is_the_same_command() -> None:
+def test_python_m_dynamo_runs_cli() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "dynamo", "nonsense"], capture_output=True, text=True, check=False
     )
@@ -107,7 +107,7 @@ def test_python_m_dynamo_is_the_same_command() -> None:
 # -- errors --------------------------------------------------------------------------------------
 
 
-def test_a_wrong_setting_is_one_line_and_status_1(tmp_path: Path) -> None:
+def test_invalid_setting_prints_one_line_error(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text("[node]\nhtpp_port = 1\n")
     done = run("up", "--config", str(path))
@@ -118,7 +118,7 @@ def test_a_wrong_setting_is_one_line_and_status_1(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("taken", ["http_port", "rpc_port"])
-def test_a_node_that_cannot_start_leaves_nothing_behind(tmp_path: Path, taken: str) -> None:
+def test_failed_start_creates_no_files(tmp_path: Path, taken: str) -> None:
     settings = tmp_path / "node.toml"
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
@@ -131,7 +131,7 @@ def test_a_node_that_cannot_start_leaves_nothing_behind(tmp_path: Path, taken: s
     assert list(tmp_path.iterdir()) == [settings]
 
 
-def test_settings_that_contradict_each_other_leave_nothing_behind(tmp_path: Path) -> None:
+def test_contradictory_settings_create_no_files(tmp_path: Path) -> None:
     settings = tmp_path / "node.toml"
     settings.write_text('[node]\nnode_id = "n1"\ndata_dir = "data"\nreplica_timeout_s = 61.0\n')
     done = run("serve", "--config", str(settings))
@@ -139,7 +139,7 @@ def test_settings_that_contradict_each_other_leave_nothing_behind(tmp_path: Path
     assert list(tmp_path.iterdir()) == [settings]
 
 
-def test_a_directory_that_cannot_be_made_is_one_line_and_status_1(tmp_path: Path) -> None:
+def test_uncreatable_directory_prints_one_line_error(tmp_path: Path) -> None:
     none = tmp_path / "none"
     done = run("up", "--data-dir", str(none / "data"))
     assert done.exit_code == 1
@@ -147,14 +147,14 @@ def test_a_directory_that_cannot_be_made_is_one_line_and_status_1(tmp_path: Path
     assert str(none / "data") in done.stderr
 
 
-def test_a_base_port_without_room_is_refused(tmp_path: Path) -> None:
+def test_base_port_too_high_is_rejected(tmp_path: Path) -> None:
     done = run("up", "--data-dir", str(tmp_path / "d"), "--base-port", "65000", "--nodes", "3")
     assert done.exit_code == 1
     assert "65000" in done.stderr
     assert "from 1 to 64533" in done.stderr
 
 
-def test_a_node_that_is_not_there_is_one_line_and_status_1() -> None:
+def test_unreachable_node_prints_one_line_error() -> None:
     # Nobody listens on port 1 of a loopback address.
     done = run("get", "--node", "http://127.0.0.1:1", "b", "k")
     assert done.exit_code == 1
@@ -163,7 +163,7 @@ def test_a_node_that_is_not_there_is_one_line_and_status_1() -> None:
     assert "127.0.0.1:1" in done.stderr
 
 
-def test_a_node_url_that_is_none_is_refused() -> None:
+def test_invalid_node_url_is_rejected() -> None:
     done = run("status", "--node", "ftp://h")
     assert done.exit_code == 1
     assert "ftp://h" in done.stderr
@@ -185,19 +185,19 @@ def test_a_node_url_that_is_none_is_refused() -> None:
         ("serve",),
     ],
 )
-def test_wrong_usage_has_status_2(arguments: tuple[str, ...]) -> None:
+def test_usage_error_exits_with_2(arguments: tuple[str, ...]) -> None:
     assert run(*arguments).exit_code == 2
 
 
 # -- what reaches the cluster --------------------------------------------------------------------
 
 
-def test_the_outcome_is_the_exit_status(asked: list[object]) -> None:
+def test_command_result_sets_exit_code(asked: list[object]) -> None:
     assert run("get", "b", "k").exit_code == ExitStatus.SIBLINGS
     assert len(asked) == 1
 
 
-def test_a_key_is_asked_for_where_and_as_it_was_said(
+def test_get_passes_nodes_and_options(
     asked: list[tuple[KeyTarget, dict[str, object]]],
 ) -> None:
     run("get", "--node", "h:1,g:0", "--node", "http://i:2", "--type", "t", "-r", "2", "b", "k")
@@ -210,7 +210,7 @@ def test_a_key_is_asked_for_where_and_as_it_was_said(
 @pytest.mark.parametrize(
     "command", [("get", "b", "k"), ("put", "b", "k", "v"), ("delete", "b", "k")]
 )
-def test_a_receipt_is_asked_for_where_it_does_not_mix_with_the_value(
+def test_trace_is_written_to_stderr(
     asked: list[tuple[KeyTarget, dict[str, object]]], command: tuple[str, ...]
 ) -> None:
     run(*command, "--trace")
@@ -219,7 +219,7 @@ def test_a_receipt_is_asked_for_where_it_does_not_mix_with_the_value(
     assert trace.stderr
 
 
-def test_the_environment_may_name_the_nodes(
+def test_nodes_are_read_from_environment(
     asked: list[tuple[KeyTarget, dict[str, object]]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_NODES", "h:1 http://i:2")
@@ -227,7 +227,7 @@ def test_the_environment_may_name_the_nodes(
     assert asked[0][0].urls == ["http://h:1", "http://i:2"]
 
 
-def test_a_value_on_the_command_line_is_text(
+def test_put_argument_is_sent_as_text(
     asked: list[tuple[KeyTarget, dict[str, object]]],
 ) -> None:
     run("put", "b", "k", "grün", "-w", "all", "--context", "AA==")
@@ -245,7 +245,7 @@ def test_a_value_on_the_command_line_is_text(
     }
 
 
-def test_a_value_may_come_from_standard_input(
+def test_put_reads_value_from_stdin(
     asked: list[tuple[KeyTarget, dict[str, object]]],
 ) -> None:
     run("put", "b", "k", "-", stdin=b"\xff\n")
@@ -266,7 +266,7 @@ def test_a_value_may_come_from_standard_input(
         ("a.html.br", (), "application/octet-stream"),
     ],
 )
-def test_a_file_has_the_type_that_its_name_says(
+def test_put_guesses_content_type_from_filename(
     asked: list[tuple[KeyTarget, dict[str, object]]],
     tmp_path: Path,
     name: str,
@@ -316,25 +316,25 @@ def test_serving_a_node_loads_neither_tables_nor_the_client() -> None:
     assert needless & set(done.stdout.split()) == set()
 
 
-def test_options_before_a_command_of_hints_are_refused_instead_of_forgotten() -> None:
+def test_options_before_hints_subcommand_are_rejected() -> None:
     done = run("hints", "--node", "http://127.0.0.1:1", "wait")
     assert done.exit_code == 2
 
 
-def test_waiting_for_hints_explains_itself_with_an_example() -> None:
+def test_hints_wait_help_has_example() -> None:
     shown = run("hints", "wait", "--help")
     assert shown.exit_code == 0
     assert "    dynamo hints wait\n" in shown.output
 
 
-def test_chaos_passes_its_arguments_and_its_exit_status_on() -> None:
+def test_chaos_forwards_arguments_and_exit_code() -> None:
     shown = run("chaos", "run", "--help")
     assert (shown.exit_code, shown.output.split()[:4]) == (0, ["Usage:", "dynamo", "chaos", "run"])
     assert run("chaos", "run", "no-such-experiment").exit_code == 2
 
 
 @pytest.mark.parametrize("url", ["ftp://127.0.0.1", "127.0.0.1:99999", ","])
-def test_a_wrong_url_in_the_environment_is_traced_to_its_variable(url: str) -> None:
+def test_invalid_url_error_names_environment_variable(url: str) -> None:
     done = CliRunner().invoke(main, ["get", "b", "k"], env={"DYNAMO_NODES": url})
     assert done.exit_code != 0
     assert "DYNAMO_NODES" in done.stderr

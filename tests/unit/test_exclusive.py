@@ -20,7 +20,7 @@ def test_logs_its_span(kind, number):
 
 
 @pytest.mark.slow
-def test_no_test_runs_beside_an_exclusive_one(tmp_path, monkeypatch):
+def test_exclusive_test_runs_alone(tmp_path, monkeypatch):
     (file := tmp_path / "test_spans.py").write_text(TESTS)
     (settings := tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = exclusive")
     command = [sys.executable, "-m", "pytest", file, "-c", settings, f"--basetemp={tmp_path}/run"]

@@ -16,7 +16,7 @@ TEST_MODULE_IMPORT = re.compile(
 
 
 @pytest.mark.slow
-def test_no_imports_run_in_a_circle():
+def test_no_circular_imports():
     """Imports for type checking and imports inside functions count too."""
     graph = grimp.build_graph("dynamo", cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}

@@ -24,7 +24,7 @@ from tests.isolation.plugin import GUARD
 ROOT = Path(__file__).parents[2]
 
 
-def test_a_quick_test_inherits_nothing():
+def test_quick_test_inherits_no_environment():
     assert [name for name in os.environ if name.startswith(("DYNAMO_", "FORCE_", "http_"))] == []
     assert [*Path.home().iterdir()] == []
     assert (time.timezone, os.umask(0o022)) == (0, 0o022)
@@ -41,7 +41,7 @@ def test_a_slow_test_inherits_neither_settings_nor_colours():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 1])
-def test_that_holds_for_a_caller_who_sets_all_of_it(workers):
+def test_isolation_holds_with_polluted_environment(workers):
     variables = {"DYNAMO_NODES": "", "FORCE_COLOR": "1", "TZ": "IST-5:30", "http_proxy": ""}
     variables |= {"ISOLATION_TEST_PROXY": "kept", "PYTEST_PROXY": "kept"}
     shell = ["sh", "-c", 'trap "" INT; umask 077; exec "$@"', "sh"]
@@ -65,7 +65,7 @@ def test_that_holds_for_a_caller_who_sets_all_of_it(workers):
         (("open", "/dev/tty", "r", 0), "open the terminal"),
     ],
 )
-def test_a_refusal_is_named_even_if_it_is_swallowed(event, named, request):
+def test_violation_is_reported_even_if_swallowed(event, named, request):
     with suppress(Exception):
         sys.audit(*event)
     with pytest.raises(NotQuick, match=named):
@@ -73,14 +73,14 @@ def test_a_refusal_is_named_even_if_it_is_swallowed(event, named, request):
 
 
 @pytest.mark.parametrize("use", [uvloop.new_event_loop, lambda: time.process_time()])
-def test_real_clocks_are_refused(use, request):
+def test_real_clocks_are_rejected(use, request):
     with pytest.raises(NotQuick):
         use()
     request.node.stash[GUARD].refusals.clear()
 
 
 @pytest.mark.parametrize("address", [("127.0.0.2", 1), ("::1", 1), ("localhost", 1), "/run/socket"])
-def test_this_machine_may_be_reached(address):
+def test_local_addresses_are_allowed(address):
     sys.audit("socket.connect", None, address)
 
 
@@ -99,16 +99,16 @@ def stall():
 
 @pytest.mark.linux
 class TestClock:
-    def test_it_begins_on_a_fixed_date(self):
+    def test_clock_starts_at_fixed_date(self):
         assert time.time() == pytest.approx(START_DATE_S, abs=0.1, rel=0)
 
-    def test_a_function_that_is_kept_from_an_earlier_test_reads_this_one(self):
+    def test_saved_time_function_reads_current_clock(self):
         with IdleClock().installed():
             kept = time.monotonic
         time.sleep(3600)
         assert kept() == pytest.approx(time.monotonic(), abs=0.1)
 
-    async def test_waits_take_their_time_on_it_and_none_on_the_machine(self):
+    async def test_waits_advance_virtual_clock(self):
         began_s = time.monotonic()
         await asyncio.sleep(3600)
         await asyncio.to_thread(time.sleep, 3600)
@@ -117,12 +117,12 @@ class TestClock:
             queue.Queue().get(timeout=3600)
         assert time.monotonic() - began_s == pytest.approx(4 * 3600, abs=0.1)
 
-    async def test_work_makes_no_deadline_pass(self):
+    async def test_cpu_work_does_not_trigger_timeouts(self):
         async with asyncio.timeout(0.002):
             stall()
             await asyncio.to_thread(stall)
 
-    async def test_threads_wake_in_the_order_of_their_deadlines(self):
+    async def test_threads_wake_in_deadline_order(self):
         woken = []
 
         def wake(after_s):
@@ -133,7 +133,7 @@ class TestClock:
         await asyncio.gather(*[asyncio.to_thread(wake, after_s) for after_s in (3, 1, 2)])
         assert woken == [1, 2, 3]
 
-    async def test_bytes_that_the_kernel_holds_back_arrive_before_a_deadline(self):
+    async def test_kernel_buffered_bytes_arrive_before_timeout(self):
         """Nagle's algorithm keeps the second byte until the first is acknowledged."""
         loop = asyncio.get_running_loop()
         with (

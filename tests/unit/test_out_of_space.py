@@ -26,7 +26,7 @@ def refusal(definite):
 
 
 @either
-def test_it_reaches_the_client_with_all_its_facts(definite):
+def test_error_reaches_http_client_with_all_fields(definite):
     reply = http.reply_for_error(to_error(to_failed(refusal(definite))), "PUT")
     headers = dict(line.lower().split(": ") for line in reply.head.splitlines())
     error = error_of_5xx_answer(
@@ -46,7 +46,7 @@ def test_a_redis_client_gets_oom_only_if_the_command_had_no_effect(definite):
 
 
 @either
-def test_the_client_asks_no_other_endpoint(definite):
+def test_client_does_not_fail_over(definite):
     asked = []
 
     async def ask(attempt):

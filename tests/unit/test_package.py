@@ -14,7 +14,7 @@ from dynamo.client.client import Client
 from dynamo.core.values import Value
 
 
-def test_the_package_offers_what_applications_use():
+def test_package_exports_public_api():
     assert dynamo.Client is Client
     assert dynamo.Value is Value
     assert all(getattr(dynamo, name) for name in dynamo.__all__)
@@ -56,12 +56,12 @@ def test_every_class_in_a_public_signature_is_exported_and_every_method_document
     assert {cls for cls in used if cls not in exported} == set()
 
 
-def test_an_unknown_name_is_an_attribute_error():
+def test_unknown_name_raises_attribute_error():
     with pytest.raises(AttributeError, match="Klient"):
         _ = dynamo.Klient
 
 
 @pytest.mark.slow
-def test_the_package_alone_loads_no_http_library():
+def test_import_does_not_load_aiohttp():
     script = "import dynamo, sys; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False, timeout=60).returncode == 0

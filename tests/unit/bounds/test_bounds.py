@@ -128,7 +128,7 @@ async def test_each_route_stays_within_the_bounds(monkeypatch):
 @pytest.mark.thorough
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("row", COSTLIEST_OF_REDIS, ids=": ".join)
-async def test_the_costliest_commands_at_full_size(row):
+async def test_costliest_commands_stay_within_bounds_at_full_size(row):
     commands = [one for one in COMMANDS if one.name == row[0]]
     costs = await redis_costs(commands, FULL_BYTES, {}, only=[row])
     assert row in costs
@@ -137,13 +137,13 @@ async def test_the_costliest_commands_at_full_size(row):
 
 @pytest.mark.thorough
 @pytest.mark.timeout(1800)
-async def test_the_costliest_routes_at_full_size():
+async def test_costliest_routes_stay_within_bounds_at_full_size():
     costs = await http_costs(FULL_BYTES, {}, only=COSTLIEST_OF_HTTP)
     assert costs.keys() == set(COSTLIEST_OF_HTTP)
     assert not beyond_bounds(costs, FULL_BYTES, "http")
 
 
-async def test_a_command_of_many_keys_lets_others_in():
+async def test_multi_key_command_yields_to_event_loop():
     async with front_end() as at:
         request = redis_requests.in_database(0, redis_requests.encoded("MGET", *range(2000)))
         cost = await cost_of(exchange(at.server.port, request, redis_requests.END))

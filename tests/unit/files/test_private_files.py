@@ -17,7 +17,7 @@ from dynamo.files.private_files import is_readable_by_others
         ((0o700, 0o755, 0o644), [False, False]),
     ],
 )
-def test_one_private_directory_on_the_way_protects_what_is_below(modes, exposed):
+def test_private_ancestor_directory_protects_contents(modes, exposed):
     with tempfile.TemporaryDirectory(dir="/tmp") as top:  # pytest's own directory is private
         paths = Path(top), Path(top, "data"), Path(top, "data/key")
         paths[1].mkdir()

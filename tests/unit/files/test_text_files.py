@@ -30,20 +30,20 @@ def saved(request, tmp_path):
     return save
 
 
-def test_settings_logins_and_properties(saved):
+def test_settings_logins_and_properties_accept_editor_encodings(saved):
     assert load(saved('[node]\nnode_id = "n1"\ndata_dir = "Büro"\n')).node.data_dir.name == "Büro"
     assert read_login_file(saved("app:pässword\n")) == ("app", "pässword")
     assert parse_properties(Mock(), Mock(), "@" + str(saved('{"n_val": 2}\n'))) == {"n_val": 2}
 
 
-async def test_the_card_of_a_region(saved, monkeypatch):
+async def test_region_card_accepts_editor_encodings(saved, monkeypatch):
     monkeypatch.setattr("dynamo.commands.regions._ask", Mock())
     async with fake_node() as node:
         done = await run(node, "region", "add", str(saved(json.dumps(CARD, indent=1))))
     assert done.exit_code == 0, done.output
 
 
-def test_the_record_and_the_authority_of_a_prepared_cluster(saved, tmp_path, monkeypatch):
+def test_prepare_record_and_ca_accept_editor_encodings(saved, tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     prepare, record = ["prepare", str(tmp_path / "shop")], tmp_path / "shop/prepared.json"
     CliRunner().invoke(main, [*prepare, "a", "b", "c", "--partitions", "64"])
@@ -61,7 +61,7 @@ def test_the_record_and_the_authority_of_a_prepared_cluster(saved, tmp_path, mon
         (b"secret" * 20, "more than 100 bytes"),
     ],
 )
-def test_a_refusal_names_its_cause_and_shows_no_content(content, cause):
+def test_not_text_error_names_cause_without_content(content, cause):
     with pytest.raises(NotTextError, match=cause) as raised:
         read_text(io.BytesIO(content), 100)
     assert "secret" not in repr([raised.value, raised.value.__context__])

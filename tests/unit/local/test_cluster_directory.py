@@ -38,16 +38,16 @@ def nodes_of(path: Path, *, nodes: int | None = None, fresh: bool = False) -> in
     return directory.node_count
 
 
-def test_a_new_directory_is_for_five_nodes(tmp_path: Path) -> None:
+def test_new_directory_defaults_to_five_nodes(tmp_path: Path) -> None:
     assert nodes_of(tmp_path / "new") == 5
 
 
-def test_an_empty_directory_is_taken(tmp_path: Path) -> None:
+def test_empty_directory_is_accepted(tmp_path: Path) -> None:
     assert nodes_of(tmp_path, nodes=2) == 2
     assert (tmp_path / MARKER).exists()
 
 
-def test_a_directory_runs_again_with_as_many_nodes_as_before(tmp_path: Path) -> None:
+def test_existing_directory_keeps_node_count(tmp_path: Path) -> None:
     made_before(tmp_path, 3)
     assert nodes_of(tmp_path) == 3
 
@@ -56,13 +56,13 @@ def opened(path, nodes=None, *, fresh=False):
     return closing(ClusterDirectory(path, nodes=nodes, fresh=fresh))
 
 
-def test_fewer_nodes_than_before_are_told_how_to_leave(tmp_path):
+def test_fewer_nodes_error_suggests_leave_command(tmp_path):
     made_before(tmp_path, 5)
     assert "dynamo cluster change --leave n4,n5" in refusal(tmp_path, nodes=3)
     assert (tmp_path / "n5" / "kept").exists()
 
 
-def test_a_grown_cluster_remembers_with_how_many_nodes_it_began(tmp_path):
+def test_grown_cluster_keeps_founder_count(tmp_path):
     made_before(tmp_path, 2)
     with opened(tmp_path, 4) as directory:
         assert not directory.is_new
@@ -72,7 +72,7 @@ def test_a_grown_cluster_remembers_with_how_many_nodes_it_began(tmp_path):
         assert (directory.node_count, directory.founder_count) == (4, 2)
 
 
-def test_removed_names_are_not_used_again_even_if_their_files_are_deleted(tmp_path):
+def test_removed_node_names_are_not_reused(tmp_path):
     made_before(tmp_path, 5)
     with opened(tmp_path) as directory:
         directory.record_removed_nodes(["n1", "n3", "n5", "started-by-hand"])
@@ -89,13 +89,13 @@ def test_removed_names_are_not_used_again_even_if_their_files_are_deleted(tmp_pa
 @pytest.mark.parametrize(
     "content", [b"", b"[]", b'{"founders": 0}', b'{"founders": 1, "removed": ["\xff", "x"]}']
 )
-def test_a_damaged_history_is_named(tmp_path, content):
+def test_corrupt_history_is_reported(tmp_path, content):
     made_before(tmp_path, 2)
     (tmp_path / HISTORY).write_bytes(content)
     assert HISTORY in refusal(tmp_path)
 
 
-def test_a_start_that_stored_nothing_does_not_say_how_many_nodes_there_are(tmp_path: Path) -> None:
+def test_start_without_data_does_not_fix_node_count(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path, nodes=3, fresh=False)
     for number in (1, 2, 3):
         directory.node_directory(NodeId(f"n{number}"))
@@ -105,7 +105,7 @@ def test_a_start_that_stored_nothing_does_not_say_how_many_nodes_there_are(tmp_p
     assert nodes_of(tmp_path) == 2
 
 
-def test_data_of_another_cluster_is_refused_with_what_would_be_right(tmp_path: Path) -> None:
+def test_cluster_mismatch_error_shows_expected_settings(tmp_path: Path) -> None:
     made_before(tmp_path, 1)
     DataDirectory(
         tmp_path / "n1" / DATA, cluster="local", node_id=NodeId("n1"), partitions=64
@@ -119,7 +119,7 @@ def test_data_of_another_cluster_is_refused_with_what_would_be_right(tmp_path: P
     directory.close()
 
 
-def test_a_node_that_runs_already_is_named_with_its_process(tmp_path: Path) -> None:
+def test_running_node_error_includes_pid(tmp_path: Path) -> None:
     made_before(tmp_path, 1)
     directory = ClusterDirectory(tmp_path, nodes=None, fresh=False)
     data = DataDirectory(tmp_path / "n1" / DATA, cluster="c", node_id=NodeId("n1"), partitions=64)
@@ -131,7 +131,7 @@ def test_a_node_that_runs_already_is_named_with_its_process(tmp_path: Path) -> N
     directory.close()
 
 
-def test_fresh_forgets_the_shared_settings(tmp_path: Path) -> None:
+def test_fresh_removes_shared_settings(tmp_path: Path) -> None:
     made_before(tmp_path, 1)
     (tmp_path / SHARED).touch()
     assert nodes_of(tmp_path) == 1
@@ -140,7 +140,7 @@ def test_fresh_forgets_the_shared_settings(tmp_path: Path) -> None:
     assert not (tmp_path / SHARED).exists()
 
 
-def test_fresh_forgets_the_nodes_and_nothing_else(tmp_path: Path) -> None:
+def test_fresh_keeps_unrelated_files(tmp_path: Path) -> None:
     made_before(tmp_path, 3)
     (tmp_path / "notes.txt").touch()
     (tmp_path / "n3x").mkdir()
@@ -148,7 +148,7 @@ def test_fresh_forgets_the_nodes_and_nothing_else(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {MARKER, "notes.txt", "n3x"}
 
 
-def test_fresh_does_not_touch_a_directory_without_our_marker(tmp_path: Path) -> None:
+def test_fresh_rejects_directory_without_marker(tmp_path: Path) -> None:
     kept = tmp_path / "n1" / "kept"
     kept.parent.mkdir()
     kept.touch()
@@ -156,7 +156,7 @@ def test_fresh_does_not_touch_a_directory_without_our_marker(tmp_path: Path) -> 
     assert kept.exists()
 
 
-def test_fresh_does_not_follow_a_link_out_of_the_directory(tmp_path: Path) -> None:
+def test_fresh_does_not_follow_symlinks(tmp_path: Path) -> None:
     made_before(tmp_path / "ours", 1)
     outside = tmp_path / "outside"
     outside.mkdir()
@@ -167,7 +167,7 @@ def test_fresh_does_not_follow_a_link_out_of_the_directory(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("fresh", [False, True])
-def test_a_directory_in_use_is_refused_and_left_alone(tmp_path: Path, fresh: bool) -> None:
+def test_directory_in_use_is_rejected_unchanged(tmp_path: Path, fresh: bool) -> None:
     made_before(tmp_path, 1)
     holder = ClusterDirectory(tmp_path, nodes=None, fresh=False)
     said = refusal(tmp_path, fresh=fresh)
@@ -177,7 +177,7 @@ def test_a_directory_in_use_is_refused_and_left_alone(tmp_path: Path, fresh: boo
 
 
 @pytest.mark.slow
-def test_a_directory_stays_taken_while_a_process_that_inherited_it_lives(tmp_path: Path) -> None:
+def test_lock_is_held_while_child_process_lives(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path, nodes=1, fresh=False)
     heir = subprocess.Popen(
         [sys.executable, "-c", "input()"],
@@ -193,28 +193,28 @@ def test_a_directory_stays_taken_while_a_process_that_inherited_it_lives(tmp_pat
 
 
 @pytest.mark.parametrize("content", ["", '{"process": ', '{"process": 1}', "[]", "\0" * 9])
-def test_the_process_in_the_marker_does_not_matter(tmp_path: Path, content: str) -> None:
+def test_stale_pid_in_marker_is_ignored(tmp_path: Path, content: str) -> None:
     made_before(tmp_path, 2)
     (tmp_path / MARKER).write_text(content)
     assert nodes_of(tmp_path) == 2
     assert json.loads((tmp_path / MARKER).read_text()) == {"process": os.getpid(), "nodes": 2}
 
 
-def test_a_directory_in_use_is_refused_even_if_its_marker_cannot_be_read(tmp_path) -> None:
+def test_directory_in_use_is_rejected_despite_corrupt_marker(tmp_path) -> None:
     holder = ClusterDirectory(tmp_path, nodes=1, fresh=False)
     (tmp_path / MARKER).write_text("garbage")
     refusal(tmp_path)
     holder.close()
 
 
-def test_a_path_that_cannot_be_a_directory_is_named(tmp_path) -> None:
+def test_invalid_path_is_reported(tmp_path) -> None:
     file = tmp_path / "file"
     file.touch()
     for path in (tmp_path / "none" / "data", file, file / "data"):
         assert str(path) in refusal(path)
 
 
-def test_a_refused_process_releases_the_lock(tmp_path: Path) -> None:
+def test_failed_open_releases_lock(tmp_path: Path) -> None:
     made_before(tmp_path, 2)
     refusal(tmp_path, nodes=1)
     assert nodes_of(tmp_path) == 2

@@ -41,7 +41,7 @@ def start(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["dynamo-data", ".hidden", "."])
-def test_names_are_local_nodes_or_else_hosts(start, name):
+def test_names_resolve_to_local_nodes_before_hosts(start, name):
     start(name, 7001, 7002, 7003).record_removed_nodes(["n3"])
     Path("link").symlink_to(name)
     assert parse_node_urls(["n2,n1"]) == ["http://127.0.0.1:7002", "http://127.0.0.1:7001"]
@@ -49,14 +49,14 @@ def test_names_are_local_nodes_or_else_hosts(start, name):
 
 
 @pytest.mark.parametrize("marker", [None, "", "[]", '{"process": "x"}'])
-def test_a_cluster_that_has_stopped_names_nothing(start, marker):
+def test_stopped_cluster_is_ignored(start, marker):
     lay_out("old", 7001).close()
     if marker is not None:
         Path("old", MARKER).write_text(marker)
     assert parse_node_urls(["n1"]) == ["http://n1"]
 
 
-def test_an_unreachable_name_is_explained_by_the_local_cluster_or_its_absence(start):
+def test_connection_advice_depends_on_local_cluster(start):
     unknown = "cannot connect to http://n7: Name or service not known"
     assert "dynamo demo" in connection_advice(unknown)[-1]
     assert "dynamo demo" in connection_advice(f"cannot connect to {URL_DEFAULT}: refused")[-1]
@@ -65,7 +65,7 @@ def test_an_unreachable_name_is_explained_by_the_local_cluster_or_its_absence(st
     assert connection_advice("cannot connect to http://n7:80: refused") == []
 
 
-def test_a_name_is_refused_while_several_clusters_run(start):
+def test_node_name_is_rejected_if_several_clusters_run(start):
     start("one", 7001)
     start("two", 7002)
     with pytest.raises(ConfigError, match="one, two"):
@@ -74,9 +74,7 @@ def test_a_name_is_refused_while_several_clusters_run(start):
 
 
 @pytest.mark.parametrize("listens", [True, False])
-async def test_the_local_cluster_is_asked_only_if_the_default_port_is_closed(
-    start, monkeypatch, listens
-):
+async def test_local_cluster_is_used_only_if_default_port_is_closed(start, monkeypatch, listens):
     CliRunner().invoke(main, "get --help")  # loads the command, whose help would keep the fake URL
     async with fake_node() as default, fake_node() as n2:
         with socket.socket() as closed:

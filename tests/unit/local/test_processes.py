@@ -21,7 +21,7 @@ from tests.unit.tls.certs import issued
 ONE = NodeConfig(node_id="db", data_dir=Path("data"), redis_port=6379)
 
 
-def test_the_first_process_is_the_node_of_the_settings_and_the_others_follow():
+def test_process_configs_derive_from_node_settings():
     seeds = (Seed("a", Address("a", 9098)),)
     first, _, third = configs_of_processes(replace(ONE, seeds=seeds), 3)
     assert first == replace(ONE, seeds=seeds, machine="db")
@@ -29,13 +29,13 @@ def test_the_first_process_is_the_node_of_the_settings_and_the_others_follow():
     assert (third.http_port, third.rpc_port, third.redis_port) == (8100, 9100, 6381)
 
 
-def test_each_process_advertises_a_redis_port_of_its_own():
+def test_each_process_advertises_separate_redis_port():
     mapped = replace(ONE, redis_advertise_host="db.example", redis_advertise_port=7000)
     assert configs_of_processes(mapped, 2)[1].advertised_redis == Address("db.example", 7001)
     assert configs_of_processes(ONE, 2)[1].advertised_redis == Address("127.0.0.1", 6380)
 
 
-def test_without_seeds_the_processes_found_one_cluster():
+def test_processes_seed_each_other_by_default():
     for config in configs_of_processes(ONE, 2):
         assert [seed.node_id for seed in config.seeds] == ["db", "db-2"]
 
@@ -43,12 +43,12 @@ def test_without_seeds_the_processes_found_one_cluster():
 @pytest.mark.parametrize(
     "wrong", [{"node_id": "n" * 63}, {"http_port": 65533}, {"redis_port": 8095}, {"rpc_port": 8101}]
 )
-def test_names_and_ports_that_do_not_fit_are_refused(wrong):
+def test_out_of_range_names_and_ports_are_rejected(wrong):
     with pytest.raises(ConfigError, match=next(iter(wrong))):
         configs_of_processes(replace(ONE, **wrong), 4)
 
 
-def test_fewer_processes_than_have_data_are_refused_with_the_remedy(tmp_path):
+def test_too_few_processes_for_existing_data_is_rejected(tmp_path):
     config = replace(ONE, data_dir=tmp_path)
     for one in reversed(configs_of_processes(config, 4)):
         DataDirectory(one.data_dir, cluster="c", node_id=one.node_id, partitions=8).close()
@@ -58,7 +58,7 @@ def test_fewer_processes_than_have_data_are_refused_with_the_remedy(tmp_path):
         require_enough_processes(config, 2)
 
 
-def test_each_process_has_a_certificate_in_the_folder_of_the_node_and_is_renewed(tmp_path):
+def test_process_certificates_are_renewed_with_node_certificate(tmp_path):
     folder = issued(tmp_path, "db", days_ago=900, processes=2)
     issued(tmp_path, "db")
     *two, third = configs_of_processes(replace(ONE, certs_dir=str(folder)), 3)
@@ -67,7 +67,7 @@ def test_each_process_has_a_certificate_in_the_folder_of_the_node_and_is_renewed
         certificates_of(third, "books", lambda: 0)
 
 
-def test_pauses_double_up_to_a_limit_and_begin_anew_after_a_long_run():
+def test_restart_delay_doubles_and_resets_after_long_run():
     pauses = [*accumulate([0] * 8 + [3600], next_restart_delay_s, initial=0)]
     assert pauses[1:] == [0.5, 1, 2, 4, 8, 16, 30, 30, 0.5]
 
@@ -77,7 +77,7 @@ def shell(script):
 
 
 @pytest.mark.slow
-async def test_a_process_is_started_again_until_its_node_has_left(tmp_path, monkeypatch):
+async def test_process_is_restarted_until_node_is_removed(tmp_path, monkeypatch):
     monkeypatch.setattr(supervisor, "PAUSE_S_MIN", 0.001)
     runs = tmp_path / "runs"
     counts = f"echo serves; echo >> {runs}; exit $(wc -l < {runs})"
@@ -86,13 +86,13 @@ async def test_a_process_is_started_again_until_its_node_has_left(tmp_path, monk
 
 
 @pytest.mark.slow
-async def test_the_supervisor_gives_up_if_no_process_can_start():
+async def test_supervisor_fails_if_no_process_starts():
     with pytest.raises(StartupError):
         await asyncio.wait_for(Supervisor({"n1": ["false"], "n2": ["/nowhere"]}).run(), 30)
 
 
 @pytest.mark.slow
-async def test_a_process_that_ignores_the_stop_is_killed(tmp_path, monkeypatch):
+async def test_process_ignoring_sigterm_is_killed(tmp_path, monkeypatch):
     monkeypatch.setattr(supervisor, "STOP_S_MAX", 0.01)
     stubborn = Supervisor({"n1": shell(f"trap '' TERM; : > {tmp_path}/runs; read never")})
     running = asyncio.create_task(stubborn.run())

@@ -15,7 +15,7 @@ class SilentServer(ServerProcess):
         return False
 
 
-async def test_a_slow_start_is_asked_about_ever_less_often(tmp_path):
+async def test_readiness_polling_backs_off(tmp_path):
     server = SilentServer("n1", tmp_path / "log")
     with pytest.raises(StartupError, match="does not serve"):
         await server.wait_until_ready(3)

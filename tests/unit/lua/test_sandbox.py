@@ -56,7 +56,7 @@ def run(source, call=lambda words: list(words), work=None):
 )
 @pytest.mark.script_limit
 @pytest.mark.slow
-def test_endless_work_is_ended_soon_and_counted(source):
+def test_endless_script_is_stopped_and_counted(source):
     began_s, work = time.process_time(), WorkCounter()
     work.steps = STEPS_MAX * 4 // 5  # as after other scripts of a MULTI
     assert "takes too long" in run(source, work=work)
@@ -78,7 +78,7 @@ def test_endless_work_is_ended_soon_and_counted(source):
         LONG % "a" + "return cmsgpack.pack({s, s, s})",
     ],
 )
-def test_memory_is_bounded_and_the_next_script_has_all_of_it(source):
+def test_memory_limit_is_enforced_per_script(source):
     assert f"has {BYTES_MAX} bytes" in run(source)
     assert run("return #redis.call(string.rep('x', 1e6))[1]") == b":1000000\r\n"
 
@@ -95,7 +95,7 @@ SIMILAR = tuple(b"x".join(b"%c" % one for one in b"%016d" % n) + b"x" for n in r
 @pytest.mark.parametrize("as_reply", [False, True])
 @pytest.mark.script_limit
 @pytest.mark.slow
-def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
+def test_time_limit_covers_value_conversion(as_reply):
     """Lua's hash skips the bytes in which these differ."""
     script = Script(b"return #redis.call('get')", (), () if as_reply else SIMILAR, ())
     began_s, work = time.process_time(), WorkCounter()
@@ -106,7 +106,7 @@ def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
 
 
 @pytest.mark.slow
-def test_100_kb_of_json_cost_less_than_4_million_additions():
+def test_json_round_trip_costs_less_than_4_million_additions():
     """They cost about 2 million. A bound in seconds would measure the machine."""
 
     def cpu_s(source):
@@ -121,7 +121,7 @@ def test_100_kb_of_json_cost_less_than_4_million_additions():
 
 @pytest.mark.script_limit
 @pytest.mark.slow
-def test_the_time_of_other_threads_does_not_count():
+def test_cpu_time_of_other_threads_is_not_counted():
     def call(_):
         def burn():
             while time.thread_time() < 0.05:
@@ -136,18 +136,18 @@ def test_the_time_of_other_threads_does_not_count():
     assert run("redis.call('get') for i = 1, 100 do end return 1", call, work) == b":1\r\n"
 
 
-def test_a_script_is_told_the_version_of_redis_that_a_client_is_told():
+def test_script_sees_advertised_redis_version():
     assert REDIS_VERSION.encode() in run("return redis.REDIS_VERSION")
 
 
 @pytest.mark.parametrize("count", [7990, 7995, 7997, 7999])
-def test_a_command_has_as_many_words_as_unpack_gives(count):
+def test_call_accepts_all_unpacked_arguments(count):
     source = f"local t = {{}} for i = 1, {count} do t[i] = i end return redis.call(unpack(t))"
     words = tuple(b"%d" % number for number in range(1, count + 1))
     assert run(source, call=lambda given: int(given == words)) == b":1\r\n"
 
 
-def test_a_reply_that_is_too_large_for_a_script_ends_it():
+def test_oversized_reply_aborts_script():
     assert f"has {BYTES_MAX} bytes" in run("pcall(redis.call, 1)", lambda _: [b"x" * 2**20] * 5)
 
 
@@ -170,11 +170,11 @@ def test_a_reply_that_is_too_large_for_a_script_ends_it():
         ("return loadstring('return 1')", "no loadstring"),
     ],
 )
-def test_what_would_crash_lua_is_refused(source, said):
+def test_scripts_that_would_crash_lua_are_rejected(source, said):
     assert said in run(source)
 
 
-def test_what_only_looks_dangerous_runs():
+def test_harmless_edge_cases_are_allowed():
     assert run("return string.rep('', 2^31 - 1)") == b"$0\r\n\r\n"
     assert run("return #'function f(a, b, c, d, ...)'") == b":27\r\n"
 
@@ -183,7 +183,7 @@ OUTSIDE = "os io python debug package require loadfile dofile getfenv setfenv ne
 
 
 @pytest.mark.parametrize("name", OUTSIDE.split())
-def test_nothing_outside_can_be_reached(name):
+def test_unsafe_globals_are_unavailable(name):
     assert lua51.LuaRuntime().eval(name) is not None, "even Lua without a sandbox lacks this name"
     assert f"nonexistent global variable '{name}'" in run(f"return type({name})")
 
@@ -209,21 +209,21 @@ SHARED = """_G string table math redis cjson cjson.null bit cmsgpack struct coro
         "getmetatable(T).__index.left = 1",
     ],
 )
-def test_a_script_leaves_nothing_for_the_next(table, change):
+def test_script_cannot_modify_shared_state(table, change):
     assert run(f"local T = {table} {change}").startswith("ERR")
 
 
-def test_the_arguments_and_the_seed_are_new_for_each_script():
+def test_arguments_and_seed_are_reset_per_script():
     first = run("ARGV[1] = 'secret' local n = math.random(1e9) math.randomseed(7) return n")
     assert run("return ARGV[1] or math.random(1e9)") == first
 
 
-def test_an_error_of_python_is_not_shown_to_the_script():
+def test_python_exception_cannot_be_caught_by_script():
     with pytest.raises(ZeroDivisionError):
         run("return pcall(redis.pcall, 'get')", lambda _: 1 / 0)
 
 
-def test_many_scripts_need_no_more_memory_than_few():
+def test_memory_does_not_grow_with_script_count():
     def used_bytes():
         runtimes = [one for one in gc.get_objects() if type(one) is lua51.LuaRuntime]
         return sum(one.get_memory_used() for one in runtimes)

@@ -9,17 +9,17 @@ from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_budget, rai
 
 
 @given(st.integers(20, 100_000))
-def test_clients_leave_a_tenth_to_peers_and_disks(files: int) -> None:
+def test_client_budget_reserves_tenth_of_files(files: int) -> None:
     share = client_budget(files)
     assert sum(share) <= files * 0.9 or files > FILES_WANTED
     assert share <= CLIENTS_MOST
 
 
-def test_what_a_node_wants_is_enough_for_most_clients() -> None:
+def test_wanted_file_limit_allows_maximum_client_budget() -> None:
     assert client_budget(FILES_WANTED) == CLIENTS_MOST
 
 
-def test_the_soft_limit_is_raised_as_far_as_the_hard_one_lets_it() -> None:
+def test_raise_open_file_limit_raises_only_soft_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (400, hard))

@@ -16,14 +16,14 @@ def node(**settings):
 
 
 @pytest.mark.slow  # it needs a kernel with IPv6
-def test_the_ipv6_wildcard_takes_ipv4_clients_too():
+def test_ipv6_wildcard_accepts_ipv4_clients():
     (port,) = bind_all(socket.getaddrinfo("::", 0, type=socket.SOCK_STREAM))
     with port:
         port.listen()
         socket.create_connection(("127.0.0.1", port.getsockname()[1]), 10).close()
 
 
-def test_a_taken_port_names_its_setting():
+def test_port_in_use_error_names_setting():
     with socket.create_server(("127.0.0.1", 0)) as other:
         config = node(rpc_port=other.getsockname()[1])
         with pytest.raises(StartupError, match=r"another process.*\[node\] rpc_port"):
@@ -39,5 +39,5 @@ def test_a_taken_port_names_its_setting():
         (OSError(errno.EINVAL, "Invalid argument"), "http_host"),
     ],
 )
-def test_each_failure_to_listen_names_the_setting_to_change(error, setting):
+def test_listen_error_names_setting(error, setting):
     assert setting in str(http_port(node()).explain_listen_error(error))

@@ -23,7 +23,7 @@ GIT = {"vcs": "git", "commit_id": "abc"}
         (None, ["dynamo-kv[chaos]"]),
     ],
 )
-def test_an_extra_comes_from_where_the_product_came(tmp_path, monkeypatch, origin, wanted):
+def test_install_command_uses_original_package_source(tmp_path, monkeypatch, origin, wanted):
     if origin:
         (tmp_path / "direct_url.json").write_text(json.dumps(origin).replace("HERE", str(tmp_path)))
     monkeypatch.setattr(metadata, "distribution", lambda _: metadata.PathDistribution(tmp_path))

@@ -28,7 +28,7 @@ def limit(monkeypatch, kind, value):
         (resource.RLIMIT_AS, 2**31, 2**34, "map_bytes_max.*ulimit -v"),
     ],
 )
-def test_a_limit_that_is_too_low_is_named(monkeypatch, kind, low, enough, remedy):
+def test_insufficient_limit_is_reported(monkeypatch, kind, low, enough, remedy):
     limit(monkeypatch, kind, enough)
     limits.require_sufficient_limits(CONFIG)
     limit(monkeypatch, kind, low)
@@ -36,7 +36,7 @@ def test_a_limit_that_is_too_low_is_named(monkeypatch, kind, low, enough, remedy
         limits.require_sufficient_limits(CONFIG)
 
 
-def test_too_few_threads_are_named(monkeypatch):
+def test_thread_limit_is_reported(monkeypatch):
     def refuse(_):
         raise RuntimeError("can't start new thread")
 
@@ -46,6 +46,6 @@ def test_too_few_threads_are_named(monkeypatch):
 
 
 @pytest.mark.parametrize(("file_bytes", "count"), [(2**31, 1), (2**32, 0)])
-def test_a_limit_on_files_below_the_size_of_the_store_is_a_warning(monkeypatch, file_bytes, count):
+def test_file_size_limit_below_store_size_warns(monkeypatch, file_bytes, count):
     limit(monkeypatch, resource.RLIMIT_FSIZE, file_bytes)
     assert len(list(limits.limit_warnings(CONFIG))) == count

@@ -21,7 +21,7 @@ def record(message: str = "hint delivered", **fields: object) -> logging.LogReco
     return made
 
 
-def test_a_text_line_has_time_level_node_source_message_and_fields() -> None:
+def test_text_formatter_output() -> None:
     line = TextFormatter(ME).format(record(target="n2", age_s=1.5))
     assert line == (
         "2026-01-31T12:00:00.250Z INFO n1 dynamo.node.links: hint delivered target=n2 age_s=1.5"
@@ -38,7 +38,7 @@ def test_a_message_with_a_line_break_stays_on_one_line() -> None:
     assert "\n" not in TextFormatter(ME).format(record("one\ntwo"))
 
 
-def test_a_json_line_has_the_same_as_fields() -> None:
+def test_json_formatter_output() -> None:
     assert json.loads(JsonFormatter(ME).format(record(target="n2", key=b"\xff"))) == {
         "time": "2026-01-31T12:00:00.250Z",
         "level": "info",
@@ -59,13 +59,13 @@ def with_traceback() -> logging.LogRecord:
     return made
 
 
-def test_a_traceback_follows_a_text_line() -> None:
+def test_text_formatter_appends_traceback() -> None:
     first, *others = TextFormatter(ME).format(with_traceback()).splitlines()
     assert first.endswith("task failed")
     assert others[-1] == "ValueError: what went wrong"
 
 
-def test_a_traceback_is_a_field_of_a_json_line() -> None:
+def test_json_formatter_includes_traceback_field() -> None:
     line = JsonFormatter(ME).format(with_traceback())
     assert "\n" not in line
     assert json.loads(line)["exception"].endswith("ValueError: what went wrong")
@@ -80,7 +80,7 @@ def root_logger() -> Iterator[logging.Logger]:
 
 
 @pytest.mark.usefixtures("root_logger")
-def test_what_is_below_the_level_is_not_logged(capsys: pytest.CaptureFixture[str]) -> None:
+def test_messages_below_level_are_dropped(capsys: pytest.CaptureFixture[str]) -> None:
     log_to_stderr(ME, "warning", "json")
     logging.getLogger("dynamo.x").info("quiet")
     logging.getLogger("dynamo.x").warning("loud")

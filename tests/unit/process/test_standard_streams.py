@@ -10,9 +10,7 @@ from dynamo.process.standard_streams import BackgroundWriter
 
 
 @pytest.mark.parametrize("blocking", [True, False])
-def test_a_stalled_reader_gets_whole_lines_in_order_and_the_rest_is_counted(
-    monkeypatch, caplog, blocking
-):
+def test_stalled_reader_gets_whole_lines_and_drops_are_counted(monkeypatch, caplog, blocking):
     monkeypatch.setattr(standard_streams, "LINES_MAX", 10)
     monkeypatch.setattr(standard_streams, "DRAIN_S_MAX", 30)
     lines = [b"%03d" % number * 10_000 + b"\n" for number in range(100)]

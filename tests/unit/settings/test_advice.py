@@ -39,14 +39,14 @@ def loaded(tmp_path, text):
         ('seeds = ["n1@127.0.0.1:8098"]', "rpc_port"),
     ],
 )
-def test_a_doubtful_setting_gets_one_warning_that_names_it(tmp_path, text, setting):
+def test_questionable_setting_warns_once(tmp_path, text, setting):
     settings = loaded(tmp_path, text)
     (sentence,) = warnings_about_settings(settings.cluster, settings.node)
     assert setting in sentence
 
 
 @pytest.mark.parametrize("sample", ["node", "three-nodes/n1", "three-nodes/n3"])
-def test_the_samples_get_none(sample):
+def test_samples_produce_no_warnings(sample):
     settings = load(SAMPLES / f"{sample}.toml")
     assert list(warnings_about_settings(settings.cluster, settings.node)) == []
 
@@ -55,7 +55,7 @@ def test_the_samples_get_none(sample):
     ("text", "used_s", "stragglers"),
     [("replica_timeout_s = 20.0", 10, "10"), ("[cluster]\nstragglers_s_max = 1.0", 1, "1")],
 )
-def test_a_long_timeout_is_cut_and_the_fingerprint_stays(tmp_path, text, used_s, stragglers):
+def test_long_timeout_is_capped_without_changing_fingerprint(tmp_path, text, used_s, stragglers):
     settings = loaded(tmp_path, text)
     assert with_safe_timeout(settings.node, settings.cluster).replica_timeout_s == used_s
     assert settings.cluster.fingerprint() == (
@@ -67,6 +67,6 @@ def test_a_long_timeout_is_cut_and_the_fingerprint_stays(tmp_path, text, used_s,
     ("nodes", "given", "warnings"),
     [(1, {}, 1), (2, {}, 0), (1, {"n_val": 1}, 0), (2, {"pw": "all"}, 1), (1, {"w": 4}, 0)],
 )
-def test_a_cluster_that_is_too_small_for_a_write_gets_a_warning(nodes, given, warnings):
+def test_undersized_cluster_warns(nodes, given, warnings):
     defaults = Properties.from_checked({**DEFAULTS, **given}, rw_is_set=False)
     assert len(list(warnings_about_cluster_size(nodes, defaults))) == warnings

@@ -52,25 +52,25 @@ def refusal(path: Path) -> str:
 # -- samples -------------------------------------------------------------------------------------
 
 
-def test_the_sample_of_a_node_is_the_defaults() -> None:
+def test_node_sample_matches_defaults() -> None:
     settings = load(SAMPLES / "node.toml")
     assert settings.cluster == ClusterConfig()
     assert settings.node == NodeConfig(node_id=NodeId("n1"), data_dir=SAMPLES / "data")
 
 
-def test_the_sample_of_a_node_shows_every_setting() -> None:
+def test_node_sample_lists_every_setting() -> None:
     tables = tomllib.loads((SAMPLES / "node.toml").read_text())
     assert set(tables["cluster"]) == {f.name for f in dataclasses.fields(ClusterConfig)}
     assert set(tables["node"]) == {f.name for f in dataclasses.fields(NodeConfig)}
 
 
-def test_the_sample_of_a_local_cluster_loads() -> None:
+def test_cluster_sample_loads() -> None:
     settings = load_shared(SAMPLES / "cluster.toml")
     assert settings.cluster.bucket_defaults == {"allow_mult": True}
     assert set(settings.cluster.bucket_types) == {"carts", "sessions", "strict"}
 
 
-def test_the_samples_of_three_nodes_make_one_cluster() -> None:
+def test_three_node_samples_form_one_cluster() -> None:
     nodes = [load(SAMPLES / "three-nodes" / f"n{i}.toml") for i in (1, 2, 3)]
     assert len({settings.cluster.name for settings in nodes}) == 1
     assert len({settings.node.seeds for settings in nodes}) == 1
@@ -87,22 +87,22 @@ def test_every_sample_is_loaded_by_a_test() -> None:
 # -- what a file says ----------------------------------------------------------------------------
 
 
-def test_a_file_needs_a_name_and_a_directory_only(file: Write) -> None:
+def test_only_node_id_and_data_dir_are_required(file: Write) -> None:
     settings = load(file(MINIMAL))
     assert settings.cluster == ClusterConfig()
     assert settings.node.node_id == "n1"
 
 
-def test_the_data_directory_is_relative_to_the_file(file: Write, tmp_path: Path) -> None:
+def test_data_dir_is_relative_to_file(file: Write, tmp_path: Path) -> None:
     assert load(file(MINIMAL)).node.data_dir == tmp_path / "data"
 
 
-def test_an_absolute_data_directory_stays(file: Write) -> None:
+def test_absolute_data_dir_is_unchanged(file: Write) -> None:
     path = file('[node]\nnode_id = "n1"\ndata_dir = "/var/lib/dynamo"\n')
     assert load(path).node.data_dir == Path("/var/lib/dynamo")
 
 
-def test_seeds_and_peer_addresses_are_taken_apart(file: Write) -> None:
+def test_seeds_and_peer_addresses_are_parsed(file: Write) -> None:
     node = load(
         file(
             MINIMAL
@@ -117,12 +117,12 @@ def test_seeds_and_peer_addresses_are_taken_apart(file: Write) -> None:
     assert node.peer_addresses == {"n2": Address("127.0.0.1", 20102)}
 
 
-def test_a_whole_number_is_a_number_of_seconds(file: Write) -> None:
+def test_integer_seconds_are_converted_to_float(file: Write) -> None:
     node = load(file(MINIMAL + "request_timeout_s = 5")).node
     assert (node.request_timeout_s, type(node.request_timeout_s)) == (5.0, float)
 
 
-def test_bucket_types_are_kept_as_they_are(file: Write) -> None:
+def test_bucket_types_are_loaded_unchanged(file: Write) -> None:
     cluster = load(file(MINIMAL + '[cluster.bucket_types.t]\nn_val = 5\nw = "all"')).cluster
     assert cluster.bucket_types == {"t": {"n_val": 5, "w": "all"}}
 
@@ -169,7 +169,7 @@ def test_bucket_types_are_kept_as_they_are(file: Write) -> None:
         "siblings_max = -1",
     ],
 )
-def test_a_wrong_value_is_refused_with_the_name_of_its_setting(file, line) -> None:
+def test_invalid_node_value_error_names_setting(file, line) -> None:
     assert f"[node] {line.split(' = ')[0]} " in refusal(file(MINIMAL + line))
 
 
@@ -186,24 +186,24 @@ def test_a_wrong_value_is_refused_with_the_name_of_its_setting(file, line) -> No
         "bucket_types.default = {}",
     ],
 )
-def test_a_wrong_value_for_the_cluster_is_refused_with_its_name(file, line) -> None:
+def test_invalid_cluster_value_error_names_setting(file, line) -> None:
     assert f"[cluster] {line.split(' = ')[0].split('.')[0]} " in refusal(
         file(f"{MINIMAL}[cluster]\n{line}")
     )
 
 
-def test_a_data_directory_cannot_hold_a_null_character(file) -> None:
+def test_data_dir_rejects_null_character(file) -> None:
     assert "[node] data_dir " in refusal(file(MINIMAL.replace('"data"', r'"a\u0000b"')))
 
 
-def test_a_contradiction_is_refused_with_both_settings(file) -> None:
+def test_contradiction_error_names_both_settings(file) -> None:
     said = refusal(file(MINIMAL + "replica_timeout_s = 61"))
     assert "replica_timeout_s" in said
     assert "request_timeout_s" in said
 
 
 @pytest.mark.parametrize("node_id", ["N1", "", "-a", "x" * 65, "a b", "n1\\n"])
-def test_an_invalid_node_id_is_refused(file, node_id) -> None:
+def test_invalid_node_id_is_rejected(file, node_id) -> None:
     assert "node_id" in refusal(file(f'[node]\nnode_id = "{node_id}"\ndata_dir = "data"\n'))
 
 
@@ -216,7 +216,7 @@ def test_an_invalid_node_id_is_refused(file, node_id) -> None:
         ("node = 3", "[node]"),
     ],
 )
-def test_what_is_missing_is_named(file, text, name) -> None:
+def test_missing_setting_is_reported(file, text, name) -> None:
     assert name in refusal(file(text))
 
 
@@ -234,19 +234,17 @@ def test_what_is_missing_is_named(file, text, name) -> None:
         ('node_id = "n1"', "node_id", "node_id in [node]"),
     ],
 )
-def test_an_unknown_name_is_refused_with_the_nearest_known_one(
-    file, text, unknown, nearest
-) -> None:
+def test_unknown_setting_suggests_closest_match(file, text, unknown, nearest) -> None:
     said = refusal(file(text))
     assert f'"{unknown}"' in said
     assert said.endswith(nearest)
 
 
-def test_broken_toml_is_refused_with_its_line(file) -> None:
+def test_toml_syntax_error_includes_line_number(file) -> None:
     assert "line 2" in refusal(file("[node]\nnode_id = n1\n"))
 
 
-def test_a_file_that_is_no_text_is_refused(tmp_path: Path) -> None:
+def test_non_utf8_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_bytes(b"[node]\n\xff")
     said = refusal(path)
@@ -255,7 +253,7 @@ def test_a_file_that_is_no_text_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
-def test_a_file_is_read_as_editors_save_it(tmp_path: Path, encoding: str) -> None:
+def test_editor_encodings_and_crlf_are_accepted(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "node.toml"
     path.write_bytes('[node]\r\nnode_id = "n1"\r\ndata_dir = "Büro"\r\n'.encode(encoding))
     assert load(path).node.data_dir == tmp_path / "Büro"
@@ -265,22 +263,22 @@ def test_a_file_is_read_as_editors_save_it(tmp_path: Path, encoding: str) -> Non
     ("line", "name"),
     [("node_id =\u00a0'n1'", "NO-BREAK SPACE"), ("node_id = “n1”", "LEFT DOUBLE QUOTATION MARK")],
 )
-def test_a_character_that_only_looks_right_is_named(file: Write, line: str, name: str) -> None:
+def test_lookalike_character_is_reported(file: Write, line: str, name: str) -> None:
     said = refusal(file(f"[node]\n{line}\n"))
     assert "line 2" in said
     assert name in said
 
 
-def test_a_file_nested_beyond_reason_is_refused(file) -> None:
+def test_deeply_nested_file_is_rejected(file) -> None:
     assert refusal(file("a = " + "[" * 100_000))
 
 
-def test_a_missing_file_and_a_directory_are_refused(tmp_path) -> None:
+def test_missing_file_or_directory_path_is_rejected(tmp_path) -> None:
     assert refusal(tmp_path / "none.toml")
     assert refusal(tmp_path)
 
 
-def test_a_long_value_is_cut_in_the_message(file: Write) -> None:
+def test_long_value_is_truncated_in_error(file: Write) -> None:
     said = refusal(file(MINIMAL + f'http_port = "{"x" * 1000}"'))
     assert len(said) < 200
 
@@ -299,7 +297,7 @@ def test_a_long_value_is_cut_in_the_message(file: Write) -> None:
         "peer_addresses = {}",
     ],
 )
-def test_what_each_node_has_of_its_own_cannot_be_shared(file: Write, line: str) -> None:
+def test_per_node_settings_cannot_be_shared(file: Write, line: str) -> None:
     path = file(f"[node]\n{line}")
     name = line.split(" ", maxsplit=1)[0]
     with pytest.raises(ConfigError, match=rf"\[node\] {name} "):
@@ -310,7 +308,7 @@ def test_shared_settings_may_be_empty(file: Write) -> None:
     assert load_shared(file("")).cluster == ClusterConfig()
 
 
-def test_shared_settings_are_checked_as_others_are(file: Write) -> None:
+def test_shared_settings_are_validated(file: Write) -> None:
     path = file("[node]\nweight = -1")
     with pytest.raises(ConfigError, match=r"\[node\] weight is -1"):
         load_shared(path)
@@ -323,13 +321,13 @@ def test_shared_settings_are_checked_as_others_are(file: Write) -> None:
     "text",
     ["", ":1", "h", "h:", "h:0", "h:65536", "h:-1", "h:1x", "::1:9", "[::1]", "[::1]:", "h:\u0661"],
 )
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_parse_address_rejects_invalid_input(text: str) -> None:
     with pytest.raises(ValueError):
         parse_address(text)
 
 
 @given(st.sampled_from(["h", "10.0.0.1", "::1"]), st.integers(1, 65535))
-def test_an_address_is_read_as_it_is_written(host: str, port: int) -> None:
+def test_address_round_trips(host: str, port: int) -> None:
     assert parse_address(str(Address(host, port))) == Address(host, port)
 
 
@@ -351,7 +349,7 @@ values = st.recursive(
     interval_s=st.floats(0.01, 3600),
     seeds=st.lists(st.sampled_from(["n2", "a.b_c-d"]), max_size=2),
 )
-def test_written_settings_are_read_back(
+def test_settings_round_trip(
     tmp_path_factory: pytest.TempPathFactory,
     properties: dict[str, object],
     zone: str,
@@ -375,7 +373,7 @@ def test_written_settings_are_read_back(
     assert load(path) == settings
 
 
-def test_a_written_file_has_no_default_that_an_older_release_would_refuse(tmp_path):
+def test_write_omits_defaults(tmp_path):
     node = NodeConfig(node_id=NodeId("n1"), data_dir=Path("data"), zone="a")
     write(Settings(cluster=ClusterConfig(), node=node), path := tmp_path / "node.toml")
     written = {"node_id": "n1", "data_dir": "data", "zone": "a"}
@@ -404,20 +402,20 @@ def test_a_written_file_has_no_default_that_an_older_release_would_refuse(tmp_pa
         ("[cluster.bucket_types.redis]\nconsistent = true", ["consistent", "plain objects"]),
     ],
 )
-def test_a_wrong_bucket_property_is_refused_with_what_is_right(file, text, facts) -> None:
+def test_invalid_bucket_property_error_lists_valid_values(file, text, facts) -> None:
     said = refusal(file(MINIMAL + text))
     table = text.partition("]")[0]
     assert [fact for fact in [table, *facts] if fact not in said] == []
 
 
-def test_every_property_that_can_be_refused_has_words_for_what_is_right(file: Write) -> None:
+def test_every_property_error_describes_valid_values(file: Write) -> None:
     for name in coerce_properties({name: {} for name in known_property_names()})[1]:
         assert f"{name} is {{}}, but must be" in refusal(
             file(MINIMAL + f"[cluster.bucket_defaults]\n{name} = {{}}")
         )
 
 
-def test_shared_settings_are_written_without_what_is_each_nodes_own(file: Write) -> None:
+def test_write_shared_omits_per_node_settings(file: Write) -> None:
     path = file(
         '[cluster]\nname = "c"\n[cluster.bucket_types.t]\nn_val = 5\n[node]\nlog_level = "error"\n'
     )

@@ -16,7 +16,7 @@ from dynamo.settings.toml_files import load
 SAMPLE = Path(__file__).parents[3] / "config" / "node.toml"
 
 
-def test_variables_give_what_a_file_with_their_values_gives(tmp_path):
+def test_variables_are_equivalent_to_file_settings(tmp_path):
     file = tmp_path / "node.toml"
     file.write_text(
         '[cluster]\nname = "7"\nbucket_defaults = { n_val = 1 }\n'
@@ -52,7 +52,7 @@ def test_variables_give_what_a_file_with_their_values_gives(tmp_path):
         ("DYNAMO_CLUSTER_BUCKET_DEFAULTS", "{ nval = 1 }"),
     ],
 )
-def test_a_wrong_value_blames_its_variable_and_no_other(variable, text):
+def test_invalid_value_error_names_only_its_variable(variable, text):
     with pytest.raises(ConfigError) as refused:
         load(SAMPLE, {variable: text, "DYNAMO_CLUSTER_NAME": "shop"})
     [note] = refused.value.__notes__
@@ -61,7 +61,7 @@ def test_a_wrong_value_blames_its_variable_and_no_other(variable, text):
 
 @example("DYNAMO_HTTP_PORT", "\udcff")
 @given(st.sampled_from(sorted(variables.VARIABLES)), st.text(st.characters(), max_size=8))
-def test_any_text_is_taken_or_refused_with_a_message(variable, text):
+def test_arbitrary_text_raises_only_config_error(variable, text):
     with suppress(ConfigError):
         load(SAMPLE, {variable: text})
 
@@ -88,7 +88,7 @@ def test_only_unknown_variables_get_a_warning():
         "$A/{}",
     ],
 )
-def test_a_data_directory_with_leftovers_is_refused_unless_it_is_in_use(tmp_path, form):
+def test_data_dir_with_stray_characters_is_rejected_unless_in_use(tmp_path, form):
     file = shutil.copy(SAMPLE, tmp_path / "node.toml")
     environment = {"DYNAMO_DATA_DIR": form.format("data")}
     literal = tmp_path / form.format("data")
@@ -112,12 +112,12 @@ def test_a_data_directory_with_leftovers_is_refused_unless_it_is_in_use(tmp_path
         ("DYNAMO_DATA_DIR", "/mnt/Tom's disk", 0),
     ],
 )
-def test_other_leftovers_get_a_warning_if_they_change_the_value(variable, text, warnings):
+def test_stray_characters_warn_only_if_they_change_value(variable, text, warnings):
     load(SAMPLE, {variable: text})
     assert len([*variables.variable_warnings({variable: text})]) == warnings
 
 
-def test_the_address_of_a_kubernetes_service_is_no_port():
+def test_kubernetes_service_links_are_ignored_with_warning():
     links = {f"DYNAMO_{name}_PORT": "tcp://10.0.0.1:6379" for name in ("REDIS", "HTTP", "RPC")}
     assert load(SAMPLE, links) == load(SAMPLE)
     assert len([*variables.variable_warnings(links)]) == 3

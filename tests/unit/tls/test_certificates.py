@@ -26,7 +26,7 @@ def create(*words):
     return CliRunner().invoke(main, ["cert", "create", *map(str, words)], catch_exceptions=False)
 
 
-def test_the_command_makes_private_keys_and_renews_with_the_same_hosts(tmp_path):
+def test_create_writes_private_keys_and_renews_with_same_hosts(tmp_path):
     assert create(tmp_path, "--cluster", "books", "n1=10.0.0.1,db.example", "n2").exit_code == 0
     before = (tmp_path / "n1/node.pem").read_bytes()
     renewed = create(tmp_path)
@@ -53,7 +53,7 @@ def test_the_command_makes_private_keys_and_renews_with_the_same_hosts(tmp_path)
         ("made/n1 n2", "ca.key"),
     ],
 )
-def test_a_mistake_in_the_command_is_named_and_makes_nothing(tmp_path, line, cause):
+def test_invalid_arguments_create_nothing(tmp_path, line, cause):
     issued(tmp_path / "made", "n1")
     directory, *words = line.split()
     done = create(tmp_path / directory, *words)
@@ -70,13 +70,13 @@ def test_a_mistake_in_the_command_is_named_and_makes_nothing(tmp_path, line, cau
         ({"cluster": "other"}, "dynamo://other/n1"),
     ],
 )
-def test_a_node_does_not_start_with_a_certificate_that_peers_would_refuse(tmp_path, how, cause):
+def test_invalid_certificate_is_rejected_at_startup(tmp_path, how, cause):
     with pytest.raises(ConfigError, match=cause):
         loaded(issued(tmp_path, "n1", **how))
 
 
 @pytest.mark.parametrize("damage", ["half", "missing", "of n2", "other authority", "its folder"])
-def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_come(tmp_path, damage):
+def test_invalid_reload_keeps_old_certificate(tmp_path, damage):
     file = issued(tmp_path / "certs", "n1", days_ago=790) / "node.pem"
     certificates = loaded(file.parent)
     before = certificates.contexts
@@ -107,7 +107,7 @@ def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_com
     ) == (0, 800)
 
 
-def test_an_authority_near_its_end_is_renewed_and_still_accepts_what_it_issued(tmp_path):
+def test_expiring_ca_is_renewed_and_accepts_old_certificates(tmp_path):
     issued(tmp_path, "n1", days_ago=CA_LIFE.days - 100)
     old_authority = (tmp_path / "ca.pem").read_bytes()
     folder = issued(tmp_path, "n2")
@@ -116,14 +116,14 @@ def test_an_authority_near_its_end_is_renewed_and_still_accepts_what_it_issued(t
     assert values_by_name(loaded(folder).metrics())["certificate_expires_seconds"] < 101 * 86400
 
 
-def test_the_command_says_who_needs_the_certificate_of_a_renewed_authority(tmp_path):
+def test_ca_renewal_lists_who_needs_new_certificate(tmp_path):
     issued(tmp_path, "n2", days_ago=CA_LIFE.days - 10)
     said = create(tmp_path, "n1").stdout
     assert all(word in said for word in ("n2", "clients", str(tmp_path / "ca.pem")))
     assert "ca.pem" not in create(tmp_path).stdout
 
 
-def test_the_command_warns_of_an_address_that_only_the_new_node_lacks(tmp_path):
+def test_create_warns_if_new_node_lacks_shared_address(tmp_path):
     assert not create(tmp_path, "--cluster", "c", "n1=10.0.0.1,db", "n2=10.0.0.2,db").stderr
     assert "n3=10.0.0.3,db" in create(tmp_path, "n3=10.0.0.3").stderr
     assert not create(tmp_path, "n3=10.0.0.3,db.").stderr
@@ -133,7 +133,7 @@ def days_left(certificates):
     return round(values_by_name(certificates.metrics())["certificate_expires_seconds"] / 86400)
 
 
-def test_an_authority_is_changed_without_a_restart_if_it_is_trusted_first(tmp_path):
+def test_ca_can_be_rotated_without_restart(tmp_path):
     folder, new = issued(tmp_path / "old", "n1", days_ago=700), issued(tmp_path / "new", "n1")
     certificates = loaded(folder)
     (folder / "ca.pem").write_text((new / "ca.pem").read_text() + (folder / "ca.pem").read_text())
@@ -144,15 +144,13 @@ def test_an_authority_is_changed_without_a_restart_if_it_is_trusted_first(tmp_pa
     assert days_left(certificates) == 800
 
 
-def test_an_expired_authority_that_vouches_for_nothing_does_not_count(tmp_path):
+def test_unused_expired_ca_is_ignored(tmp_path):
     folder, past = issued(tmp_path / "new", "n1"), issued(tmp_path / "old", "n1", days_ago=4000)
     (folder / "ca.pem").write_text((past / "ca.pem").read_text() + (folder / "ca.pem").read_text())
     assert days_left(loaded(folder)) == 800
 
 
-def test_the_certificate_for_clients_is_watched_and_not_replaced_by_an_expired_one(
-    tmp_path, caplog
-):
+def test_http_certificate_is_monitored_and_expired_reload_is_rejected(tmp_path, caplog):
     public = issued(tmp_path / "public", "www", days_ago=798) / "node.pem"
     certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
     issued(tmp_path / "public", "www", days_ago=801)
@@ -164,7 +162,7 @@ def test_the_certificate_for_clients_is_watched_and_not_replaced_by_an_expired_o
     ]
 
 
-def test_a_node_starts_with_an_expired_certificate_for_clients_and_renews_its_own(tmp_path):
+def test_expired_http_certificate_does_not_block_start_or_renewal(tmp_path):
     public = issued(tmp_path / "public", "www", days_ago=801) / "node.pem"
     certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
     before = certificates.contexts
@@ -174,7 +172,7 @@ def test_a_node_starts_with_an_expired_certificate_for_clients_and_renews_its_ow
     assert "http_cert" in certificates.why_invalid()
 
 
-def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(tmp_path):
+def test_separate_key_and_certificate_files_are_reloaded(tmp_path):
     def write_secret(days_ago, names):
         folder = issued(tmp_path / "certs", "n1", days_ago=days_ago)
         key, head, rest = (folder / "node.pem").read_text().partition("-----BEGIN CERT")
@@ -193,7 +191,7 @@ def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(t
     assert days_left(certificates) == 800
 
 
-async def test_a_node_is_not_ready_from_the_expiry_of_its_certificate_until_the_renewal(tmp_path):
+async def test_node_is_not_ready_while_certificate_is_expired(tmp_path):
     ahead_s = 0
     folder = issued(tmp_path, "n1", days_ago=799)
     certificates = loaded(folder, wall_ms=lambda: int((today_s() + ahead_s) * 1000))
@@ -217,13 +215,13 @@ async def test_a_node_is_not_ready_from_the_expiry_of_its_certificate_until_the_
         ('http_key = "tls.key"', "needs http_cert"),
     ],
 )
-def test_settings_that_would_protect_nothing_are_refused(tmp_path, lines, cause):
+def test_ineffective_security_settings_are_rejected(tmp_path, lines, cause):
     (tmp_path / "n.toml").write_text(f'[node]\nnode_id = "n1"\ndata_dir = "data"\n{lines}')
     with pytest.raises(ConfigError, match=cause):
         load(tmp_path / "n.toml")
 
 
-async def test_the_port_for_clients_takes_tls_and_plain_connections(tmp_path, caplog):
+async def test_http_port_accepts_tls_and_plaintext(tmp_path, caplog):
     folder = issued(tmp_path / "certs", "n1", hosts=["db.example"])
 
     async def ping(port, authority, name="db.example"):
@@ -254,7 +252,7 @@ async def test_the_port_for_clients_takes_tls_and_plain_connections(tmp_path, ca
         ({"http_host": "db", "rpc_host": "db", "logins": "required", "certs_dir": "c"}, []),
     ],
 )
-def test_each_port_that_is_open_to_other_machines_is_named(settings, open_ports):
+def test_open_ports_cause_warning(settings, open_ports):
     said = " ".join(
         warnings_about_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings))
     )
