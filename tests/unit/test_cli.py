@@ -197,9 +197,7 @@ def test_command_result_sets_exit_code(asked: list[object]) -> None:
     assert len(asked) == 1
 
 
-def test_get_passes_nodes_and_options(
-    asked: list[tuple[KeyTarget, dict[str, object]]],
-) -> None:
+def test_get_passes_nodes_and_options(asked: list[tuple[KeyTarget, dict[str, object]]]) -> None:
     run("get", "--node", "h:1,g:0", "--node", "http://i:2", "--type", "t", "-r", "2", "b", "k")
     (target, how) = asked[0]
     assert target.urls == ["http://h:1", "http://g:0", "http://i:2"]
@@ -227,9 +225,7 @@ def test_nodes_are_read_from_environment(
     assert asked[0][0].urls == ["http://h:1", "http://i:2"]
 
 
-def test_put_argument_is_sent_as_text(
-    asked: list[tuple[KeyTarget, dict[str, object]]],
-) -> None:
+def test_put_argument_is_sent_as_text(asked: list[tuple[KeyTarget, dict[str, object]]]) -> None:
     run("put", "b", "k", "grün", "-w", "all", "--context", "AA==")
     assert asked[0][1] == {
         "body": "grün".encode(),
@@ -245,9 +241,7 @@ def test_put_argument_is_sent_as_text(
     }
 
 
-def test_put_reads_value_from_stdin(
-    asked: list[tuple[KeyTarget, dict[str, object]]],
-) -> None:
+def test_put_reads_value_from_stdin(asked: list[tuple[KeyTarget, dict[str, object]]]) -> None:
     run("put", "b", "k", "-", stdin=b"\xff\n")
     assert asked[0][1]["body"] == b"\xff\n"
     assert asked[0][1]["content_type"] == "application/octet-stream"
@@ -301,7 +295,7 @@ def test_import_error_names_the_file_argument(tmp_path: Path) -> None:
     assert "for 'FILE':" in run("import", "b", str(tmp_path / "missing")).stderr
 
 
-def test_delete_help_says_in_which_buckets_a_context_protects_newer_values() -> None:
+def test_delete_help_explains_when_context_protects_newer_values() -> None:
     text = " ".join(run("delete", "--help").output.split())
     assert "(allow_mult), --context deletes only" in text
     assert "newer values are deleted too" in text

@@ -1,4 +1,4 @@
-"""A test that is marked `exclusive` has the machine to itself, also with `-n`."""
+"""A test marked `exclusive` runs alone, even with `-n`."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""A quick test gets nothing from its caller, the network, the date or the machine's speed."""
+"""Quick tests are isolated from the environment, network, date and machine speed."""
 
 import asyncio
 import os
@@ -84,7 +84,7 @@ def test_local_addresses_are_allowed(address):
     sys.audit("socket.connect", None, address)
 
 
-def test_only_our_own_warnings_are_errors():
+def test_only_project_warnings_are_errors():
     with warnings.catch_warnings(record=True):
         warnings.warn("a dependency has changed", DeprecationWarning, stacklevel=1)
     for category in (UsageWarning, ResourceWarning):

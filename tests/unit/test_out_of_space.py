@@ -1,4 +1,4 @@
-"""A write that fails for space, on its way from its coordinator to a client."""
+"""How an out-of-space error travels from the coordinator to the client."""
 
 import asyncio
 import pickle
@@ -39,10 +39,10 @@ def test_error_reaches_http_client_with_all_fields(definite):
 
 
 @either
-def test_a_redis_client_gets_oom_only_if_the_command_had_no_effect(definite):
-    said = str(resp.error_reply_for(refusal(definite)))
-    assert said.startswith(f"OOM {REASON}" if definite else f"ERR outcome unknown: {REASON}")
-    assert "no effect" not in said
+def test_redis_error_is_oom_only_if_definite(definite):
+    message = str(resp.error_reply_for(refusal(definite)))
+    assert message.startswith(f"OOM {REASON}" if definite else f"ERR outcome unknown: {REASON}")
+    assert "no effect" not in message
 
 
 @either

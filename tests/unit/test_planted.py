@@ -1,4 +1,4 @@
-"""Every planted bug finds what it replaces. Most are otherwise planted only by thorough tests."""
+"""Every planted bug still applies. Most are otherwise used only by thorough tests."""
 
 import importlib
 import inspect

@@ -50,12 +50,12 @@ async def filled(size_bytes, **settings):
     async with (
         running(**settings) as node,
         serving(node, _PASSWORD) as server,
-        connected(server) as talk,
+        connected(server) as client,
     ):
 
-        async def ask(method, path, said):
-            told = await talk.ask(method, path, {**_USUAL, "Connection": ""}, _json(said))
-            assert told.status < 300, told
+        async def ask(method, path, document):
+            response = await client.ask(method, path, {**_USUAL, "Connection": ""}, _json(document))
+            assert response.status < 300, response
 
         for kind in _DATATYPES:
             props = {"datatype": kind, **({"hll_precision": 16} if kind == "hll" else {})}
@@ -175,10 +175,10 @@ def _bodies(schema, size_bytes):
     yield "many objects", _json([{}] * (size_bytes // 3))
     yield "one number", b"1" * size_bytes
     if schema in _SCHEMAS:
-        for name, said in _inflated(_SCHEMAS[schema], size_bytes, depth=5):
-            yield name, _json(said)
-    for name, said in _listed_bodies(schema, size_bytes).items():
-        yield name, said if isinstance(said, bytes) else _json(said)
+        for name, document in _inflated(_SCHEMAS[schema], size_bytes, depth=5):
+            yield name, _json(document)
+    for name, document in _listed_bodies(schema, size_bytes).items():
+        yield name, document if isinstance(document, bytes) else _json(document)
 
 
 def _inflated(schema, size_bytes, depth):
@@ -197,13 +197,13 @@ def _inflated(schema, size_bytes, depth):
         yield ": many objects", [{}] * (size_bytes // 3)
         yield ": many names", _names(size_bytes // 9)
         yield ": some names", _names(size_bytes // 101)
-        for name, said in _inflated(schema.get("items", {}), size_bytes, depth - 1):
-            yield f"[]{name}", [said]
+        for name, document in _inflated(schema.get("items", {}), size_bytes, depth - 1):
+            yield f"[]{name}", [document]
     elif schema.get("type") == "object":
         yield ": many fields", dict.fromkeys(_names(size_bytes // 13), "a")
         for field, part in schema.get("properties", {}).items():
-            for name, said in _inflated(part, size_bytes, depth - 1):
-                yield f".{field}{name}", {field: said}
+            for name, document in _inflated(part, size_bytes, depth - 1):
+                yield f".{field}{name}", {field: document}
 
 
 def _listed_bodies(schema, size_bytes):
@@ -255,5 +255,5 @@ def _names(count):
     return [str(number) for number in range(count)]
 
 
-def _json(said):
-    return json.dumps(said, separators=(",", ":")).encode()
+def _json(document):
+    return json.dumps(document, separators=(",", ":")).encode()

@@ -1,4 +1,4 @@
-"""What a status, its headers and its body mean together."""
+"""Parsing of HTTP responses into results and errors."""
 
 import pytest
 

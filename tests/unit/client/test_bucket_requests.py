@@ -1,4 +1,4 @@
-"""Expiry and sessions: what the client sends, and that it notices a node that ignores them."""
+"""TTL and session parameters, and detection of nodes that ignore them."""
 
 import asyncio
 from http.cookies import SimpleCookie

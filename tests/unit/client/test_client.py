@@ -173,8 +173,8 @@ async def test_object_requests_accept_sloppy_quorum() -> None:
         await bucket.put("k", HELLO, sloppy_quorum=False)
         await bucket.delete("k", sloppy_quorum=False)
         await bucket.delete("k")
-    said = [request.query.get("sloppy_quorum") for request in one.requests]
-    assert said == ["false", "true", "false", "false", None]
+    flags = [request.query.get("sloppy_quorum") for request in one.requests]
+    assert flags == ["false", "true", "false", "false", None]
 
 
 async def test_update_writes_with_context_of_read() -> None:
@@ -318,9 +318,7 @@ async def test_definitely_failed_write_fails_over() -> None:
 
 
 @pytest.mark.parametrize("first", [hangs_up, is_silent], ids=["lost", "silent"])
-async def test_idempotent_requests_fail_over_after_any_failure(
-    first: Answers,
-) -> None:
+async def test_idempotent_requests_fail_over_after_any_failure(first: Answers) -> None:
     async with node(first) as deaf, node(says(204)) as good:
         changes: list[Callable[[Client], Awaitable[None]]] = [
             lambda client: client.create_bucket_type("t", {}),

@@ -1,4 +1,4 @@
-"""A conflict can be settled or looked at, not overlooked."""
+"""`Found` and `Context`: conflicts must be resolved or inspected explicitly."""
 
 from collections.abc import Sequence
 from typing import cast

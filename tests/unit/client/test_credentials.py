@@ -1,4 +1,4 @@
-"""Where a login comes from, where it may go, and what a refusal tells."""
+"""Credential sources, login files and authentication errors."""
 
 import base64
 import os

@@ -1,4 +1,4 @@
-"""What the client sends for data types, and what it makes of the answers."""
+"""Client requests and response parsing for data types."""
 
 import json
 

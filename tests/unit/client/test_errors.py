@@ -12,7 +12,7 @@ from dynamo.client.errors import Refused
 
 ONE = Value(body=b"1")
 ARGUMENTS = {"bucket_type": b"t", "results": [None, errors.BadRequest()], "siblings": (ONE, ONE)}
-ARGUMENTS |= {"value": ONE, "text": "said"}
+ARGUMENTS |= {"value": ONE, "text": "message"}
 KINDS = {
     name: kind
     for module in (errors, client_errors)
@@ -32,7 +32,7 @@ def test_errors_keep_type_message_and_attributes_when_copied():
                 **{name: ARGUMENTS.get(name, 7) for name in inspect.signature(kind).parameters}
             )
         else:
-            error = kind("said")
+            error = kind("message")
         error.add_note("more")
         error.receipt = "{}"
         copy = copied(error)

@@ -1,4 +1,4 @@
-"""A value as header lines and back."""
+"""Conversion between values and HTTP headers."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A listing is read however its chunks are cut."""
+"""Incremental parsing of streamed listings."""
 
 import itertools
 

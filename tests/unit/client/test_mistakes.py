@@ -1,4 +1,4 @@
-"""Mistakes that the server would let pass are pointed out by the client."""
+"""The client reports mistakes that the server would accept silently."""
 
 import json
 

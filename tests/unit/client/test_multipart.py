@@ -1,4 +1,4 @@
-"""Siblings are taken apart byte for byte."""
+"""Parsing of multipart responses that contain siblings."""
 
 import pytest
 from hypothesis import given, settings

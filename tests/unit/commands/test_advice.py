@@ -1,4 +1,4 @@
-"""Printed advice reaches the cluster that was asked, and a refusal says what to do."""
+"""Suggested commands target the same cluster, and errors include a remedy."""
 
 import shlex
 

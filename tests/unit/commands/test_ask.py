@@ -249,12 +249,12 @@ async def test_invalid_ttl_is_usage_error(node, given):
 
 
 @pytest.mark.parametrize(
-    ("ttl_s", "said"), [("0.25", "0.2 s"), ("1799.9", "29 min 59 s"), ("90000", "1 d 1 h")]
+    ("ttl_s", "expected"), [("0.25", "0.2 s"), ("1799.9", "29 min 59 s"), ("90000", "1 d 1 h")]
 )
-async def test_get_prints_remaining_ttl_to_stderr(node, ttl_s, said):
+async def test_get_prints_remaining_ttl_to_stderr(node, ttl_s, expected):
     node.says(VALUE, body=b"red", headers=SHOWN | {"X-Dynamo-TTL": ttl_s})
     done = await run(node, "get", "b", "k")
-    assert (done.stdout, done.stderr) == ("red", f"expires in {said}\n")
+    assert (done.stdout, done.stderr) == ("red", f"expires in {expected}\n")
     (sibling,) = json.loads((await run(node, "get", "b", "k", "--json")).stdout)["siblings"]
     assert sibling["ttl_s"] == float(ttl_s)
 

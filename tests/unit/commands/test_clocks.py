@@ -22,14 +22,14 @@ CLOCKS = f"/admin/clocks/types/default{K}"
     ],
 )
 async def test_clocks_shows_dot_of_each_sibling(node, keeps_siblings, writes, status, rows):
-    async with running() as real, serving_client(real) as talk:
+    async with running() as real, serving_client(real) as client:
         await real.bucket_properties.change(
             Bucket(b"default", b"b"), {"allow_mult": keeps_siblings}
         )
         for body in writes:
-            await (talk.put(K, body) if body else talk.ask("DELETE", K))
-        node.says(f"GET {CLOCKS}", body=(await talk.get(CLOCKS)).body)
-        assert (await talk.get(f"{CLOCKS}?r=9")).status == 400
+            await (client.put(K, body) if body else client.ask("DELETE", K))
+        node.says(f"GET {CLOCKS}", body=(await client.get(CLOCKS)).body)
+        assert (await client.get(f"{CLOCKS}?r=9")).status == 400
     done = await run("get b k --clocks --strict -r 1", node.url)
     assert (done.exit_code, words(done)[1 : 1 + len(rows)]) == (status, rows)
     assert " \n" not in done.stdout

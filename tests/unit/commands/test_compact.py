@@ -1,4 +1,4 @@
-"""`dynamo compact`: a smaller file with the same data, or the file as it was."""
+"""`dynamo compact` shrinks the data file, or leaves it unchanged on failure."""
 
 import os
 import random

@@ -196,10 +196,13 @@ async def test_restore_validates_pipe_like_file():
 
         source.node.dump_reader.read_page = lacking
         await source.run("dump", str(DUMP))
-        for words, status, said in [(("--bucket", "typo"), 1, "no key"), ((), 0, "--best-effort")]:
+        for words, status, message in [
+            (("--bucket", "typo"), 1, "no key"),
+            ((), 0, "--best-effort"),
+        ]:
             for pipe in (None, Pipe(DUMP.read_bytes())):
                 done = await target.run("restore", *words, "-" if pipe else str(DUMP), input=pipe)
-                assert (done.exit_code, done.stderr.count(said)) == (status, 1)
+                assert (done.exit_code, done.stderr.count(message)) == (status, 1)
 
 
 async def test_restore_conflict_prints_resolution_command():

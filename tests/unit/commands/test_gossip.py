@@ -1,4 +1,4 @@
-"""What `dynamo gossip` makes of the reports of nodes."""
+"""How `dynamo gossip` combines and prints the reports of nodes."""
 
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words

@@ -1,4 +1,4 @@
-"""`dynamo prepare`: what it writes, what a further run changes, and what it refuses."""
+"""`dynamo prepare`: generated files, repeated runs and rejected input."""
 
 import errno
 import fcntl
@@ -282,8 +282,8 @@ def test_install_rejects_loopback_or_unresolvable_hostname(tmp_path, monkeypatch
     prepare(shop := tmp_path / "shop", "db1", "db2", "127.0.0.3", "--partitions", "8")
     check_before_install(shop / "n1", tmp_path / "etc", monkeypatch, "10.0.0.1")
     check_before_install(shop / "n3", tmp_path / "etc", monkeypatch, "127.0.0.3")
-    for resolved, said in (("127.0.1.1", "/etc/hosts"), (None, "no address of this machine")):
-        with pytest.raises(SystemExit, match=said):
+    for resolved, message in (("127.0.1.1", "/etc/hosts"), (None, "no address of this machine")):
+        with pytest.raises(SystemExit, match=message):
             check_before_install(shop / "n1", tmp_path / "etc", monkeypatch, resolved)
 
 

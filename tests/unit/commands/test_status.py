@@ -96,8 +96,8 @@ async def test_can_wait_advice_from_older_node_is_hidden(node):
     old = replace(judge_health(now), can_wait="Until morning, yes.", next_failure=None)
     is_in(node, now, verdict=old, level=None)
     for line in ("status", "status --json"):
-        said = (await run(line, node.url)).stdout
-        assert ("morning" in said, "Unknown" in said) == (False, True)
+        output = (await run(line, node.url)).stdout
+        assert ("morning" in output, "Unknown" in output) == (False, True)
 
 
 @pytest.mark.parametrize("is_due", [True, False])
@@ -125,15 +125,15 @@ async def test_pending_expired_keys_are_reported_with_escaped_obstacle(node):
         keys=12_000, size_bytes=14 * 10**6, obstacle="n3\x1b[2J cannot be reached"
     )
     is_in(node, situation(3, down=["n3"], n2={"expired": expired}))
-    said = (await run("status", node.url)).stdout
-    assert "12,000 expired keys (14.0 MB)" in said
-    assert "n3\\x1b[2J" in said
+    output = (await run("status", node.url)).stdout
+    assert "12,000 expired keys (14.0 MB)" in output
+    assert "n3\\x1b[2J" in output
 
 
 async def test_addresses_are_not_truncated_on_narrow_terminal(node):
     is_in(node, situation(1))
-    said = (await run("status", node.url, columns=40)).stdout.split()
-    assert {node.address, "n1.storage.eu-central.example.org:9098"} <= set(said)
+    output = (await run("status", node.url, columns=40)).stdout.split()
+    assert {node.address, "n1.storage.eu-central.example.org:9098"} <= set(output)
 
 
 @pytest.mark.parametrize("line", ["status --check", "hints", "hints wait", "tombstones"])

@@ -1,4 +1,4 @@
-"""A terminal only shows what users have stored, and a pipe gets it unchanged."""
+"""Stored data is escaped on a terminal and written unchanged to a pipe."""
 
 import asyncio
 import io

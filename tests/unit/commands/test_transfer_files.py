@@ -1,4 +1,4 @@
-"""Files for `dynamo import` as people save them, and those that `dynamo export` writes."""
+"""File formats that `dynamo import` reads and `dynamo export` writes."""
 
 import csv
 import gzip
@@ -109,7 +109,7 @@ def test_unnamed_columns_are_kept_except_for_row_index():
 
 
 @pytest.mark.parametrize(
-    ("text", "layout", "said"),
+    ("text", "layout", "message"),
     [
         ('{"Item":{"pk":{"S":"7"}}}', None, "--key Item.pk"),
         ('{"Item":{"pk":{"S":"7"}}}', KeyValueFields("pk", None), "--key Item.pk"),
@@ -118,8 +118,8 @@ def test_unnamed_columns_are_kept_except_for_row_index():
         ("id,weight\n,kg\n", KeyValueFields("id", None), "column 'id'"),
     ],
 )
-def test_parse_error_suggests_remedy(text, layout, said):
-    with pytest.raises(BadLine, match=said):
+def test_parse_error_suggests_remedy(text, layout, message):
+    with pytest.raises(BadLine, match=message):
         entries(text, layout)
 
 

@@ -91,11 +91,13 @@ async def test_import_keeps_concurrent_write(at, tmp_path, monkeypatch):
 
 
 async def test_console_edit_keeps_key_expiry():
-    async with front_end() as redis, serving_client(redis.node) as talk:
+    async with front_end() as redis, serving_client(redis.node) as client:
         ask = redis.client.ask
 
         async def edit(key, body):
-            return (await talk.ask("POST", f"/types/redis/buckets/0/redis/{key}", (), body)).status
+            return (
+                await client.ask("POST", f"/types/redis/buckets/0/redis/{key}", (), body)
+            ).status
 
         await ask("SET", "text", "old", "EX", "3600")
         await ask("HSET", "hash", "a", "1", "b", "2")

@@ -1,4 +1,4 @@
-"""What `dynamo up` and `dynamo cluster status` tell of moves."""
+"""Rebalancing progress in `dynamo up` and `dynamo cluster status`."""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,4 @@
-"""`dynamo cluster upgrade` asks before it does what cannot be undone."""
+"""`dynamo cluster upgrade` asks for confirmation before an irreversible change."""
 
 import asyncio
 

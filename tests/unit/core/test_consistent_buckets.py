@@ -1,4 +1,4 @@
-"""What the operations of a consistent bucket do with the concurrent values of an ordinary one."""
+"""How consistent bucket operations handle siblings left by an ordinary bucket."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A state of many small things is refused before they are decoded."""
+"""States with too many items are rejected before they are decoded."""
 
 import struct
 import tracemalloc

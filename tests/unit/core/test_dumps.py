@@ -1,4 +1,4 @@
-"""The file of a dump, the states in it, and the plan for its types and properties."""
+"""The dump file format, validation of dumped states, and restore planning."""
 
 import hashlib
 import io

@@ -1,4 +1,4 @@
-"""The stored form of an object in a consistent bucket, and what keeps or drops its stamp."""
+"""The encoding of objects and their stamps in consistent buckets."""
 
 import pytest
 

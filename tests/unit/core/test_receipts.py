@@ -138,6 +138,6 @@ _JSON = st.recursive(
 
 
 @given(_JSON)
-def test_arbitrary_json_raises_only_codec_error(said: object) -> None:
+def test_arbitrary_json_raises_only_codec_error(document: object) -> None:
     with contextlib.suppress(CodecError):
-        decode_receipt(json.dumps(said))
+        decode_receipt(json.dumps(document))

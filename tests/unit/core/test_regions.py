@@ -1,4 +1,4 @@
-"""The region config: its join, and what may be changed in it."""
+"""Merging and validation of the region configuration."""
 
 import msgspec
 import pytest

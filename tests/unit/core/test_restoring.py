@@ -1,4 +1,4 @@
-"""What a restore or import makes of a key that has begun independently in the cluster."""
+"""Restoring or importing a key that was written independently in the cluster."""
 
 import pytest
 

@@ -170,9 +170,9 @@ def test_fresh_does_not_follow_symlinks(tmp_path: Path) -> None:
 def test_directory_in_use_is_rejected_unchanged(tmp_path: Path, fresh: bool) -> None:
     made_before(tmp_path, 1)
     holder = ClusterDirectory(tmp_path, nodes=None, fresh=False)
-    said = refusal(tmp_path, fresh=fresh)
+    message = refusal(tmp_path, fresh=fresh)
     holder.close()
-    assert str(os.getpid()) in said
+    assert str(os.getpid()) in message
     assert (tmp_path / "n1" / "kept").exists()
 
 

@@ -1,4 +1,4 @@
-"""How commands find the nodes of the local cluster. Fake nodes answer, also as the default."""
+"""How commands discover the nodes of a local cluster, using fake nodes."""
 
 import asyncio
 import socket

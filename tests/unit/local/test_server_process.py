@@ -1,4 +1,4 @@
-"""Waiting for a server that is slow to start leaves it the CPU."""
+"""Polling a slow-starting server backs off to save CPU time."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""No script crashes, stalls or leaves its sandbox, and none is seen by the next."""
+"""Scripts cannot crash or stall the node, escape the sandbox or affect later scripts."""
 
 import gc
 import threading
@@ -152,7 +152,7 @@ def test_oversized_reply_aborts_script():
 
 
 @pytest.mark.parametrize(
-    ("source", "said"),
+    ("source", "message"),
     [
         ("return ('a'):rep(3e5):match(('a?'):rep(3e5))", "stack overflow"),
         ("return cmsgpack.unpack(('\\145'):rep(1e5))", "stack overflow"),
@@ -170,8 +170,8 @@ def test_oversized_reply_aborts_script():
         ("return loadstring('return 1')", "no loadstring"),
     ],
 )
-def test_scripts_that_would_crash_lua_are_rejected(source, said):
-    assert said in run(source)
+def test_scripts_that_would_crash_lua_are_rejected(source, message):
+    assert message in run(source)
 
 
 def test_harmless_edge_cases_are_allowed():

@@ -1,4 +1,4 @@
-"""Ports of a node: which clients reach them, and what a failure says."""
+"""Listening ports: dual-stack binding and error messages."""
 
 import errno
 import socket

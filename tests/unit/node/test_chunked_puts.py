@@ -1,4 +1,4 @@
-"""A batch is sent again for one key's chunks. Its other writes keep what is known of them."""
+"""Resending a batch for one key's chunks keeps the outcomes of its other writes."""
 
 import asyncio
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""The advice on how to get an extra."""
+"""The suggested command for installing an extra."""
 
 import json
 import shlex

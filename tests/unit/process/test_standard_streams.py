@@ -1,4 +1,4 @@
-"""Output that never waits for its reader."""
+"""Output streams that never block on a slow reader."""
 
 import os
 import threading

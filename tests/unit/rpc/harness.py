@@ -150,7 +150,7 @@ async def serving(
 
 
 class Seen:
-    """What the hooks of a `Peers` were told, in order."""
+    """Records the calls to the hooks of a `Peers`, in order."""
 
     def __init__(self) -> None:
         self.events: list[tuple[str, NodeId]] = []

@@ -131,9 +131,7 @@ async def test_late_welcome_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None
     assert transport.is_closing()
 
 
-async def test_request_includes_time_since_hello(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_request_includes_time_since_hello(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, transport, _ = connected()
     loop = asyncio.get_running_loop()
     later_s = loop.time() + 5.0
@@ -148,9 +146,7 @@ async def test_request_includes_time_since_hello(
     caller.abort()
 
 
-async def test_a_reply_read_after_the_deadline_is_ignored(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_reply_read_after_the_deadline_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     caller, _, owner = connected()
     outcomes = Outcomes()
     caller.send(Heartbeat(), 5.0, outcomes)

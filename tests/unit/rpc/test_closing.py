@@ -1,4 +1,4 @@
-"""A server that stops leaves no caller in doubt."""
+"""A draining server gives every call a definite outcome."""
 
 import asyncio
 

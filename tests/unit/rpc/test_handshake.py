@@ -243,7 +243,7 @@ def test_longest_hello_fits_size_limit() -> None:
         5,
     ],
 )
-def test_a_malformed_hello_is_a_protocol_error(parts: object) -> None:
+def test_malformed_hello_raises_protocol_error(parts: object) -> None:
     with pytest.raises(ProtocolError):
         judge_hello(ME, msgpack.packb(parts))
 
@@ -252,7 +252,7 @@ def test_a_malformed_hello_is_a_protocol_error(parts: object) -> None:
     "parts",
     [[], [1, 1, "n2"], [1, True], [1, True, b"n2"], [PROTOCOL_VERSION, True, "n2"], "n2"],
 )
-def test_a_malformed_answer_is_a_protocol_error(parts: object) -> None:
+def test_malformed_welcome_raises_protocol_error(parts: object) -> None:
     with pytest.raises(ProtocolError):
         check_answer(identity(N1), msgpack.packb(parts), N2)
 

@@ -106,10 +106,10 @@ async def answering(data: bytes) -> AsyncIterator[Address]:
 )
 def test_garbage_reply_does_not_affect_other_peers(greets: bool, data: bytes) -> None:
     async def scenario() -> None:
-        said = encode_welcome(identity(N3)) + data if greets else data
+        payload = encode_welcome(identity(N3)) + data if greets else data
         async with (
             serving() as (_, wire),
-            answering(said) as strange,
+            answering(payload) as strange,
             peering({N2: wire.address, N3: strange}) as peers,
         ):
             await until(lambda: N2 in peers.connected_peers)

@@ -1,4 +1,4 @@
-"""Which of two processes keeps a node id, and for how long."""
+"""Which of two processes with the same node ID is accepted, and for how long."""
 
 from dynamo.core.ids import NodeId
 from dynamo.rpc.handshake import PeerProcess

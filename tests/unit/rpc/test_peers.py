@@ -148,9 +148,7 @@ async def test_call_times_out_during_dial() -> None:
             await peers.call(N2, Heartbeat(), 0.02)
 
 
-async def test_cancelled_call_does_not_affect_later_calls(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_cancelled_call_does_not_affect_later_calls(caplog: pytest.LogCaptureFixture) -> None:
     held = harness.Held()
     async with serving(held) as (_, wire), peering({N2: wire.address}) as peers:
         await connect(peers, N2)
@@ -410,9 +408,7 @@ async def test_the_address_is_looked_up_for_every_dial() -> None:
         await until(lambda: peers.connected_peers == {N2})
 
 
-async def test_a_malformed_address_only_fails_the_dial(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_a_malformed_address_only_fails_the_dial(caplog: pytest.LogCaptureFixture) -> None:
     class PickyWire(TcpWire):
         async def dial(self, address: Address, factory: ProtocolFactory) -> None:
             if address.port > 65535:
@@ -505,9 +501,7 @@ async def test_a_failing_hook_does_not_end_the_link(caplog: pytest.LogCaptureFix
     assert "a hook failed" in caplog.text
 
 
-async def test_failed_link_is_recreated_by_next_call(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_failed_link_is_recreated_by_next_call(caplog: pytest.LogCaptureFixture) -> None:
     class Failing(Seen):
         def outcome(self, node: NodeId, ok: bool) -> None:
             if not ok:

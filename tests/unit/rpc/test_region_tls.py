@@ -1,4 +1,4 @@
-"""Between regions, a node is talked to only with a certificate of the region that it names."""
+"""Links between regions require a certificate from the CA of the peer's region."""
 
 import random
 import shutil

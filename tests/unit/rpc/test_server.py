@@ -1,4 +1,4 @@
-"""The answering side: handshakes, requests and limits, on sockets and in memory."""
+"""The RPC server: handshakes, requests and limits, on sockets and in memory."""
 
 import asyncio
 import logging
@@ -119,9 +119,7 @@ async def test_server_sends_welcome_and_handles_requests() -> None:
         assert world.server.requests_in == 1
 
 
-async def test_refusal_is_sent_and_logged_once_per_minute(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_refusal_is_sent_and_logged_once_per_minute(caplog: pytest.LogCaptureFixture) -> None:
     async with World(answer_done) as world:
         sentence = (
             "n2 is of cluster 'books', n1 of 'films': [cluster] name must be equal on all nodes"
@@ -255,7 +253,7 @@ async def test_handler_errors_are_sent_without_closing_connection(
     assert "RuntimeError: secret" in caplog.text
 
 
-async def test_an_unknown_request_gets_an_error_and_keeps_the_connection() -> None:
+async def test_unknown_request_fails_without_closing_connection() -> None:
     async with World(lambda _node, _request, _deadline_s, respond: respond(Done())) as world:
         line = world.connect()
         line.feed(
@@ -285,9 +283,7 @@ async def test_unsendable_reply_becomes_failure() -> None:
         assert not second.definite
 
 
-async def test_oversized_reply_is_logged_once_per_minute(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_oversized_reply_is_logged_once_per_minute(caplog: pytest.LogCaptureFixture) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
         respond(CopyReply(bytes(2 * MIB)))
 

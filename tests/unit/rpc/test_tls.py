@@ -1,4 +1,4 @@
-"""Only a node with its own certificate of the cluster's authority is talked to."""
+"""Peers must present their own certificate, signed by the cluster's CA."""
 
 import asyncio
 from contextlib import asynccontextmanager, closing
@@ -109,8 +109,8 @@ async def test_unauthenticated_dialler_is_rejected_and_logged_once(tmp_path, cap
         mine.contexts.to_peers.load_verify_locations(tmp_path / "certs/ca.pem")
 
     def logged():
-        said = [one for one in caplog.records if getattr(one, "peer", "") != "n2"]
-        return [one.name for one in said if "handshake" in one.getMessage()]
+        records = [one for one in caplog.records if getattr(one, "peer", "") != "n2"]
+        return [one.name for one in records if "handshake" in one.getMessage()]
 
     async with listening(theirs) as (server, address):
         for _ in range(3):

@@ -21,7 +21,7 @@ def test_delayed_request_age_is_estimated() -> None:
     assert transit.sent_s(HELLO_READ_S + 9.0, 5000) == pytest.approx(HELLO_READ_S + 5.0)
 
 
-def test_a_request_faster_than_the_hello_corrects_the_estimate() -> None:
+def test_request_faster_than_hello_corrects_estimate() -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     # The hello took 0.8 s longer than this one.
     assert transit.sent_s(HELLO_READ_S + 4.2, 5000) == pytest.approx(HELLO_READ_S + 4.2)

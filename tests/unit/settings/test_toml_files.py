@@ -197,9 +197,9 @@ def test_data_dir_rejects_null_character(file) -> None:
 
 
 def test_contradiction_error_names_both_settings(file) -> None:
-    said = refusal(file(MINIMAL + "replica_timeout_s = 61"))
-    assert "replica_timeout_s" in said
-    assert "request_timeout_s" in said
+    message = refusal(file(MINIMAL + "replica_timeout_s = 61"))
+    assert "replica_timeout_s" in message
+    assert "request_timeout_s" in message
 
 
 @pytest.mark.parametrize("node_id", ["N1", "", "-a", "x" * 65, "a b", "n1\\n"])
@@ -235,9 +235,9 @@ def test_missing_setting_is_reported(file, text, name) -> None:
     ],
 )
 def test_unknown_setting_suggests_closest_match(file, text, unknown, nearest) -> None:
-    said = refusal(file(text))
-    assert f'"{unknown}"' in said
-    assert said.endswith(nearest)
+    message = refusal(file(text))
+    assert f'"{unknown}"' in message
+    assert message.endswith(nearest)
 
 
 def test_toml_syntax_error_includes_line_number(file) -> None:
@@ -247,9 +247,9 @@ def test_toml_syntax_error_includes_line_number(file) -> None:
 def test_non_utf8_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_bytes(b"[node]\n\xff")
-    said = refusal(path)
-    assert "UTF-8" in said
-    assert "line 2" in said
+    message = refusal(path)
+    assert "UTF-8" in message
+    assert "line 2" in message
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
@@ -264,9 +264,9 @@ def test_editor_encodings_and_crlf_are_accepted(tmp_path: Path, encoding: str) -
     [("node_id =\u00a0'n1'", "NO-BREAK SPACE"), ("node_id = “n1”", "LEFT DOUBLE QUOTATION MARK")],
 )
 def test_lookalike_character_is_reported(file: Write, line: str, name: str) -> None:
-    said = refusal(file(f"[node]\n{line}\n"))
-    assert "line 2" in said
-    assert name in said
+    message = refusal(file(f"[node]\n{line}\n"))
+    assert "line 2" in message
+    assert name in message
 
 
 def test_deeply_nested_file_is_rejected(file) -> None:
@@ -279,8 +279,8 @@ def test_missing_file_or_directory_path_is_rejected(tmp_path) -> None:
 
 
 def test_long_value_is_truncated_in_error(file: Write) -> None:
-    said = refusal(file(MINIMAL + f'http_port = "{"x" * 1000}"'))
-    assert len(said) < 200
+    message = refusal(file(MINIMAL + f'http_port = "{"x" * 1000}"'))
+    assert len(message) < 200
 
 
 # -- shared settings -----------------------------------------------------------------------------
@@ -403,9 +403,9 @@ def test_write_omits_defaults(tmp_path):
     ],
 )
 def test_invalid_bucket_property_error_lists_valid_values(file, text, facts) -> None:
-    said = refusal(file(MINIMAL + text))
+    message = refusal(file(MINIMAL + text))
     table = text.partition("]")[0]
-    assert [fact for fact in [table, *facts] if fact not in said] == []
+    assert [fact for fact in [table, *facts] if fact not in message] == []
 
 
 def test_every_property_error_describes_valid_values(file: Write) -> None:

@@ -110,7 +110,7 @@ def files_of_at_most(size):
 
 
 async def committed(engine, *batch):
-    """Commit one batch and wait: what on_commit was told."""
-    told = asyncio.get_running_loop().create_future()
-    engine.commit(batch, told.set_result)
-    return await told
+    """Commit one batch and return the error passed to `on_commit`, or None."""
+    done = asyncio.get_running_loop().create_future()
+    engine.commit(batch, done.set_result)
+    return await done

@@ -85,21 +85,21 @@ def objects_read_on_loop(engine):
     return storage_keys
 
 
-class Told:
+class CommitWaiter:
     """An `OnCommit` that can be waited for."""
 
     def __init__(self):
-        self._told = asyncio.get_running_loop().create_future()
+        self._result = asyncio.get_running_loop().create_future()
 
     def __call__(self, error):
-        self._told.set_result(error)
+        self._result.set_result(error)
 
     @property
-    def is_told(self):
-        return self._told.done()
+    def is_done(self):
+        return self._result.done()
 
     async def error(self):
-        return await self._told
+        return await self._result
 
 
 class Opened:
@@ -111,16 +111,16 @@ class Opened:
         self.store = ObjectStore(self.engine, lambda key: 7, random.Random(random.random()))
 
     async def write(self, key, update):
-        told = Told()
-        encoded = write_one(self.store, key, update, told)
-        assert await told.error() is None
+        commit = CommitWaiter()
+        encoded = write_one(self.store, key, update, commit)
+        assert await commit.error() is None
         return encoded
 
     async def merge(self, key, incoming):
-        told = Told()
-        self.store.merge(key, incoming, told)
-        assert not told.is_told
-        assert await told.error() is None
+        commit = CommitWaiter()
+        self.store.merge(key, incoming, commit)
+        assert not commit.is_done
+        assert await commit.error() is None
 
     def corrupt(self, key):
         storage_key = (7).to_bytes(2, "big") + key

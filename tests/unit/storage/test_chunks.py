@@ -168,7 +168,7 @@ async def test_schedules_detect_planted_bug(bug, monkeypatch):
         run_schedules(1000, monkeypatch)
 
 
-async def test_a_full_disk_frees_the_chunks_of_a_removed_key(monkeypatch):
+async def test_chunks_of_removed_key_are_freed_on_full_disk(monkeypatch):
     monkeypatch.setattr(key_chunks, "SLICE_CHUNKS", 2)
     schedule = Schedule(1)
     schedule.failing = 0

@@ -1,4 +1,4 @@
-"""The memory of collected tombstones is exact, short and bounded."""
+"""The bounded, short-lived record of recently collected tombstones."""
 
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value

@@ -1,4 +1,4 @@
-"""The promises of the engine port, kept by every engine."""
+"""The contract that every storage engine must satisfy."""
 
 import asyncio
 import shutil
@@ -105,13 +105,13 @@ async def test_count_returns_rows_per_table(engine):
 
 
 async def test_commit_returns_before_storing_or_calling_back(engine):
-    told = []
-    engine.commit([PutRow(OBJECTS, b"k", b"1")], told.append)
-    assert told == []
+    results = []
+    engine.commit([PutRow(OBJECTS, b"k", b"1")], results.append)
+    assert results == []
     assert engine.get(OBJECTS, b"k") is None
     assert engine.queued_bytes > 0
     await committed(engine)
-    assert told == [None]
+    assert results == [None]
     assert engine.get(OBJECTS, b"k") == b"1"
 
 
@@ -216,31 +216,29 @@ async def test_busy_queue_accepts_one_large_commit(medium):
 
 async def test_close_finishes_pending_commits(medium):
     engine = medium.open()
-    told = []
+    results = []
     for number in range(5):
-        engine.commit([PutRow(OBJECTS, b"%d" % number, b"v")], told.append)
+        engine.commit([PutRow(OBJECTS, b"%d" % number, b"v")], results.append)
         await asyncio.sleep(0)
     await engine.close()
-    assert told == [None] * 5
+    assert results == [None] * 5
     with pytest.raises(AssertionError):
-        engine.commit([], told.append)
+        engine.commit([], results.append)
     reopened = medium.open()
     assert len(reopened.scan(OBJECTS, b"", None, 10)) == 5
     await reopened.close()
 
 
-async def test_failed_flush_blocks_commits_until_reopen(
-    medium,
-):
+async def test_failed_flush_blocks_commits_until_reopen(medium):
     engine = medium.open()
     large = b"v" * 100_000
     assert await committed(engine, PutRow(OBJECTS, b"before", b"1")) is None
     with medium.failing_flush(engine):
-        told = []
-        engine.commit([PutRow(OBJECTS, b"failing", large)], told.append)
-        engine.commit([PutRow(OBJECTS, b"same group", large)], told.append)
+        results = []
+        engine.commit([PutRow(OBJECTS, b"failing", large)], results.append)
+        engine.commit([PutRow(OBJECTS, b"same group", large)], results.append)
         await committed(engine)
-    assert [type(error) for error in told] == [CommitFailed, CommitFailed]
+    assert [type(error) for error in results] == [CommitFailed, CommitFailed]
     assert isinstance(await committed(engine, PutRow(OBJECTS, b"later", b"1")), CommitFailed)
     assert engine.scan(OBJECTS, b"", None, 10) == [(b"before", b"1")]
     assert engine.queued_bytes == 0

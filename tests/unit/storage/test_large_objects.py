@@ -1,4 +1,4 @@
-"""Large objects are known without reading them, and no advice about them is believed unchecked."""
+"""Metadata of large objects avoids reading them, and is verified before use."""
 
 import asyncio
 import math
@@ -22,7 +22,7 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of, unseal_large_record
 from dynamo.storage.tables import KeyRange, Table
 from dynamo.storage.trees import MerkleTrees
-from tests.unit.storage.samples import A, B, Opened, Told, key, objects_read_on_loop, state
+from tests.unit.storage.samples import A, B, CommitWaiter, Opened, key, objects_read_on_loop, state
 
 KEY = key(b"k")
 LARGE = state(A, bytes(LARGE_BYTES_MIN))
@@ -64,9 +64,9 @@ async def test_corrupt_or_stale_head_is_ignored(opened):
 
 
 async def test_drop_removes_head_without_reading_object(opened):
-    on_loop, told = objects_read_on_loop(opened.engine), Told()
-    opened.store.drop_unread_objects({KEY: 1}, told)
-    assert await told.error() is None
+    on_loop, commit = objects_read_on_loop(opened.engine), CommitWaiter()
+    opened.store.drop_unread_objects({KEY: 1}, commit)
+    assert await commit.error() is None
     assert (opened.disk.scan(Table.META, b"large:", b"large;", 10), on_loop) == ([], [])
 
 

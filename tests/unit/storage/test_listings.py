@@ -9,7 +9,7 @@ from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
-from tests.unit.storage.samples import A, Opened, Told, deleted, key, state
+from tests.unit.storage.samples import A, CommitWaiter, Opened, deleted, key, state
 
 K = key(b"k")
 SIBLINGS = Conflicts.SIBLINGS
@@ -77,9 +77,7 @@ async def test_bucket_listing_returns_one_key_per_bucket(limit):
 
 
 @pytest.mark.parametrize("limit", [1, 2, 50])
-async def test_bucket_listing_continues_to_first_live_key(
-    limit,
-):
+async def test_bucket_listing_continues_to_first_live_key(limit):
     opened = await with_keys(key(b"3", b"a"), key(b"4", b"a"), key(b"1", b"b"))
     for number in (b"1", b"2"):
         await opened.merge(key(number, b"a"), deleted(A))
@@ -90,9 +88,9 @@ async def test_bucket_listing_continues_to_first_live_key(
 async def test_last_partition_is_listed_completely():
     engine = MemoryEngine(SimulatedDisk())
     store = ObjectStore(engine, lambda key: 65535, random.Random(1))
-    told = Told()
-    store.merge(K, state(A, b"1"), told)
-    await told.error()
+    commit = CommitWaiter()
+    store.merge(K, state(A, b"1"), commit)
+    await commit.error()
     assert [key for key, _ in store.keys(65535, b"", b"", 5)[0]] == [K]
     assert [
         key for key, _ in store.list_buckets_page(65535, b"", b"", 5, lambda state: True)[0]

@@ -198,9 +198,7 @@ def pairs_in(engine):
 
 
 @pytest.mark.slow
-async def test_commit_is_atomic_under_power_cut(
-    tmp_path,
-):
+async def test_commit_is_atomic_under_power_cut(tmp_path):
     (tmp_path / "store").mkdir()
     place, rng = Place(tmp_path / "image"), random.Random(1)
     seen = Counter()
@@ -285,9 +283,9 @@ async def test_failed_flush_is_not_retried_and_stops_commits(tmp_path, monkeypat
     env = FailingOnce(engine._lmdb._env)
     monkeypatch.setattr(engine._lmdb, "_env", env)
     group = [committed(engine, PutRow(Table.OBJECTS, b"%d" % number, b"2")) for number in range(3)]
-    told = await asyncio.gather(*group)
-    assert [type(error) for error in told] == [CommitFailed] * 3
-    assert engine.failure is told[0]
+    results = await asyncio.gather(*group)
+    assert [type(error) for error in results] == [CommitFailed] * 3
+    assert engine.failure is results[0]
     assert await committed(engine, PutRow(Table.OBJECTS, b"later", b"3")) is engine.failure
     assert await committed(engine, DeleteRow(Table.OBJECTS, b"before")) is engine.failure
     assert env.commits == 1

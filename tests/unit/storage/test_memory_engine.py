@@ -1,4 +1,4 @@
-"""What only the engine of simulations does: delays, crashes and faults on order."""
+"""Features of the simulated engine: delays, crashes and injected faults."""
 
 import asyncio
 import random
@@ -39,25 +39,25 @@ async def test_crash_drops_pending_commits_without_callbacks():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
-    told = []
-    engine.commit([K2], told.append)
+    results = []
+    engine.commit([K2], results.append)
     engine.crash()
     reopened = MemoryEngine(disk)
     assert await committed(reopened, K3) is None
-    assert told == []
+    assert results == []
     assert stored(disk) == [b"1", b"3"]
 
 
 async def test_crash_during_commit_delay_loses_group():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 0.001)
-    told = []
-    engine.commit([K1], told.append)
+    results = []
+    engine.commit([K1], results.append)
     await asyncio.sleep(0)  # the group is under way
-    engine.commit([K2], told.append)
+    engine.commit([K2], results.append)
     engine.crash()
     await committed(MemoryEngine(disk, delay_s=lambda: 0.002), K3)
-    assert told == []
+    assert results == []
     assert stored(disk) == [b"3"]
 
 
@@ -68,15 +68,15 @@ async def test_crash_during_commit_delay_loses_group():
 async def test_crash_keeps_given_number_of_pending_batches(survivors, kept):
     disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 60.0)
-    told = []
-    engine.commit([K1], told.append)
-    engine.commit([DeleteRow(OBJECTS, K1.key), K2, K3], told.append)
+    results = []
+    engine.commit([K1], results.append)
+    engine.commit([DeleteRow(OBJECTS, K1.key), K2, K3], results.append)
     assert engine.pending_commit_count == 0
     await asyncio.sleep(0)
-    engine.commit([PutRow(OBJECTS, b"of the next group", b"v")], told.append)
+    engine.commit([PutRow(OBJECTS, b"of the next group", b"v")], results.append)
     assert engine.pending_commit_count == 2
     engine.crash(survivors)
-    assert told == []
+    assert results == []
     assert stored(disk) == kept
 
 
@@ -105,22 +105,22 @@ async def test_full_fault_fails_only_one_batch():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     engine.fail_next_commit(CommitFault.FULL)
-    told = await asyncio.gather(committed(engine, K1), committed(engine, K2))
-    assert isinstance(told[0], CommitFailed)
-    assert told[1] is None
+    results = await asyncio.gather(committed(engine, K1), committed(engine, K2))
+    assert isinstance(results[0], CommitFailed)
+    assert results[1] is None
     assert stored(disk) == [b"2"]
 
 
 async def test_failed_flush_fails_whole_group():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
-    told = []
-    engine.commit([K1], told.append)
+    results = []
+    engine.commit([K1], results.append)
     engine.fail_next_commit(CommitFault.FULL)
     engine.fail_next_commit(CommitFault.FLUSH)
-    engine.commit([K2], told.append)
+    engine.commit([K2], results.append)
     await committed(engine, K3)
-    assert [type(error) for error in told] == [CommitFailed, CommitFailed]
+    assert [type(error) for error in results] == [CommitFailed, CommitFailed]
     assert stored(disk) == []
 
 
@@ -145,10 +145,10 @@ async def test_exhausted_disk_rejects_batches_until_space_is_freed():
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     disk.exhausted = True
-    told = await asyncio.gather(
+    results = await asyncio.gather(
         committed(engine, K2), committed(engine, DeleteRow(OBJECTS, K1.key))
     )
-    assert [type(error) for error in told] == [NoDiskSpace] * 2
+    assert [type(error) for error in results] == [NoDiskSpace] * 2
     assert engine.failure is None
     assert stored(disk) == [b"1"]
     disk.exhausted = False

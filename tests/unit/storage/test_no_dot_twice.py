@@ -79,9 +79,9 @@ class ForgetfulNode(RuleBasedStateMachine):
     @rule()
     def settle(self):
         async def settled():
-            told = self.loop.create_future()
-            self.engine.commit((), told.set_result)
-            await told
+            done = self.loop.create_future()
+            self.engine.commit((), done.set_result)
+            await done
 
         self.loop.run_until_complete(settled())
 

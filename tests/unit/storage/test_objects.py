@@ -1,4 +1,4 @@
-"""What a node holds of its own, written by itself and merged from others."""
+"""The object store: local writes and merges from other replicas."""
 
 import itertools
 
@@ -13,8 +13,8 @@ from tests.unit.storage.samples import (
     TOMBSTONE,
     A,
     B,
+    CommitWaiter,
     Opened,
-    Told,
     blind,
     deleted,
     key,
@@ -34,11 +34,11 @@ LONG = b"k" * 600
 
 async def test_write_is_visible_once_durable():
     opened = Opened()
-    told = Told()
-    encoded = write_one(opened.store, K, blind(b"1"), told)
+    commit = CommitWaiter()
+    encoded = write_one(opened.store, K, blind(b"1"), commit)
     assert texts(encoded) == [value(b"1")]
     assert opened.store.get(K) is None
-    assert await told.error() is None
+    assert await commit.error() is None
     assert opened.store.get(K) == encoded
 
 
@@ -51,23 +51,23 @@ async def test_write_survives_restart(name):
 
 async def test_writes_of_a_key_in_one_group_build_on_each_other():
     opened = Opened()
-    first, second = Told(), Told()
+    first, second = CommitWaiter(), CommitWaiter()
     context = decode_siblings(write_one(opened.store, K, blind(b"1"), first)).context()
     write_one(opened.store, K, blind(b"2"), second)
     last = await opened.write(K, within(context, b"3"))
-    assert first.is_told
-    assert second.is_told
+    assert first.is_done
+    assert second.is_done
     assert texts(last) == [value(b"2"), value(b"3")]
     assert opened.store.get(K) == last
 
 
 async def test_write_builds_on_pending_commit():
     opened = Opened()
-    first = Told()
+    first = CommitWaiter()
     engine = opened.engine
     write_one(opened.store, K, blind(b"1"), first)
     assert await first.error() is None
-    write_one(opened.store, K, blind(b"2"), Told())
+    write_one(opened.store, K, blind(b"2"), CommitWaiter())
     assert texts(await opened.write(K, blind(b"3"))) == [value(b"1"), value(b"2"), value(b"3")]
     assert engine.queued_bytes == 0
 
@@ -75,22 +75,22 @@ async def test_write_builds_on_pending_commit():
 async def test_noop_update_completes_without_commit():
     opened = Opened()
     encoded = await opened.write(K, blind(b"1"))
-    told = Told()
-    assert write_one(opened.store, K, lambda siblings, actor, floor: siblings, told) == encoded
+    commit = CommitWaiter()
+    assert write_one(opened.store, K, lambda siblings, actor, floor: siblings, commit) == encoded
     assert opened.engine.queued_bytes == 0
-    assert not told.is_told
-    assert await told.error() is None
+    assert not commit.is_done
+    assert await commit.error() is None
 
 
 async def test_rejected_write_has_no_effect():
     opened = Opened(queued_bytes_max=1000)
-    told = Told()
-    write_one(opened.store, K, blind(b"1" * 1000), told)
+    commit = CommitWaiter()
+    write_one(opened.store, K, blind(b"1" * 1000), commit)
     with pytest.raises(Overloaded):
-        write_one(opened.store, K, blind(b"2"), Told())
+        write_one(opened.store, K, blind(b"2"), CommitWaiter())
     with pytest.raises(Overloaded):
-        opened.store.merge(K, state(A, b"3"), Told())
-    assert await told.error() is None
+        opened.store.merge(K, state(A, b"3"), CommitWaiter())
+    assert await commit.error() is None
     assert texts(await opened.write(K, blind(b"4"))) == sorted([value(b"1" * 1000), value(b"4")])
 
 
@@ -101,14 +101,14 @@ async def test_failing_update_has_no_effect():
         raise ValueError("too many siblings")
 
     with pytest.raises(ValueError, match="too many siblings"):
-        write_one(opened.store, K, refuse, Told())
+        write_one(opened.store, K, refuse, CommitWaiter())
     assert texts(await opened.write(K, blind(b"1"))) == [value(b"1")]
 
 
 async def test_failed_write_survives_in_dependent_write():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
-    first = Told()
+    first = CommitWaiter()
     write_one(opened.store, K, blind(b"1"), first)
     await opened.write(K, blind(b"2"))
     assert isinstance(await first.error(), CommitFailed)
@@ -119,7 +119,7 @@ async def test_failed_write_reverts_to_durable_state():
     opened = Opened()
     durable = await opened.write(K, blind(b"1"))
     opened.engine.fail_next_commit(CommitFault.FULL)
-    failing = Told()
+    failing = CommitWaiter()
     write_one(opened.store, K, blind(b"2"), failing)
     assert isinstance(await failing.error(), CommitFailed)
     assert opened.store.get(K) == durable
@@ -149,7 +149,7 @@ async def test_newer_state_wins_in_either_merge_order():
     await opened.merge(K, encode_siblings(old))
     await opened.merge(K, new)
     assert opened.store.get(K) == new
-    opened.store.merge(K, encode_siblings(old), Told())
+    opened.store.merge(K, encode_siblings(old), CommitWaiter())
     assert opened.engine.queued_bytes == 0
     await opened.merge(K, encode_siblings(old))
     assert opened.store.get(K) == new
@@ -159,29 +159,29 @@ async def test_newer_state_wins_in_either_merge_order():
 async def test_known_state_is_not_stored_again(incoming):
     opened = Opened()
     await opened.merge(K, state(A, b"1"))
-    told = Told()
-    opened.store.merge(K, incoming, told)
+    commit = CommitWaiter()
+    opened.store.merge(K, incoming, commit)
     assert opened.engine.queued_bytes == 0
-    assert not told.is_told
-    assert await told.error() is None
+    assert not commit.is_done
+    assert await commit.error() is None
 
 
 async def test_duplicate_merge_waits_for_pending_commit():
     opened = Opened()
-    first, second = Told(), Told()
+    first, second = CommitWaiter(), CommitWaiter()
     opened.store.merge(K, state(A, b"1"), first)
     queued_bytes = opened.engine.queued_bytes
     opened.store.merge(K, state(A, b"1"), second)
     assert opened.engine.queued_bytes == queued_bytes
     await first.error()
-    assert second.is_told
+    assert second.is_done
     assert opened.store.get(K) == state(A, b"1")
 
 
 async def test_failed_commit_notifies_all_waiters():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
-    first, second, third = Told(), Told(), Told()
+    first, second, third = CommitWaiter(), CommitWaiter(), CommitWaiter()
     opened.store.merge(K, state(A, b"1"), first)
     opened.store.merge(K, state(A, b"1"), second)
     opened.store.merge(K, state(B, b"2"), third)
@@ -205,7 +205,7 @@ async def test_undecodable_state_is_rejected(held, cut):
         await opened.merge(K, state(A, b"1"))
     bad = state(B, b"2")[:-cut] if cut < 30 else b"garbage, as it may come from a peer"
     with pytest.raises(CodecError):
-        opened.store.merge(K, bad, Told())
+        opened.store.merge(K, bad, CommitWaiter())
     assert opened.store.get(K) == (state(A, b"1") if held else None)
     assert opened.engine.queued_bytes == 0
 
@@ -213,7 +213,7 @@ async def test_undecodable_state_is_rejected(held, cut):
 async def test_undecodable_key_is_rejected():
     opened = Opened()
     with pytest.raises(CodecError):
-        opened.store.merge(b"no key", state(A, b"1"), Told())
+        opened.store.merge(b"no key", state(A, b"1"), CommitWaiter())
     assert opened.engine.queued_bytes == 0
 
 
@@ -242,9 +242,9 @@ async def test_restart_changes_actor():
 async def test_drop_changes_actor_only_before_write_to_same_bucket():
     opened = Opened()
     (before,) = decode_siblings(await opened.write(K, blind(b"1"))).entries
-    told = Told()
-    assert opened.store.drop_unread_objects({K: 1}, told) == 1
-    assert await told.error() is None
+    commit = CommitWaiter()
+    assert opened.store.drop_unread_objects({K: 1}, commit) == 1
+    assert await commit.error() is None
     assert opened.store.get(K) is None
     assert before in decode_siblings(await opened.write(key(b"k", b"other"), blind(b"1"))).entries
     (after,) = decode_siblings(await opened.write(K, blind(b"2"))).entries
@@ -256,7 +256,7 @@ async def test_dropped_bucket_overflow_changes_actor(monkeypatch):
     opened = Opened()
     before = await actor_of_a_write(opened)
     opened.store.drop_unread_objects(
-        {key(b"k", bucket): 1 for bucket in (b"cart", b"b", b"c")}, Told()
+        {key(b"k", bucket): 1 for bucket in (b"cart", b"b", b"c")}, CommitWaiter()
     )
     assert await actor_of_a_write(opened) != before
 
@@ -265,7 +265,7 @@ async def test_a_failed_commit_changes_the_actor():
     opened = Opened()
     before = await actor_of_a_write(opened)
     opened.engine.fail_next_commit(CommitFault.FULL)
-    failing = Told()
+    failing = CommitWaiter()
     opened.store.merge(K, state(A, b"1"), failing)
     await failing.error()
     assert await actor_of_a_write(opened) != before
@@ -328,14 +328,14 @@ async def test_partition_with_any_record_is_not_empty():
 
 
 async def test_dot_is_not_reused_after_restoring_collected_value():
-    opened, told = Opened(), Told()
+    opened, commit = Opened(), CommitWaiter()
     dumped = await opened.write(K, blind(b"1"))
     context = decode_siblings(dumped).context()
     tombstone = await opened.write(
         K, lambda held, me, floor: held.write(me, TOMBSTONE, context, floor)
     )
-    opened.store.collect_dead_objects([K], lambda _, state: state == tombstone, told)
-    assert await told.error() is None
+    opened.store.collect_dead_objects([K], lambda _, state: state == tombstone, commit)
+    assert await commit.error() is None
     await opened.merge(K, dumped)
     written = decode_siblings(await opened.write(K, blind(b"2")))
     assert texts(
@@ -347,37 +347,37 @@ async def test_dot_is_not_reused_after_restoring_collected_value():
 
 
 async def test_batch_with_duplicate_key_is_one_commit():
-    opened, told, other = Opened(), Told(), key(b"other")
+    opened, commit, other = Opened(), CommitWaiter(), key(b"other")
     states = [(K, state(A, b"1")), (other, state(A, b"2")), (K, state(B, b"3"))]
-    opened.store.merge_batch(states, told)
-    assert await told.error() is None
+    opened.store.merge_batch(states, commit)
+    assert await commit.error() is None
     assert texts(opened.store.get(K)) == [value(b"1"), value(b"3")]
     assert texts(opened.store.get(other)) == [value(b"2")]
     assert opened.engine.commit_counts.batches == 1
 
 
 async def test_batch_fails_with_pending_commit_of_unchanged_key():
-    opened, told = Opened(), Told()
+    opened, commit = Opened(), CommitWaiter()
     opened.engine.fail_next_commit(CommitFault.FULL)
-    opened.store.merge(K, state(A, b"1"), Told())
-    opened.store.merge_batch([(K, state(A, b"1")), (key(b"other"), state(A, b"2"))], told)
-    assert isinstance(await told.error(), CommitFailed)
+    opened.store.merge(K, state(A, b"1"), CommitWaiter())
+    opened.store.merge_batch([(K, state(A, b"1")), (key(b"other"), state(A, b"2"))], commit)
+    assert isinstance(await commit.error(), CommitFailed)
 
 
 async def test_batch_of_large_states_is_split():
     opened, names = Opened(queued_bytes_max=2**25), [key(b"%d" % at) for at in range(4)]
     for name in names:
         await opened.write(name, blind(bytes(3 * 2**20)))
-    told = Told()
-    assert len(opened.store.write_batch([(name, blind(b"x")) for name in names], told)) == 1
-    assert await told.error() is None
-    told, small, large = Told(), key(b"small"), key(b"large")
+    commit = CommitWaiter()
+    assert len(opened.store.write_batch([(name, blind(b"x")) for name in names], commit)) == 1
+    assert await commit.error() is None
+    commit, small, large = CommitWaiter(), key(b"small"), key(b"large")
     batch = [(small, blind(b"x")), (large, blind(bytes(5 * 2**20)))]
-    assert len(opened.store.write_batch(batch, told)) == 1
-    assert (await told.error(), opened.store.newest_state(large)) == (None, None)
-    told, batches = Told(), opened.engine.commit_counts.batches
-    opened.store.merge_batch([(name, state(B, b"y")) for name in names], told)
-    assert await told.error() is None
+    assert len(opened.store.write_batch(batch, commit)) == 1
+    assert (await commit.error(), opened.store.newest_state(large)) == (None, None)
+    commit, batches = CommitWaiter(), opened.engine.commit_counts.batches
+    opened.store.merge_batch([(name, state(B, b"y")) for name in names], commit)
+    assert await commit.error() is None
     assert all(value(b"y") in texts(opened.store.get(name)) for name in names)
     assert opened.engine.commit_counts.batches == batches + 2
 
@@ -386,7 +386,7 @@ async def test_batch_of_large_states_is_split():
 
 
 async def test_no_space_error_is_definite():
-    opened, written, merged = Opened(), Told(), Told()
+    opened, written, merged = Opened(), CommitWaiter(), CommitWaiter()
     opened.engine.fail_next_commit(CommitFault.FULL)
     encoded = write_one(opened.store, K, blind(b"1"), written)
     assert (await written.error()).definite
@@ -396,7 +396,7 @@ async def test_no_space_error_is_definite():
 
 
 async def test_no_space_error_is_indefinite_if_next_write_depends_on_it():
-    opened, first = Opened(), Told()
+    opened, first = Opened(), CommitWaiter()
     opened.engine.fail_next_commit(CommitFault.FULL)
     write_one(opened.store, K, blind(b"1"), first)
     assert value(b"1") in texts(await opened.write(K, blind(b"2")))
@@ -404,7 +404,7 @@ async def test_no_space_error_is_indefinite_if_next_write_depends_on_it():
 
 
 async def test_failed_batch_with_duplicate_key_is_indefinite():
-    opened, told = Opened(), Told()
+    opened, commit = Opened(), CommitWaiter()
     opened.engine.fail_next_commit(CommitFault.FULL)
-    opened.store.write_batch([(K, blind(b"1")), (K, blind(b"2"))], told)
-    assert not (await told.error()).definite
+    opened.store.write_batch([(K, blind(b"1")), (K, blind(b"2"))], commit)
+    assert not (await commit.error()).definite

@@ -1,4 +1,4 @@
-"""A record in a short form gives back exactly the state that was sealed."""
+"""Records in a short form decode to exactly the state that was sealed."""
 
 import pytest
 from hypothesis import given

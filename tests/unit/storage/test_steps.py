@@ -1,4 +1,4 @@
-"""A step that would wait for the disk starts again, but never after it has had an effect."""
+"""A step restarts instead of waiting for the disk, unless it has had side effects."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The list of deleted keys, against what the objects say."""
+"""The list of deleted keys stays consistent with the stored objects."""
 
 import asyncio
 import random
@@ -19,7 +19,17 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import DeadKeyEntry, TombstoneStore
 from dynamo.storage.tree_index import state_digest
-from tests.unit.storage.samples import TOMBSTONE, A, B, Told, blind, deleted, key, state, write_one
+from tests.unit.storage.samples import (
+    TOMBSTONE,
+    A,
+    B,
+    CommitWaiter,
+    blind,
+    deleted,
+    key,
+    state,
+    write_one,
+)
 
 K = key(b"k")
 LONG = key(b"k" * 600)
@@ -45,18 +55,18 @@ class Listed:
         return 65535 if len(key) > 500 else key[-1] % 2
 
     async def merge(self, key, state):
-        told = Told()
-        self.store.merge(key, state, told)
-        await told.error()
+        commit = CommitWaiter()
+        self.store.merge(key, state, commit)
+        await commit.error()
 
     async def forget(self, key, state):
-        told = Told()
+        commit = CommitWaiter()
         assert self.store.newest_state(key) == state
         if is_dead(state, 0):
-            assert not self.store.collect_dead_objects([key], lambda *_: True, told)
+            assert not self.store.collect_dead_objects([key], lambda *_: True, commit)
         else:
-            assert self.store.drop_unread_objects({key: state_digest(key, state)}, told)
-        await told.error()
+            assert self.store.drop_unread_objects({key: state_digest(key, state)}, commit)
+        await commit.error()
 
     def listed(self):
         found = {}
@@ -77,15 +87,15 @@ async def test_key_is_listed_from_deletion_until_write_or_collection(name):
     assert listed.listed() == {}
     await listed.merge(name, deleted(Actor(b"actor--b")))
     assert listed.listed() == {}, "a sibling is live"
-    told = Told()
+    commit = CommitWaiter()
     gone = write_one(
         listed.store,
         name,
         lambda held, actor, floor: held.write(actor, TOMBSTONE, held.context(), floor),
-        told,
+        commit,
     )
     assert listed.listed() == {}, "nothing is durable yet"
-    await told.error()
+    await commit.error()
     assert listed.listed() == {name: 1000}
     assert Listed(listed.disk).listed() == {name: 1000}
     await listed.forget(name, gone)
@@ -98,9 +108,9 @@ async def test_dropped_key_is_unlisted_and_reported_as_removed(name):
     listed = Listed()
     await listed.merge(name, deleted(A))
     listed.gone.clear()
-    told = Told()
-    listed.store.drop_unread_objects({name: 1}, told)
-    await told.error()
+    commit = CommitWaiter()
+    listed.store.drop_unread_objects({name: 1}, commit)
+    await commit.error()
     assert (listed.list.entry_count, len(listed.gone)) == (0, 1)
 
 
@@ -108,9 +118,9 @@ async def test_rewritten_key_is_unlisted():
     listed = Listed()
     await listed.merge(K, deleted(A))
     assert listed.list.entry_count == 1
-    told = Told()
-    write_one(listed.store, K, blind(b"new"), told)
-    await told.error()
+    commit = CommitWaiter()
+    write_one(listed.store, K, blind(b"new"), commit)
+    await commit.error()
     assert listed.list.entry_count == 0
 
 
@@ -119,15 +129,15 @@ async def test_removal_callback_fires_whenever_no_value_remains(name):
     listed = Listed()
     await listed.merge(name, state(A, b"1"))
     assert listed.gone == []
-    told = Told()
+    commit = CommitWaiter()
     gone = write_one(
         listed.store,
         name,
         lambda held, actor, floor: held.write(actor, TOMBSTONE, held.context(), floor),
-        told,
+        commit,
     )
     [storage_key] = listed.gone
-    await told.error()
+    await commit.error()
     assert [storage_key] == [
         storage_key for storage_key, _ in listed.disk.scan(Table.OBJECTS, b"", None, 2)
     ]
@@ -179,7 +189,7 @@ async def test_entry_is_stored_even_if_previous_commit_failed():
     listed.engine.fail_next_commit(CommitFault.FULL)
     await listed.merge(K, deleted(A))
     assert listed.listed() == {}
-    first, second = Told(), Told()
+    first, second = CommitWaiter(), CommitWaiter()
     listed.engine.fail_next_commit(CommitFault.FULL)
     once = decode_siblings(deleted(A))
     twice = once.write(A, TOMBSTONE, {}, 0)
@@ -203,21 +213,21 @@ async def test_collecting_tombstone_with_higher_dots_changes_actor():
 async def test_collecting_own_tombstone_keeps_actor():
     listed = Listed()
     actor = await actor_of_a_write(listed)
-    told = Told()
+    commit = CommitWaiter()
     gone = write_one(
-        listed.store, K, lambda held, who, floor: held.write(who, TOMBSTONE, {}, floor), told
+        listed.store, K, lambda held, who, floor: held.write(who, TOMBSTONE, {}, floor), commit
     )
-    await told.error()
+    await commit.error()
     await listed.forget(K, gone)
     assert await actor_of_a_write(listed) == actor
 
 
 async def actor_of_a_write(listed):
     """Who mints now; the write is of a key that nobody wrote before."""
-    told = Told()
+    commit = CommitWaiter()
     held = listed.disk.scan(Table.OBJECTS, b"", None, 9)
-    written = write_one(listed.store, key(b"x%d" % len(held)), blind(b"x"), told)
-    await told.error()
+    written = write_one(listed.store, key(b"x%d" % len(held)), blind(b"x"), commit)
+    await commit.error()
     [actor] = decode_siblings(written).entries
     return actor
 
@@ -268,9 +278,9 @@ class ListAndObjects(RuleBasedStateMachine):
     @rule()
     def settle(self):
         async def settled():
-            told = self.loop.create_future()
-            self.listed.engine.commit((), told.set_result)
-            await told
+            done = self.loop.create_future()
+            self.listed.engine.commit((), done.set_result)
+            await done
 
         self.loop.run_until_complete(settled())
 
@@ -294,7 +304,7 @@ class ListAndObjects(RuleBasedStateMachine):
         self.listed = Listed(self.listed.disk)
 
     @invariant()
-    def no_tombstone_is_left_out_and_entries_too_many_can_be_told(self):
+    def every_tombstone_is_listed_and_counted(self):
         stored = {name for name in KEYS if is_dead(self.listed.store.get(name) or b"", 0)}
         listed = set(self.listed.listed())
         assert stored <= listed

@@ -1,4 +1,4 @@
-"""The index is stored with the objects, and the trees follow it, also while they are loaded."""
+"""The hash trees and their index track the objects, even while the trees are loading."""
 
 import asyncio
 import random
@@ -13,7 +13,7 @@ from dynamo.errors import Overloaded
 from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.tables import Table
 from tests.search import sized
-from tests.unit.storage.samples import A, B, Told, blind, key, state, write_one
+from tests.unit.storage.samples import A, B, CommitWaiter, blind, key, state, write_one
 from tests.unit.storage.tree_store import PARTITION, Opened
 
 KEYS = [key(b"k%d" % number) for number in range(12)]
@@ -44,9 +44,9 @@ async def test_collected_key_is_removed_from_tree_and_index():
     opened = Opened()
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
-    told = Told()
-    opened.store.collect_dead_objects([KEYS[0]], lambda *_: True, told)
-    assert await told.error() is None
+    commit = CommitWaiter()
+    opened.store.collect_dead_objects([KEYS[0]], lambda *_: True, commit)
+    assert await commit.error() is None
     assert opened.root == 0
     assert opened.trees.index.page(PARTITION, b"", 10) == ([], False)
 
@@ -62,7 +62,7 @@ async def test_digests_are_zero_for_missing_or_corrupt_entries():
         assert index.digests(names) == wanted
 
 
-async def test_the_tree_is_the_same_after_a_restart():
+async def test_tree_is_unchanged_after_restart():
     opened = Opened()
     await opened.load()
     for name in KEYS:
@@ -76,13 +76,13 @@ async def test_the_tree_is_the_same_after_a_restart():
 async def test_rejected_write_leaves_tree_unchanged():
     opened = Opened(queued_bytes_max=2000)
     await opened.load()
-    told = Told()
-    write_one(opened.store, KEYS[0], blind(b"1" * 1000), told)
+    commit = CommitWaiter()
+    write_one(opened.store, KEYS[0], blind(b"1" * 1000), commit)
     before = opened.root
     with pytest.raises(Overloaded):
-        write_one(opened.store, KEYS[1], blind(b"2" * 1000), Told())
+        write_one(opened.store, KEYS[1], blind(b"2" * 1000), CommitWaiter())
     assert opened.root == before
-    assert await told.error() is None
+    assert await commit.error() is None
     assert opened.root == opened.by_objects()
 
 
@@ -91,9 +91,9 @@ async def test_failed_commit_unloads_tree():
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
     opened.engine.fail_next_commit(CommitFault.FULL)
-    told = Told()
-    opened.store.merge(KEYS[1], state(A, b"1"), told)
-    assert await told.error() is not None
+    commit = CommitWaiter()
+    opened.store.merge(KEYS[1], state(A, b"1"), commit)
+    assert await commit.error() is not None
     assert opened.root is None
     assert PARTITION in opened.trees.unloaded_partitions()
     assert opened.trees.take_suspect_keys() == {PARTITION: [KEYS[1]]}

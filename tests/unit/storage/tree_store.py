@@ -7,7 +7,7 @@ from dynamo.core.merkle import digest_of
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import MerkleTrees
-from tests.unit.storage.samples import Told
+from tests.unit.storage.samples import CommitWaiter
 
 PARTITION = 7
 
@@ -22,9 +22,9 @@ class Opened:
         self.store = ObjectStore(self.engine, lambda key: PARTITION, random.Random(1), [self.trees])
 
     async def barrier(self):
-        told = Told()
-        self.trees.call_when_durable(told)
-        assert await told.error() is None
+        commit = CommitWaiter()
+        self.trees.call_when_durable(commit)
+        assert await commit.error() is None
 
     async def load(self, limit=100):
         self.trees.begin_load([PARTITION])
@@ -33,9 +33,9 @@ class Opened:
             pass
 
     async def merge(self, name, incoming):
-        told = Told()
-        self.store.merge(name, incoming, told)
-        assert await told.error() is None
+        commit = CommitWaiter()
+        self.store.merge(name, incoming, commit)
+        assert await commit.error() is None
 
     @property
     def root(self):

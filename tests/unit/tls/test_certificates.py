@@ -1,4 +1,4 @@
-"""A node runs only with certificates that work, and takes up new ones without a restart."""
+"""Creation, validation and live reloading of certificates."""
 
 import asyncio
 import shutil
@@ -118,8 +118,8 @@ def test_expiring_ca_is_renewed_and_accepts_old_certificates(tmp_path):
 
 def test_ca_renewal_lists_who_needs_new_certificate(tmp_path):
     issued(tmp_path, "n2", days_ago=CA_LIFE.days - 10)
-    said = create(tmp_path, "n1").stdout
-    assert all(word in said for word in ("n2", "clients", str(tmp_path / "ca.pem")))
+    output = create(tmp_path, "n1").stdout
+    assert all(word in output for word in ("n2", "clients", str(tmp_path / "ca.pem")))
     assert "ca.pem" not in create(tmp_path).stdout
 
 
@@ -253,7 +253,7 @@ async def test_http_port_accepts_tls_and_plaintext(tmp_path, caplog):
     ],
 )
 def test_open_ports_cause_warning(settings, open_ports):
-    said = " ".join(
+    output = " ".join(
         warnings_about_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings))
     )
-    assert [port for port in (8098, 9098) if f":{port} " in said] == open_ports
+    assert [port for port in (8098, 9098) if f":{port} " in output] == open_ports

@@ -1,4 +1,4 @@
-"""Endpoints take turns; those that failed come last for a while."""
+"""Endpoints are used round-robin, and recently failed endpoints are tried last."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which endpoint answers, and when, if others refuse, fail or say nothing; on virtual time."""
+"""Failover when endpoints reject, fail or do not respond, on virtual time."""
 
 import asyncio
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The client asks a primary of each key, and works as well when it cannot."""
+"""The client routes each key to a primary, and falls back when it cannot."""
 
 import asyncio
 from contextlib import AsyncExitStack

@@ -1,4 +1,4 @@
-"""`SyncClient` where its thread is at risk: stuck, dead, under gevent, and while Python exits."""
+"""The worker thread of `SyncClient`: hangs, failures, gevent and interpreter exit."""
 
 import asyncio
 import sys
@@ -66,11 +66,11 @@ async def output_of(program, one):
         stderr=asyncio.subprocess.STDOUT,
     )
     try:
-        said, _ = await asyncio.wait_for(process.communicate(), 60)
+        output, _ = await asyncio.wait_for(process.communicate(), 60)
     finally:
         if process.returncode is None:
             process.kill()
-    return process.returncode, said.decode()
+    return process.returncode, output.decode()
 
 
 EXITS = """

@@ -1,4 +1,4 @@
-"""The facts about bucket types: an active type wins, and malformed facts are refused."""
+"""Encoding, precedence and validation of bucket type facts."""
 
 import pytest
 from hypothesis import given, settings

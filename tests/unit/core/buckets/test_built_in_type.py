@@ -1,4 +1,4 @@
-"""The type `redis` is there from level 2 on, and gives way to one that a cluster has made."""
+"""The built-in `redis` bucket type, which never overrides a user-defined type."""
 
 import pytest
 

@@ -367,9 +367,7 @@ def test_reset_buckets_free_space_for_others() -> None:
     assert of(kept, PLAIN).n_val == 4
 
 
-def test_the_number_of_remembered_buckets_is_bounded(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_number_of_remembered_buckets_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(property_registry, "REMEMBERED_BUCKETS_MAX", 3)
     kept = registry()
     for name in (b"1", b"2", b"3"):
@@ -414,8 +412,8 @@ def test_value_nesting_depth_is_limited(deep: int) -> None:
     kept = registry()
     if deep > DEPTH_MAX:
         assert kept.validate_changes(PLAIN, {"deep": value}) == {"deep": "nested more than 32 deep"}
-        said = b'{"deep":%b1%b}' % (b"[" * deep, b"]" * deep)
-        fact = Fact(b"p\7defaultb", b"\0\0\0\0\0\1n1", said)
+        body = b'{"deep":%b1%b}' % (b"[" * deep, b"]" * deep)
+        fact = Fact(b"p\7defaultb", b"\0\0\0\0\0\1n1", body)
         with pytest.raises(CodecError):
             kept.decode(fact)
     else:

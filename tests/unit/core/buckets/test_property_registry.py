@@ -90,14 +90,14 @@ def test_type_changes_apply_to_its_buckets() -> None:
 
 
 def test_changes_received_before_type_apply_after_activation() -> None:
-    told = activated(n_val=5)
-    change = taken(told, told.change_fact(TYPE, {"r": 1}, N1))
-    of_bucket = taken(told, told.change_fact(BUCKET, {"w": 1}, N1))
+    source = activated(n_val=5)
+    change = taken(source, source.change_fact(TYPE, {"r": 1}, N1))
+    of_bucket = taken(source, source.change_fact(BUCKET, {"w": 1}, N1))
     registry = PropertyRegistry({}, {})
     taken(registry, of_bucket)
     taken(registry, change)
     assert registry.properties_of(BUCKET) is None
-    taken(registry, told.type_activation_fact(CARTS, N1))
+    taken(registry, source.type_activation_fact(CARTS, N1))
     properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)

@@ -1,4 +1,4 @@
-"""What an update loads of a large collection is bounded before it is loaded."""
+"""Memory and work limits for updates of large collections."""
 
 import sys
 

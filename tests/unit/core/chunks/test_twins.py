@@ -1,4 +1,4 @@
-"""A key in chunks behaves as the same key in its value, and each wrong rule makes a difference."""
+"""A chunked key behaves like an inline key, and the model detects planted bugs."""
 
 import itertools
 from random import Random

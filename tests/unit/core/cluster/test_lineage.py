@@ -38,7 +38,7 @@ def new() -> Lineage:
 
 
 @given(before=st.integers(0, 5), original=st.integers(1, 5), copy=st.integers(1, 5))
-def test_a_copy_and_its_original_do_not_know_each_others_starts(
+def test_copy_and_original_lack_each_others_process_starts(
     before: int, original: int, copy: int
 ) -> None:
     at_copying = started(new(), before)
@@ -72,7 +72,7 @@ def test_unknown_starts_and_those_of_other_directories_are_ignored() -> None:
     assert not new().lacks_process_start(b"")
 
 
-def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
+def test_detached_copy_recognizes_nodes_of_original_cluster() -> None:
     original = started(new(), 3)
     copy = started(original.after_detach(drawn(ID_BYTES)))
     assert is_start_of_original(original.last_start, copy.originals)

@@ -1,4 +1,4 @@
-"""When a script has one winner, and what it makes of claims that were made at the same time."""
+"""Claims made by scripts, and how concurrent claims are resolved."""
 
 from functools import partial
 

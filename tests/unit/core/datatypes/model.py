@@ -298,14 +298,14 @@ def strict(rng):
         for replica in replicas:
             replica.level = highest if number >= upgrade_at else 2
         at, asked = rng.sample(replicas, 2)
-        told = rng.choice([other for other in replicas if other is not at])
+        receiver = rng.choice([other for other in replicas if other is not at])
         now_ms += rng.choice((0, 0, 1, 15))
         if rng.random() < 0.1:
             at.restart()
         command = draw(rng, names, number, now_ms)
         at.take(asked.state)
         by_dot[at.run(command.operation, now_ms, settled_ms=rng.choice((0, now_ms)))] = number
-        told.take(at.state)
+        receiver.take(at.state)
         single.run(command, number, now_ms)
         whole = replicas[0].state.merge(replicas[1].state).merge(replicas[2].state)
         if rng.random() < 0.3 and is_dead(whole, now_ms):

@@ -1,4 +1,4 @@
-"""The join keeps its promises in the model's worlds, and each wrong rule breaks one."""
+"""Randomized model tests of the data type join, including planted bugs."""
 
 import itertools
 from collections import Counter

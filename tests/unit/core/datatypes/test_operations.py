@@ -1,4 +1,4 @@
-"""What each operation does to one copy of a key, and what it answers."""
+"""The effect and result of each data type operation on one replica."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""The records of resets and of winning deletes last as long as they are needed, and no longer."""
+"""Retention of the metadata for counter resets and winning deletes."""
 
 import itertools
 

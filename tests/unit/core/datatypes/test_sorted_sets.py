@@ -1,4 +1,4 @@
-"""What concurrent scores become, and the bounds of sorted sets."""
+"""Merging of concurrent scores, and the limits of sorted sets."""
 
 import itertools
 import math

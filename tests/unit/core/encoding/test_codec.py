@@ -1,4 +1,4 @@
-"""Encodings: each value survives, has one form, and any other bytes are a `CodecError`."""
+"""Encodings round-trip, are canonical, and raise `CodecError` on invalid input."""
 
 import contextlib
 import random

@@ -1,4 +1,4 @@
-"""Compressed values: they read as plain ones do, and bad bytes are refused before they expand."""
+"""Compressed values read like plain ones, and invalid data is rejected early."""
 
 import contextlib
 import random

@@ -1,4 +1,4 @@
-"""Session tokens: what they keep, how large they get, and what is no token."""
+"""Contents, size limits and validation of session tokens."""
 
 import contextlib
 import random

@@ -1,4 +1,4 @@
-"""Expiry and touches of one key on three replicas, against a judge that never forgets."""
+"""Expiry and touches on three replicas, checked against a model with full history."""
 
 import itertools
 import random

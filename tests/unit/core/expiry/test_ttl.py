@@ -1,4 +1,4 @@
-"""TTLs: which are allowed, and the instants that they give."""
+"""Validation of TTLs and computation of expiry times."""
 
 import math
 

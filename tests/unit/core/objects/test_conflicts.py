@@ -167,7 +167,7 @@ def test_merged_replicas_return_the_same_values(
     ),
     conflicts=st.sampled_from(list(Conflicts)),
 )
-def test_a_key_is_live_if_a_read_returns_a_value(
+def test_liveness_matches_read_result(
     writes: list[tuple[Actor, int, bool, bool]], conflicts: Conflicts
 ) -> None:
     state = EMPTY
@@ -176,11 +176,11 @@ def test_a_key_is_live_if_a_read_returns_a_value(
         state = state.write(actor, value(f"v{i}", at_ms, deleted=deleted), context, 0)
     is_live = any(not entry.deleted for _, entry in visible_values(state, conflicts))
     kinds = {decode_value(encoded).deleted for _, encoded in state.dots()}
-    said = liveness_of(encode_siblings(state), conflicts, 0)
+    liveness = liveness_of(encode_siblings(state), conflicts, 0)
     if conflicts is not Conflicts.SIBLINGS and len(kinds) == 2:
-        assert said is Liveness.UNSETTLED
+        assert liveness is Liveness.UNSETTLED
     else:
-        assert said is (Liveness.LIVE if is_live else Liveness.DEAD)
+        assert liveness is (Liveness.LIVE if is_live else Liveness.DEAD)
 
 
 @pytest.mark.parametrize("conflicts", Conflicts)

@@ -1,4 +1,4 @@
-"""Which writes a bucket without siblings has hidden, and which its clients meant to replace."""
+"""Detection of concurrent writes that a bucket without siblings hides."""
 
 from dataclasses import replace
 from itertools import permutations
@@ -43,7 +43,7 @@ SECOND = written(FIRST, A, 2)
 BESIDE_SECOND = written(FIRST, B, 3)
 
 
-def test_a_write_hides_the_value_that_its_context_does_not_cover():
+def test_write_hides_value_not_covered_by_context():
     assert by_write(SECOND, FIRST.context()) == [2]
     assert by_write(SECOND, FIRST.context(), TOMBSTONE) == [2]
     assert by_write(SECOND, SECOND.context()) == []

@@ -1,4 +1,4 @@
-"""Whether a key is deleted follows from its state, whatever its bucket's policy is now."""
+"""Changing a bucket's conflict policy does not change whether a key is deleted."""
 
 import msgpack
 import pytest

@@ -52,7 +52,7 @@ def test_stand_in_keeps_write_pending_after_primary_fails() -> None:
 
 
 @pytest.mark.parametrize("late", ["a", "x"])
-def test_a_late_node_and_its_stand_in_count_once(late: str) -> None:
+def test_late_node_and_its_stand_in_count_once(late: str) -> None:
     tally = Tally(WriteQuorum(n=3, w=2), [(late, None if late == "a" else "a"), ("b", None)])
     tally.record_stand_in_asked("y", "a")
     tally.record_success("y")

@@ -70,7 +70,7 @@ def test_node_that_clears_machine_setting_becomes_its_own_machine():
     assert next_of(surveyed(placement, n4={"seat": SEAT, "awaits_level": True})) is None
 
 
-def test_a_gateway_does_not_decide_the_zone_of_its_machine():
+def test_gateway_does_not_set_zone_of_its_machine():
     gateways = {f"g{i}": {"seat": SEAT._replace(weight=0, machine=f"n{i}")} for i in (1, 2)}
     status = move_status_of(surveyed(next_of(surveyed(born(6, "abc"), **gateways))))
     zones = {share.node: share.zone for share in status.nodes}

@@ -32,7 +32,7 @@ def test_a_preview_counts_copies_bytes_and_time():
     ]
 
 
-def test_a_preview_names_dead_and_silent_nodes_and_too_few_zones_as_risks():
+def test_preview_lists_dead_nodes_silent_nodes_and_few_zones_as_risks():
     survey = surveyed(born(6, "ab"), silent=["n5", "n6"])
     after = planned_placement(MembershipChanges(dead=["n6"]), survey)
     risks = preview_of("p", after, survey.progress_by_node).risks

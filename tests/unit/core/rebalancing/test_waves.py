@@ -69,7 +69,7 @@ def test_the_status_counts_queued_copies_too():
     assert (status.copies_moving, status.copies_done, status.is_settled) == (48, 0, False)
 
 
-def test_the_epoch_that_ends_a_wave_begins_the_next():
+def test_next_wave_starts_in_epoch_that_ends_previous_wave():
     placement = first = growing()
     for _ in range(-(-48 // WAVE_COPIES)):
         assert 0 < joint_copies(placement)["n4"] <= WAVE_COPIES

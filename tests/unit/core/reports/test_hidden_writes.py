@@ -1,4 +1,4 @@
-"""The report on hidden writes, from those of the nodes."""
+"""Aggregation of the nodes' hidden write counts into one report."""
 
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX, NodeHiddenWrites, add_up_hidden_writes
 

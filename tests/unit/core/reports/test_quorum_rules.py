@@ -1,4 +1,4 @@
-"""The verdict foretells which requests fail, now and after the next failure."""
+"""The health report predicts which requests fail, now and after the next failure."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -78,11 +78,11 @@ def test_outlook_matches_request_tallies(data, count, n, sloppy):
     outlook = QuorumOutlook(HealthSummary(now))
     present = failing(names, down, refilling, quorums)
     futures = [failing(names, down | {node}, refilling, quorums) for node in {*names} - down]
-    for said, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
+    for prediction, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
         for kind in ("reads", "writes"):
             fails = [fails for case in cases for fails in case[kind]]
-            assert (kind in said) == any(fails)
-            assert all(fails) or not (kind in said and said.startswith("all"))
+            assert (kind in prediction) == any(fails)
+            assert all(fails) or not (kind in prediction and prediction.startswith("all"))
 
 
 def on_machines(count, machines):
@@ -134,9 +134,9 @@ def test_outlook_matches_tallies_with_shared_machines(data, count, n, sloppy):
     now = situation(count, machines=machines, down=sorted(down), ns=(n,), quorums={quorums: ["t"]})
     outlook = QuorumOutlook(HealthSummary(now))
     mates = [{n for n in machines if machines[n] == machines[up]} for up in machines.keys() - down]
-    for said, losses in ((outlook.now, [set()]), (outlook.after_a_failure, mates)):
+    for prediction, losses in ((outlook.now, [set()]), (outlook.after_a_failure, mates)):
         cases = [failing_on_machines(machines, down | lost, quorums) for lost in losses]
         for kind in ("reads", "writes"):
             fails = [fails for case in cases for fails in case[kind]]
-            assert (kind in said) == any(fails)
-            assert all(fails) or not (kind in said and said.startswith("all"))
+            assert (kind in prediction) == any(fails)
+            assert all(fails) or not (kind in prediction and prediction.startswith("all"))

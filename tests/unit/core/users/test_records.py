@@ -1,4 +1,4 @@
-"""Two administrators who cannot reach each other change one user."""
+"""User records: merging of concurrent changes, grants and rate limits."""
 
 import pytest
 from hypothesis import given

@@ -213,7 +213,7 @@ def test_a_write_without_context_replaces_nothing(world: World, number: int) -> 
 
 
 @given(worlds(), replica_numbers)
-def test_a_context_covers_the_values_read_and_their_past_only(world: World, number: int) -> None:
+def test_context_covers_only_read_values_and_their_history(world: World, number: int) -> None:
     replica = world.replicas[number]
     shown = world.covered(replica.state.context())
     assert shown == replica.history.known
@@ -257,7 +257,7 @@ def test_the_context_of_the_empty_state_is_empty() -> None:
     assert len(EMPTY) == 0
 
 
-def test_a_state_may_have_seen_dots_and_have_no_value() -> None:
+def test_superseded_state_keeps_context_without_values() -> None:
     state = EMPTY.supersede({A: 3})
     assert not state.is_empty
     assert len(state) == 0

@@ -49,7 +49,7 @@ from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask
 from tests.unit.node.contexts import cluster_time, node_context, stores_with
-from tests.unit.storage.samples import A, B, Told, key
+from tests.unit.storage.samples import A, B, CommitWaiter, key
 
 PARTITIONS = 256
 N1, N2 = NodeId("n1"), NodeId("n2")
@@ -155,7 +155,7 @@ class Node:
 
     async def load(self) -> None:
         self.trees.begin_load(range(PARTITIONS))
-        commit = Told()
+        commit = CommitWaiter()
         self.trees.call_when_durable(commit)
         await commit.error()
         for partition in range(PARTITIONS):
@@ -163,7 +163,7 @@ class Node:
                 pass
 
     async def merge(self, name: bytes, state: bytes) -> None:
-        commit = Told()
+        commit = CommitWaiter()
         self.objects.merge(name, state, commit)
         assert await commit.error() is None
 
@@ -303,9 +303,7 @@ BITS = comparison.partitions_to_bits(range(PARTITIONS), PARTITIONS)
         ListTreeKeys(-3, BITS, [1], b"", 10),
     ],
 )
-async def test_invalid_requests_are_rejected(
-    request_: ReadTrees | ListTreeKeys,
-) -> None:
+async def test_invalid_requests_are_rejected(request_: ReadTrees | ListTreeKeys) -> None:
     node, _, _ = await pair(KEYS[:10])
     with pytest.raises(BadRequest):
         node.answer(request_, lambda reply: None)
@@ -359,9 +357,7 @@ async def test_invalid_replies_end_exchange_without_changes(
 
 
 @pytest.mark.parametrize("absent", [b"\1", bytes(31), bytes(33), b"\xff" * 2**20])
-async def test_reply_with_wrong_partition_count_is_rejected(
-    absent: bytes,
-) -> None:
+async def test_reply_with_wrong_partition_count_is_rejected(absent: bytes) -> None:
     node, _, _ = await pair(KEYS[:10])
     node.peer = InvalidPeer(TreeDigests([1], absent, [3]), TreeKeys([], [], b""))
     with pytest.raises(ProtocolError):
@@ -369,9 +365,7 @@ async def test_reply_with_wrong_partition_count_is_rejected(
 
 
 @pytest.mark.parametrize("absent", [bytes(31), bytes(33)])
-async def test_report_marks_replica_with_invalid_reply_as_silent(
-    absent: bytes,
-) -> None:
+async def test_report_marks_replica_with_invalid_reply_as_silent(absent: bytes) -> None:
     node, other, _ = await pair(KEYS[:10])
 
     class Padded(InvalidPeer):

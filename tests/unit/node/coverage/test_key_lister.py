@@ -22,7 +22,7 @@ from dynamo.storage.objects import ObjectStore
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.contexts import cluster_time, node_context, replica_with
 from tests.unit.node.replicas import N1, N2, N3
-from tests.unit.storage.samples import TOMBSTONE, A, B, Told
+from tests.unit.storage.samples import TOMBSTONE, A, B, CommitWaiter
 
 R2 = ReadQuorum(n=3, r=2)
 PARTITIONS = 16
@@ -75,9 +75,9 @@ class Three:
         encoded = encode_key(Key(DEFAULT_BUCKET_TYPE, bucket, name))
         for node, state in ((N1, one), (N2, other)):
             if state.entries:
-                told = Told()
-                self._objects[node].merge(encoded, encode_siblings(state), told)
-                assert await told.error() is None
+                commit = CommitWaiter()
+                self._objects[node].merge(encoded, encode_siblings(state), commit)
+                assert await commit.error() is None
 
     def send(self, node, request, timeout_s, on_reply):
         assert isinstance(request, ListKeys)
@@ -139,7 +139,7 @@ async def test_buckets_with_live_key_are_listed():
 
 
 async def test_bucket_is_listed_if_first_key_is_disputed_and_deleted():
-    """Who thinks it live has jumped on, and said nothing of the key that is."""
+    """The replica that considers it live skips ahead and never reports the live key."""
     three = Three()
     await three.hold(b"1k", LIVE, DEAD)
     await three.hold(b"2k", LIVE)

@@ -1,4 +1,4 @@
-"""One partition, scanned by replicas that hold whatever they hold and fail whenever they do."""
+"""Scanning one partition across replicas that diverge or fail."""
 
 import asyncio
 import functools
@@ -116,7 +116,7 @@ def coverage(
     )
 
 
-async def told(scan):
+async def scan_keys(scan):
     """All that a scan tells: live keys, contested keys."""
     live = []
     contested = []
@@ -124,7 +124,7 @@ async def told(scan):
         some = await scan.read_next_keys()
         live += some.live
         contested += some.contested
-    assert len({*live, *contested}) == len(live) + len(contested), "a key was told twice"
+    assert len({*live, *contested}) == len(live) + len(contested), "a key was listed twice"
     return sorted(live), sorted(contested)
 
 
@@ -144,7 +144,7 @@ async def test_scan_merges_two_replicas_without_duplicates(one, other, limit, re
         patch.setattr(scans, "PAGE_KEYS", limit)
         first, second = sorted(reachable)[:2]
         others = Others({first: one, second: other})
-        found = await told(PartitionScan(0, coverage(others, reachable=reachable)))
+        found = await scan_keys(PartitionScan(0, coverage(others, reachable=reachable)))
     both = [*one.items(), *other.items()]
     live = {name for name, is_live in both if is_live}
     dead = {name for name, is_live in both if not is_live}
@@ -162,13 +162,13 @@ async def test_scan_fails_over_to_next_replica(copy, limit, answers_left):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scans, "PAGE_KEYS", limit)
         others = Others(dict.fromkeys((N1, N2, N3), copy), answers_left)
-        found = await told(PartitionScan(0, coverage(others)))
+        found = await scan_keys(PartitionScan(0, coverage(others)))
     assert found == (sorted(name for name, is_live in copy.items() if is_live), [])
 
 
 async def test_stand_in_is_queried_only_for_missing_primary():
     others = Others({})
-    await told(PartitionScan(0, coverage(others, reachable=(N1, N4, N5))))
+    await scan_keys(PartitionScan(0, coverage(others, reachable=(N1, N4, N5))))
     assert [(node, request.stands_in_for) for node, request in others.asked] == [
         (N1, ""),
         (N4, "n2"),
@@ -195,22 +195,22 @@ async def test_scan_fails_before_sending_with_too_few_replicas(quorum, reachable
 async def test_scan_fails_if_too_many_replicas_fail():
     others = Others({}, {N1: 0, N2: 0})
     with pytest.raises(QuorumError):
-        await told(PartitionScan(0, coverage(others)))
+        await scan_keys(PartitionScan(0, coverage(others)))
 
 
 async def test_quorum_error_includes_replica_errors():
     others = Others({}, dict.fromkeys(NODES, 0), StorageError("the disk is on fire"))
     with pytest.raises(QuorumError) as caught:
-        await told(PartitionScan(0, coverage(others, reachable=(N1, N2))))
+        await scan_keys(PartitionScan(0, coverage(others, reachable=(N1, N2))))
     assert caught.value.reason == "n1: the disk is on fire; n2: the disk is on fire"
 
 
 async def test_failed_replica_is_skipped_for_next_partition():
     others = Others({}, {N2: 0})
     of_all = coverage(others)
-    await told(PartitionScan(0, of_all))
+    await scan_keys(PartitionScan(0, of_all))
     others.asked.clear()
-    await told(PartitionScan(0, of_all))
+    await scan_keys(PartitionScan(0, of_all))
     assert [node for node, _ in others.asked] == [N1, N3]
 
 
@@ -246,22 +246,18 @@ async def test_invalid_reply_counts_as_failure(reply, reachable):
 
     of_all = coverage(others, reachable=reachable)
     of_all.send = send
-    assert await told(PartitionScan(0, of_all)) == ([NAMES[0]], [])
+    assert await scan_keys(PartitionScan(0, of_all)) == ([NAMES[0]], [])
     assert of_all.failed
 
 
-async def test_stand_in_fails_if_hints_exceed_limit(
-    monkeypatch,
-):
+async def test_stand_in_fails_if_hints_exceed_limit(monkeypatch):
     monkeypatch.setattr(replica_scans, "HINTED_BYTES_MAX", 1000)
     others = Others({N4: dict.fromkeys(NAMES, True)})
     with pytest.raises(QuorumError):
-        await told(PartitionScan(0, coverage(others, reachable=(N1, N4))))
+        await scan_keys(PartitionScan(0, coverage(others, reachable=(N1, N4))))
 
 
-async def test_local_hint_scan_yields_to_event_loop(
-    monkeypatch,
-):
+async def test_local_hint_scan_yields_to_event_loop(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", 1)
     copy = dict.fromkeys(NAMES, True)
     turns = asked_in_this_turn = most = 0
@@ -282,13 +278,11 @@ async def test_local_hint_scan_yields_to_event_loop(
     of_all = coverage(Others({}), reachable=(N1, N4))
     of_all.send = send
     turn()
-    assert await told(PartitionScan(0, of_all)) == (sorted(NAMES), [])
+    assert await scan_keys(PartitionScan(0, of_all)) == (sorted(NAMES), [])
     assert most <= 4
 
 
-async def test_full_page_of_disputed_keys_is_accepted(
-    monkeypatch,
-):
+async def test_full_page_of_disputed_keys_is_accepted(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", len(NAMES))
 
     def send(node, request, timeout_s, on_reply):
@@ -297,7 +291,7 @@ async def test_full_page_of_disputed_keys_is_accepted(
 
     of_all = coverage(Others({}))
     of_all.send = send
-    assert await told(PartitionScan(0, of_all)) == ([], sorted(NAMES))
+    assert await scan_keys(PartitionScan(0, of_all)) == ([], sorted(NAMES))
 
 
 def while_moving(others):
@@ -311,13 +305,13 @@ def while_moving(others):
 @pytest.mark.parametrize("failing", NODES)
 async def test_moving_partition_lists_keys_from_either_replica_set(holders, failing):
     others = Others(dict.fromkeys(holders, dict.fromkeys(NAMES, True)), {failing: 0})
-    assert await told(PartitionScan(0, while_moving(others))) == (sorted(NAMES), [])
+    assert await scan_keys(PartitionScan(0, while_moving(others))) == (sorted(NAMES), [])
 
 
 @pytest.mark.parametrize("failing", [(N2, N3), (N4, N5)])
 async def test_a_moving_partition_needs_a_quorum_of_each_set(failing):
     with pytest.raises(QuorumError) as caught:
-        await told(PartitionScan(0, while_moving(Others({}, dict.fromkeys(failing, 0)))))
+        await scan_keys(PartitionScan(0, while_moving(Others({}, dict.fromkeys(failing, 0)))))
     assert (caught.value.got, caught.value.needed) == (1, 2)
 
 
@@ -333,7 +327,7 @@ async def test_scan_resumes_on_new_replicas_after_stale_epoch(monkeypatch):
         of_all.view.ring = ring_in_order((N5, N4, N3), 8)
 
     of_all.send = send
-    assert await told(scan) == (sorted(NAMES), [])
+    assert await scan_keys(scan) == (sorted(NAMES), [])
     assert {node for node, _ in others.asked} == {N1, N2, N4, N5}
 
 
@@ -342,23 +336,23 @@ async def test_only_sloppy_scan_accepts_any_two_nodes_during_move(reachable):
     of_all = while_moving(Others({reachable[1]: dict.fromkeys(NAMES, True)}))
     of_all.view.reachable = set(reachable)
     with pytest.raises(QuorumError):
-        await told(PartitionScan(0, of_all))
+        await scan_keys(PartitionScan(0, of_all))
     of_all.quorum = ReadQuorum(n=3, r=2)
-    assert await told(PartitionScan(0, of_all)) == (sorted(NAMES), [])
+    assert await scan_keys(PartitionScan(0, of_all)) == (sorted(NAMES), [])
 
 
 async def test_sloppy_scan_needs_quorum_of_each_reachable_set():
     of_all = while_moving(Others({}, {N2: 0, N3: 0}))
     of_all.quorum = ReadQuorum(n=3, r=2)
     with pytest.raises(QuorumError):
-        await told(PartitionScan(0, of_all))
+        await scan_keys(PartitionScan(0, of_all))
 
 
 async def test_new_replicas_alone_do_not_meet_pr():
     of_all = coverage(Others({}), reachable=NODES[1:], quorum=ReadQuorum(n=1, r=1, pr=1))
     of_all.view.ring = moving(RING, (N2, N3, N4))
     with pytest.raises(QuorumError) as caught:
-        await told(PartitionScan(0, of_all))
+        await scan_keys(PartitionScan(0, of_all))
     assert (caught.value.what, caught.value.got, caught.value.needed) == ("PR", 0, 1)
 
 
@@ -371,5 +365,5 @@ async def test_scan_backs_off_while_placement_is_stale():
 
     of_all.send = refuse
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(told(PartitionScan(0, of_all)), 1)
+        await asyncio.wait_for(scan_keys(PartitionScan(0, of_all)), 1)
     assert 1 < asked.count(N1) <= 100

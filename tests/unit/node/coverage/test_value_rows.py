@@ -1,4 +1,4 @@
-"""The cache of a value's rows changes no answer, and is bounded."""
+"""The cache of a value's rows is bounded and does not affect results."""
 
 from hypothesis import given
 from hypothesis import strategies as st

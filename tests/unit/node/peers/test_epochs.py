@@ -1,4 +1,4 @@
-"""How the side of a request that is behind learns the placement."""
+"""How the side of a request with the older epoch receives the new placement."""
 
 import asyncio
 from dataclasses import replace

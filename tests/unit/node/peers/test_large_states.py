@@ -94,7 +94,7 @@ async def test_a_small_state_is_sent_unchanged():
 
 
 @pytest.mark.parametrize("may_lack", [False, True])
-async def test_a_large_state_is_read_part_by_part(may_lack):
+async def test_large_state_is_read_in_parts(may_lack):
     asking, asked = Peer(), Peer(may_lack=may_lack)
     asking.ask(ReplicaGet(b"key", "n9", False))
     asking.is_answered_by(asked)

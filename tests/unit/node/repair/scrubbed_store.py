@@ -18,7 +18,7 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
-from tests.unit.storage.samples import A, Told, blind, key, state, write_one
+from tests.unit.storage.samples import A, CommitWaiter, blind, key, state, write_one
 
 PARTITIONS = 4
 KEYS = [key(b"k%d" % number, bucket) for bucket in (b"three", b"two") for number in range(8)]
@@ -63,13 +63,13 @@ class Kept:
 
     async def settled(self) -> None:
         """Wait until all commits are done and the trees are loaded."""
-        commit = Told()
+        commit = CommitWaiter()
         self.trees.call_when_durable(commit)
         await commit.error()
         await until(lambda: not self.trees.unloaded_partitions(), within_s=60)
 
     async def merge(self, name: bytes, incoming: bytes) -> None:
-        commit = Told()
+        commit = CommitWaiter()
         self.store.merge(name, incoming, commit)
         assert await commit.error() is None
 

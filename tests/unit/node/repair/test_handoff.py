@@ -21,7 +21,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from tests.unit.node.contexts import node_context, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
-from tests.unit.storage.samples import TOMBSTONE, A, B, Told, key, state
+from tests.unit.storage.samples import TOMBSTONE, A, B, CommitWaiter, key, state
 
 OVERLOADED = Overloaded("too much to do")
 
@@ -55,7 +55,7 @@ class Holder:
         )
 
     async def keep(self, target: NodeId, *names: bytes, text: bytes = b"x") -> None:
-        commits = [Told() for _ in names]
+        commits = [CommitWaiter() for _ in names]
         for name, commit in zip(names, commits, strict=True):
             self.store.merge(target, key(name), state(A, text), 1_000, commit)
         assert [await commit.error() for commit in commits] == [None] * len(names)
@@ -154,7 +154,7 @@ async def test_hint_changed_during_delivery_is_kept() -> None:
         await holder.keep(N2, b"1")
         start(holder)
         await holder.sent(1)
-        commit = Told()
+        commit = CommitWaiter()
         holder.store.merge(N2, key(b"1"), state(B, b"y"), 1_000, commit)
         await commit.error()
         holder.answer_all(Done())
@@ -163,9 +163,7 @@ async def test_hint_changed_during_delivery_is_kept() -> None:
 
 
 @pytest.mark.parametrize("reply", [PeerLost("gone"), OVERLOADED, Overloaded("full")])
-async def test_delivery_stops_if_target_is_lost_or_overloaded(
-    reply: DynamoError,
-) -> None:
+async def test_delivery_stops_if_target_is_lost_or_overloaded(reply: DynamoError) -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, *NAMES)
         start(holder)
@@ -282,9 +280,7 @@ async def test_hint_for_removed_node_is_kept_if_a_primary_fails() -> None:
 
 
 @pytest.mark.parametrize("why", ["one is away", "no current facts yet"])
-async def test_hint_for_removed_node_waits_until_all_primaries_are_reachable(
-    why: str,
-) -> None:
+async def test_hint_for_removed_node_waits_until_all_primaries_are_reachable(why: str) -> None:
     async with holding(reachable=[N1, N2]) as holder:
         holder.know(N1, N2, N3)
         holder.know(N4, state=MemberState.REMOVED)
@@ -354,7 +350,7 @@ async def test_rejected_hint_is_not_checked_if_it_was_removed_in_the_meantime():
         await holder.keep(N2, b"1")
         start(holder)
         await holder.sent(1)
-        holder.store.remove_delivered(N2, key(b"1"), state(A, b"x"), Told())
+        holder.store.remove_delivered(N2, key(b"1"), state(A, b"x"), CommitWaiter())
         assert await holder.held() == {}
         holder.answer_all(BadRequest("no"))
         assert await holder.sent(0) == []

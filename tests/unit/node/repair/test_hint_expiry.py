@@ -27,7 +27,7 @@ from dynamo.storage.trees import MerkleTrees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.contexts import node_context, replica_with, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace
-from tests.unit.storage.samples import A, B, Told, key, state, texts, value
+from tests.unit.storage.samples import A, B, CommitWaiter, key, state, texts, value
 
 K = key(b"k")
 VALUE = state(A, b"x")
@@ -111,7 +111,7 @@ class Keeper:
 
     async def keep(self, *names, hint=VALUE):
         for name in names:
-            commit = Told()
+            commit = CommitWaiter()
             self.store.merge(N2, key(name), hint, self.wall_ms(), commit)
             assert await commit.error() is None
 
@@ -242,7 +242,7 @@ async def test_hint_changed_during_expiry_is_kept():
     await keeper.give(N3)
     await keeper.give(N4)
     await keeper.grow_old()
-    commit = Told()
+    commit = CommitWaiter()
     keeper.when_asked = lambda: keeper.store.merge(N2, K, state(B, b"y"), keeper.wall_ms(), commit)
     assert await keeper.look() == 1
     assert await commit.error() is None
@@ -356,7 +356,7 @@ async def test_hint_removed_during_expiry_is_not_sent_to_the_primaries():
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
     await keeper.grow_old()
-    keeper.when_asked = lambda: keeper.store.remove_delivered(N2, K, VALUE, Told())
+    keeper.when_asked = lambda: keeper.store.remove_delivered(N2, K, VALUE, CommitWaiter())
     assert await keeper.look() == 0
     assert keeper.asked == [(N3, ReplicaGet)]
 
@@ -384,6 +384,6 @@ async def test_expiry_does_not_swallow_unexpected_exceptions():
 async def test_hint_removed_after_it_was_listed_is_skipped():
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
-    keeper.store.remove_delivered(N2, K, VALUE, Told())
+    keeper.store.remove_delivered(N2, K, VALUE, CommitWaiter())
     await keeper.expiry.drop_while_space_is_short(lambda: True)
     assert (keeper.asked, keeper.store.hint_count) == ([], 0)

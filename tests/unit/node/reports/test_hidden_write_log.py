@@ -1,4 +1,4 @@
-"""What a node keeps of the hidden writes that it has counted."""
+"""Retention of a node's hidden write counts."""
 
 from types import SimpleNamespace
 

@@ -7,8 +7,8 @@ from dynamo.node.reports.machine import machine_metrics
 
 def test_load_average_is_scaled_by_256(monkeypatch):
     monkeypatch.setattr(os, "getloadavg", lambda: (0.5, 1.0, 2.25))
-    told = machine_metrics(Path("/"))
-    assert [told[f"cpu_avg{minutes}"] for minutes in (1, 5, 15)] == [128, 256, 576]
+    metrics = machine_metrics(Path("/"))
+    assert [metrics[f"cpu_avg{minutes}"] for minutes in (1, 5, 15)] == [128, 256, 576]
 
 
 def test_disk_usage_is_reported_in_kib_and_percent(tmp_path):
@@ -30,5 +30,5 @@ def test_unavailable_metrics_default_to_zero(monkeypatch):
 
     monkeypatch.setattr(os, "getloadavg", fails)
     monkeypatch.setattr(machine, "_STATM", Path("/nosuch/statm"))
-    told = machine_metrics(Path("/nosuch"))
-    assert (told["disk"], told["memory_total"], told["cpu_avg1"]) == ([], 0, 0)
+    metrics = machine_metrics(Path("/nosuch"))
+    assert (metrics["disk"], metrics["memory_total"], metrics["cpu_avg1"]) == ([], 0, 0)

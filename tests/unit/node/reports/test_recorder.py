@@ -17,11 +17,11 @@ def test_cpu_cores_is_cpu_time_per_second_or_none():
 
 
 async def test_metrics_used_by_reports_exist():
-    async with front_end() as redis, serving_client(node := redis.node) as talk:
+    async with front_end() as redis, serving_client(node := redis.node) as client:
         node.statistics.add(process_metrics())
         names = set()
         node.reports.recorder.read_metric = lambda name: names.add(name) or 0
-        await talk.get("/admin/health")
-        stats = (await talk.get("/stats")).text
+        await client.get("/admin/health")
+        stats = (await client.get("/stats")).text
     assert names > set(EventCounts.__struct_fields__)
     assert [n for n in names if f'"{n}"' not in stats and f'"{n}_total"' not in stats] == []

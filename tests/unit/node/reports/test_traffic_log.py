@@ -1,4 +1,4 @@
-"""What a node tells of its failed requests."""
+"""Reporting of failed requests."""
 
 import pytest
 
@@ -18,6 +18,6 @@ def test_failed_write_reports_unknown_outcome(kind, definite, is_open):
     log.record_slow_or_failed(
         SlowOrFailedRequest(Key(b"default", b"b", b"k"), kind, 1.0, error, Receipt())
     )
-    (told,) = log.report().notable
-    assert told.error.startswith(str(error))
-    assert (told.error != str(error)) is is_open
+    (entry,) = log.report().notable
+    assert entry.error.startswith(str(error))
+    assert (entry.error != str(error)) is is_open

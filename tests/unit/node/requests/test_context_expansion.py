@@ -1,4 +1,4 @@
-"""A write whose context names only heads replaces what one with the whole context would."""
+"""A context that lists only heads replaces the same values as the full context."""
 
 import asyncio
 import base64

@@ -1,4 +1,4 @@
-"""A hedged read against a read of all primaries, and the choice of whom to ask."""
+"""Hedged reads match reads of all primaries, and how replicas are chosen."""
 
 import asyncio
 from itertools import product

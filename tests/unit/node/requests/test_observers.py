@@ -1,4 +1,4 @@
-"""Few slow and failed requests are told, however many there are."""
+"""Reports of slow and failed requests are rate limited."""
 
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, RequestObservers

@@ -1,4 +1,4 @@
-"""The steps of an ordered update that a batch may take twice."""
+"""Steps of an ordered update that a batch may repeat."""
 
 import pytest
 

@@ -178,9 +178,7 @@ async def test_repairs_are_counted_as_missing_or_behind() -> None:
 
 
 @pytest.mark.parametrize("repair_for_s", [None, -1.0])
-async def test_no_repair_if_disabled_or_too_late(
-    repair_for_s: float | None,
-) -> None:
+async def test_no_repair_if_disabled_or_too_late(repair_for_s: float | None) -> None:
     replicas, counters = Replicas(), Counters()
     read = _read(replicas, counters=counters, repair_for_s=repair_for_s)
     read.start()

@@ -1,4 +1,4 @@
-"""An update relies on no promise, replication or expiry that is not proven."""
+"""Updates do not rely on unconfirmed promises, replication or expiry."""
 
 from types import SimpleNamespace
 from unittest.mock import patch

@@ -89,9 +89,7 @@ async def test_write_exceeding_sibling_limit_is_rejected() -> None:
             await node.write()
 
 
-async def test_high_sibling_count_is_logged_once(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_high_sibling_count_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     node = _Node()
     for _ in range(SIBLINGS_MANY - 1):
         await node.write()

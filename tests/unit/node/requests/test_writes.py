@@ -315,9 +315,7 @@ async def test_bad_request_skips_stand_in_and_is_definite_if_all_reject(others):
 
 
 @pytest.mark.parametrize("reply", [OVERLOADED, Overloaded("the connection is full")])
-async def test_overloaded_primary_is_replaced_only_if_needed_for_quorum(
-    reply: DynamoError,
-) -> None:
+async def test_overloaded_primary_is_replaced_only_if_needed_for_quorum(reply: DynamoError) -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4, N5), w=2)
     write.start(b"state", stored_by=None)

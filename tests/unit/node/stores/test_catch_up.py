@@ -1,4 +1,4 @@
-"""Hints that never end do not keep anti-entropy away for ever."""
+"""A continuous stream of hints does not starve anti-entropy."""
 
 from dynamo.node.stores.catch_up import HINTS_S_MAX, BulkTransferTracker
 

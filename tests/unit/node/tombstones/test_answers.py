@@ -71,7 +71,7 @@ async def test_a_tombstone_is_settled_if_no_value_was_removed_recently() -> None
     assert await standing(member, key) is TombstoneState.SETTLED
 
 
-async def test_a_surplus_copy_blocks_until_after_its_removal() -> None:
+async def test_surplus_copy_blocks_collection_until_removed_and_settled() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
     assert await standing(member, key, b"") is TombstoneState.SETTLED
@@ -83,7 +83,7 @@ async def test_a_surplus_copy_blocks_until_after_its_removal() -> None:
     assert await standing(member, key, b"") is TombstoneState.SETTLED
 
 
-async def test_a_hint_blocks_until_after_its_removal() -> None:
+async def test_hint_blocks_collection_until_removed_and_settled() -> None:
     cluster = Cluster()
     member, key = cluster.owner, cluster.key
     await member.store(key, DELETED)

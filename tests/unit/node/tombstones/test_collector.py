@@ -198,9 +198,7 @@ async def test_copy_on_non_replica_blocks_collection() -> None:
 
 
 @pytest.mark.parametrize("is_primary", [True, False])
-async def test_hint_on_any_node_blocks_collection(
-    is_primary: bool,
-) -> None:
+async def test_hint_on_any_node_blocks_collection(is_primary: bool) -> None:
     cluster = await deleted_everywhere()
     other, target = cluster.primaries[1] if is_primary else cluster.others[0], cluster.others[1]
     member = cluster.members[other]
@@ -213,7 +211,7 @@ async def test_hint_on_any_node_blocks_collection(
     assert await cluster.owner.look() == {}
 
 
-async def test_a_node_with_detached_writes_is_asked_and_drops_them() -> None:
+async def test_check_drops_detached_writes_on_non_replica() -> None:
     cluster = await deleted_everywhere()
     member = cluster.members[cluster.others[0]]
     member.detached.append(cluster.key)

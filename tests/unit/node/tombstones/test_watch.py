@@ -77,7 +77,7 @@ def test_a_hint_is_recorded_until_it_is_removed() -> None:
     assert not watch.has_no_removal_since(partition, before)
 
 
-def test_a_hint_that_is_being_removed_counts_as_held_and_as_removed() -> None:
+def test_hint_being_removed_counts_as_held_and_removed() -> None:
     watch = Clocked()
     before = watch.now()
     watch.now_s += 5

@@ -1,4 +1,4 @@
-"""Whose data directory it is, and what stands in the way."""
+"""Ownership, locking and format migration of the data directory."""
 
 import json
 import os
@@ -80,9 +80,9 @@ def test_lock_is_released_when_process_dies(tmp_path):
 )
 def test_directory_of_other_owner_is_rejected(tmp_path, other, needed, got):
     opened(tmp_path).close()
-    said = refusal(tmp_path, **other)
-    assert needed in said
-    assert got in said
+    message = refusal(tmp_path, **other)
+    assert needed in message
+    assert got in message
 
 
 def test_rejected_directory_is_not_left_locked(tmp_path):

@@ -1,4 +1,4 @@
-"""A start is on the disk before anybody hears of it."""
+"""The lineage file, which records each process start durably."""
 
 import asyncio
 import json

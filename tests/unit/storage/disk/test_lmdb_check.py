@@ -1,4 +1,4 @@
-"""Which stores are read through before they are used, and which are refused then."""
+"""When a store is checked for integrity at startup, and which stores fail the check."""
 
 import random
 import shutil
@@ -28,9 +28,9 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 
 async def write():
     engine = LmdbEngine(pathlib.Path(sys.argv[1]))
-    told = asyncio.get_running_loop().create_future()
-    engine.commit([PutRow(Table.OBJECTS, b"k", b"v" * 100_000)], told.set_result)
-    assert await told is None
+    done = asyncio.get_running_loop().create_future()
+    engine.commit([PutRow(Table.OBJECTS, b"k", b"v" * 100_000)], done.set_result)
+    assert await done is None
     os.kill(os.getpid(), signal.SIGKILL)
 
 asyncio.run(write())

@@ -30,11 +30,11 @@ async def write_until_killed():
     limits = LogLimits(bytes_max=2**18)
     engine = LmdbEngine(pathlib.Path(sys.argv[1]), log_limits=limits)
     for number in range(10**9):
-        told = asyncio.get_running_loop().create_future()
+        done = asyncio.get_running_loop().create_future()
         key, text = b"%d" % (number % {KEYS}), b"%d" % number
         batch = [PutRow(Table.META, b"last", text), PutRow(Table.OBJECTS, key, text * 999)]
-        engine.commit(batch, told.set_result)
-        assert await told is None
+        engine.commit(batch, done.set_result)
+        assert await done is None
         if number == {KEYS}:
             print("writing", flush=True)
 
@@ -54,7 +54,7 @@ time.sleep(1000)
 
 @contextmanager
 def process(program, store):
-    """One that has said a line; it is killed at the end."""
+    """Start a process and wait for its first line of output. Kill it on exit."""
     with subprocess.Popen(
         [sys.executable, "-c", program, str(store)], stdout=subprocess.PIPE
     ) as running:

@@ -1,4 +1,4 @@
-"""What only a real disk does: full, gone wrong, and the process killed."""
+"""The LMDB engine on a real disk: full disks, I/O errors and killed processes."""
 
 import asyncio
 import fcntl
@@ -28,21 +28,19 @@ async def in_one_group(engine, *puts):
 async def test_only_batch_exceeding_map_fails(tmp_path):
     engine = LmdbEngine(tmp_path, map_bytes_max=2**18)
     small, large = b"v" * 10, b"v" * 2**18
-    told = await in_one_group(
+    results = await in_one_group(
         engine,
         PutRow(OBJECTS, b"1", small),
         PutRow(OBJECTS, b"2", large),
         PutRow(OBJECTS, b"3", small),
     )
-    assert told[0] is told[2] is None
-    assert isinstance(told[1], CommitFailed)
+    assert results[0] is results[2] is None
+    assert isinstance(results[1], CommitFailed)
     assert engine.scan(OBJECTS, b"", None, 5) == [(b"1", small), (b"3", small)]
     await engine.close()
 
 
-async def test_full_map_accepts_writes_after_deletes(
-    tmp_path,
-):
+async def test_full_map_accepts_writes_after_deletes(tmp_path):
     engine = LmdbEngine(tmp_path, map_bytes_max=2**20)
     value = b"v" * 20_000
     stored = 0
@@ -67,11 +65,11 @@ async def test_only_batch_exceeding_disk_space_fails(tmp_path):
         await committed(engine, operation)  # now the file has free pages to reuse
     with writes_cut_short(tmp_path):
         for _ in range(3):
-            told = await in_one_group(
+            results = await in_one_group(
                 engine, PutRow(OBJECTS, b"1", large * 10), PutRow(OBJECTS, b"2", small)
             )
-            assert isinstance(told[0], CommitFailed)
-            assert told[1] is None
+            assert isinstance(results[0], CommitFailed)
+            assert results[1] is None
     assert engine.failure is None
     assert await committed(engine, PutRow(OBJECTS, b"1", large * 10)) is None
     await engine.close()
@@ -85,9 +83,7 @@ async def test_only_batch_exceeding_disk_space_fails(tmp_path):
 
 
 @pytest.mark.linux
-async def test_failed_meta_page_write_stops_all_commits(
-    tmp_path,
-):
+async def test_failed_meta_page_write_stops_all_commits(tmp_path):
     engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     assert await committed(engine, PutRow(OBJECTS, b"before", b"1")) is None
     # The root of the tree is written through a descriptor of its own.
@@ -184,10 +180,10 @@ async def write_until_killed():
 
     async def write(writer):
         for number in range(10**9):
-            told = loop.create_future()
+            done = loop.create_future()
             key = b"%d-%d" % (writer, number)
-            engine.commit([PutRow(Table.OBJECTS, key, key * 50)], told.set_result)
-            assert await told is None
+            engine.commit([PutRow(Table.OBJECTS, key, key * 50)], done.set_result)
+            assert await done is None
             print(key.decode(), flush=True)
 
     await asyncio.gather(*[write(writer) for writer in range(8)])

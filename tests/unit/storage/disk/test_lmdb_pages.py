@@ -1,4 +1,4 @@
-"""The missing pages of a real store are found through its branches, and read side by side."""
+"""Finding the uncached pages of an LMDB store and loading them in parallel."""
 
 import asyncio
 import mmap

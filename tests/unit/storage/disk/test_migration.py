@@ -1,4 +1,4 @@
-"""Hints of format 3 are moved to their storage keys in format 4, wherever the move is cut off."""
+"""Migration of hints from format 3 to format 4, including interrupted runs."""
 
 import random
 from itertools import islice

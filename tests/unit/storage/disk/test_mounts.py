@@ -1,4 +1,4 @@
-"""Which paths are taken to lie on a network file system."""
+"""Detection of network file systems."""
 
 from pathlib import Path
 

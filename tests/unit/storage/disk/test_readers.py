@@ -26,15 +26,18 @@ def system(monkeypatch):
 
 def coldness(system, steps):
     """Whether the store is cold after each step: page faults, pages read by threads, a pause."""
-    told = []
+    cold_flags = []
 
     async def main(loop):
-        reading, seen = readers.ReaderThreads(None, told.append, lambda: system.pages_read), []
+        reading, seen = (
+            readers.ReaderThreads(None, cold_flags.append, lambda: system.pages_read),
+            [],
+        )
         for faults, pages_read, wait_s in steps:
             system.faults += faults
             system.pages_read += pages_read
             await asyncio.sleep(wait_s)
-            seen.append(told[-1])
+            seen.append(cold_flags[-1])
         reading.close()
         return seen
 
@@ -55,15 +58,18 @@ def test_slow_disk_stays_cold_while_page_faults_continue(system, read_s):
 
 
 def test_fast_disk_turns_cold_if_latency_or_read_rate_rises(system):
-    told = []
+    cold_flags = []
 
     async def main(loop):
-        reading, seen = readers.ReaderThreads(None, told.append, lambda: system.pages_read), []
+        reading, seen = (
+            readers.ReaderThreads(None, cold_flags.append, lambda: system.pages_read),
+            [],
+        )
         for system.read_s, per_s in ((0.0001, 600), (0.001, 600), (0.0001, 600), (0.0001, 6000)):
             for _ in range(200):
                 system.faults += per_s // 100
                 await asyncio.sleep(0.01)
-            seen.append(told[-1])
+            seen.append(cold_flags[-1])
         reading.close()
         return seen
 
@@ -72,46 +78,46 @@ def test_fast_disk_turns_cold_if_latency_or_read_rate_rises(system):
 
 @pytest.mark.parametrize(("read_s", "is_cold"), [(0.0001, False), (0.001, True)])
 def test_checkpoint_page_faults_count_only_on_slow_disk(system, read_s, is_cold):
-    told, system.read_s = [], read_s
+    cold_flags, system.read_s = [], read_s
 
     async def main(loop):
-        reading = readers.ReaderThreads(None, told.append, lambda: 0)
+        reading = readers.ReaderThreads(None, cold_flags.append, lambda: 0)
         for _ in range(40):
             system.other_faults += 500
             await asyncio.sleep(0.05)
         reading.close()
 
     simulate(main, limit_s=10)
-    assert told[-1] is is_cold
+    assert cold_flags[-1] is is_cold
 
 
 def test_cpu_contention_does_not_make_fast_disk_cold(system):
-    told = []
+    cold_flags = []
 
     async def main(loop):
-        reading = readers.ReaderThreads(None, told.append, lambda: system.pages_read)
+        reading = readers.ReaderThreads(None, cold_flags.append, lambda: system.pages_read)
         for system.read_s in [0.0001, 0.01, 0.01, 0.01] * 30:
             system.faults += 30
             await asyncio.sleep(0.05)
         reading.close()
 
     simulate(main, limit_s=10)
-    assert not any(told[-60:])
+    assert not any(cold_flags[-60:])
 
 
 def test_idle_store_is_sampled_rarely_but_detects_cold_quickly(system):
-    told = []
+    cold_flags = []
 
     async def main(loop):
-        reading = readers.ReaderThreads(None, told.append, lambda: system.pages_read)
+        reading = readers.ReaderThreads(None, cold_flags.append, lambda: system.pages_read)
         await asyncio.sleep(5.01)
-        assert len(told) <= 11
+        assert len(cold_flags) <= 11
         system.faults += 100
         await asyncio.sleep(0.5)
         reading.close()
 
     simulate(main, limit_s=10)
-    assert told[-1]
+    assert cold_flags[-1]
 
 
 def test_time_page_read_returns_none_for_missing_file(tmp_path):

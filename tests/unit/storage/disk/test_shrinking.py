@@ -1,4 +1,4 @@
-"""A store that is nearly full gets back the pages of values that were replaced by small ones."""
+"""A nearly full store reclaims pages when values are replaced by smaller ones."""
 
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.tables import Table

@@ -1,9 +1,8 @@
-"""Whatever a disk refuses and whenever a node dies, no hint is lost unaccounted for.
+"""Every hint is accounted for, despite disk failures and crashes.
 
-A store of hints takes writes, is told of deliveries and of hints that others hold, refuses what is
-too much, and is killed with commits half done; its disk fills up and fails. In every state of that
-disk the ledger must add up, records and rows must fit each other, and what was acknowledged must be
-there until it is with others.
+A state machine writes, delivers and expires hints, exceeds the quota, fills or fails the disk, and
+crashes with commits in flight. In every state the ledger must add up, records must match their
+rows, and an acknowledged hint must remain until other nodes have its write.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Records and rows of hints become unreadable at any moment, on a disk that is full at times."""
+"""Repair of randomly corrupted hints, on a disk that is sometimes full."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,7 @@ from dynamo.storage.hints.hint_format import unseal_hint, unseal_order_row
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
-from tests.unit.storage.samples import Told, key, state
+from tests.unit.storage.samples import CommitWaiter, key, state
 
 TARGETS = (NodeId("n1"), NodeId("n12"))
 KEYS = (*(key(b"%d" % number) for number in range(4)), key(b"k" * 600), key(b"k" * 601))
@@ -29,23 +29,23 @@ async def test_hints_stay_consistent_under_random_corruption(seed):
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     store = HintStore(engine, partition_of, bytes_max=rng.choice([2**20, 1500]))
-    tolds = []
+    commits = []
 
     def merge(target, name):
         actor = rng.randbytes(8)
         with contextlib.suppress(HintsFull):
-            told = Told()
-            store.merge(target, name, state(actor, b"x"), 1_000, told)
-            tolds.append(told)
+            commit = CommitWaiter()
+            store.merge(target, name, state(actor, b"x"), 1_000, commit)
+            commits.append(commit)
 
     def remove(target, name):
         held = store.get(target, name)
         if held is not None:
-            tolds.append(Told())
+            commits.append(CommitWaiter())
             if rng.random() < 0.5:
-                store.remove_delivered(target, name, held, tolds[-1])
+                store.remove_delivered(target, name, held, commits[-1])
             else:
-                store.expire(target, name, clock_of(held), tolds[-1])
+                store.expire(target, name, clock_of(held), commits[-1])
 
     def rot(target, name):
         table = rng.choice((Table.HINTS, Table.HINT_ORDER))
@@ -73,7 +73,7 @@ async def test_hints_stay_consistent_under_random_corruption(seed):
             await asyncio.sleep(0)
     await store.close()
 
-    assert all(told.is_told for told in tolds)
+    assert all(commit.is_done for commit in commits)
     records = [unseal_hint(*pair)[0] for pair in disk.scan(Table.HINTS, b"", None, 100)]
     rows = [unseal_order_row(*pair) for pair in disk.scan(Table.HINT_ORDER, b"", None, 100)]
     assert sorted(records) == sorted(rows)

@@ -1,4 +1,4 @@
-"""What a node keeps for others."""
+"""The hint store, which holds writes for unreachable nodes."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ from dynamo.storage.hints.hint_quota import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
-from tests.unit.storage.samples import A, B, Told, key, state, texts, value
+from tests.unit.storage.samples import A, B, CommitWaiter, key, state, texts, value
 
 N1, N2, N12 = NodeId("n1"), NodeId("n2"), NodeId("n12")
 K = key(b"k")
@@ -48,18 +48,18 @@ class Opened:
         self.store = HintStore(self.engine, partition_of, **limits)
 
     def begin_merge(self, target, key, incoming, hinted_at_ms=1_000):
-        told = Told()
-        self.store.merge(target, key, incoming, hinted_at_ms, told)
-        return told
+        commit = CommitWaiter()
+        self.store.merge(target, key, incoming, hinted_at_ms, commit)
+        return commit
 
     async def merge(self, target, key, incoming, hinted_at_ms=1_000):
         assert await self.begin_merge(target, key, incoming, hinted_at_ms).error() is None
 
     async def drop(self, target, key, delivered):
-        told = Told()
-        self.store.remove_delivered(target, key, delivered, told)
-        assert not told.is_told
-        assert await told.error() is None
+        commit = CommitWaiter()
+        self.store.remove_delivered(target, key, delivered, commit)
+        assert not commit.is_done
+        assert await commit.error() is None
 
     async def settle(self):
         """Let everything happen that can."""
@@ -99,8 +99,8 @@ async def test_second_write_merges_into_existing_hint():
 
 async def test_concurrent_writes_merge_in_one_batch():
     opened = Opened()
-    tolds = [opened.begin_merge(N1, K, state(actor, b"x")) for actor in (A, B)]
-    assert [await told.error() for told in tolds] == [None, None]
+    commits = [opened.begin_merge(N1, K, state(actor, b"x")) for actor in (A, B)]
+    assert [await commit.error() for commit in commits] == [None, None]
     assert len(texts(opened.store.get(N1, K))) == 2
     assert opened.engine.commit_counts.batches == 1
     assert opened.store.counts == HintCounts(stored=2, superseded=1)
@@ -141,8 +141,8 @@ async def test_read_error_on_one_hint_does_not_fail_others(monkeypatch):
         return read(table, storage_key)
 
     monkeypatch.setattr(opened.engine, "get", get)
-    told = [opened.begin_merge(*name, state(A, b"1")) for name in [(N1, K), (N2, K)]]
-    assert [type(await one.error()) for one in told] == [StorageError, type(None)]
+    commits = [opened.begin_merge(*name, state(A, b"1")) for name in [(N1, K), (N2, K)]]
+    assert [type(await one.error()) for one in commits] == [StorageError, type(None)]
     assert opened.store.counts_by_target() == {N2: 1}
 
 
@@ -167,26 +167,26 @@ async def test_merges_into_large_hint_are_split_across_commits():
     await opened.merge(N1, K, state(A, b"x" * 2**20))
     before = opened.engine.commit_counts.batches
     actors = [Actor(b"%08d" % number) for number in range(20)]
-    told = [opened.begin_merge(N1, K, state(actor, b"small")) for actor in actors]
-    assert [await one.error() for one in told] == [None] * len(told)
+    commits = [opened.begin_merge(N1, K, state(actor, b"small")) for actor in actors]
+    assert [await one.error() for one in commits] == [None] * len(commits)
     assert opened.engine.commit_counts.batches - before >= 20 * 2**20 // BATCH_BYTES_MAX
     assert len(texts(opened.store.get(N1, K))) == 21
 
 
 async def test_large_hint_is_accepted_if_queue_is_short():
     opened = Opened(queued_bytes_max=10_000)
-    tolds = [
+    commits = [
         opened.begin_merge(N1, key(b"%d" % size), state(A, b"v" * size)) for size in (2_000, 9_500)
     ]
-    assert {await told.error() for told in tolds} == {None}
+    assert {await commit.error() for commit in commits} == {None}
 
 
 async def test_number_of_targets_is_limited():
     opened = Opened()
-    tolds = [
+    commits = [
         opened.begin_merge(NodeId(f"n{number}"), K, state(A, b"1")) for number in range(TARGETS_MAX)
     ]
-    assert {await told.error() for told in tolds} == {None}
+    assert {await commit.error() for commit in commits} == {None}
     with pytest.raises(HintsFull):
         opened.begin_merge(NodeId("other"), K, state(A, b"1"))
     await opened.merge(NodeId("n0"), K, state(B, b"2"))
@@ -195,13 +195,13 @@ async def test_number_of_targets_is_limited():
 async def test_pending_hints_count_towards_target_limit():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
-    tolds = [
+    commits = [
         opened.begin_merge(NodeId(f"n{number}"), K, state(A, b"1")) for number in range(TARGETS_MAX)
     ]
     with pytest.raises(HintsFull):
         opened.begin_merge(NodeId("other"), K, state(A, b"1"))
-    tolds.append(opened.begin_merge(NodeId("n0"), K, state(B, b"2")))
-    assert {type(await told.error()) for told in tolds} == {NoDiskSpace}
+    commits.append(opened.begin_merge(NodeId("n0"), K, state(B, b"2")))
+    assert {type(await commit.error()) for commit in commits} == {NoDiskSpace}
     await opened.merge(NodeId("other"), K, state(A, b"1"))
 
 
@@ -221,18 +221,18 @@ async def test_counts_survive_restart():
 
 async def test_hint_is_counted_only_when_durable():
     opened = Opened()
-    told = opened.begin_merge(N1, K, state(A, b"1"))
+    commit = opened.begin_merge(N1, K, state(A, b"1"))
     assert opened.store.counts_by_target() == {}
-    await told.error()
+    await commit.error()
     assert opened.store.counts_by_target() == {N1: 1}
 
 
 async def test_has_hint_covers_pending_and_stored_hints():
     opened = Opened()
     assert not opened.store.has_hint(K)
-    told = opened.begin_merge(N1, K, state(A, b"1"))
+    commit = opened.begin_merge(N1, K, state(A, b"1"))
     assert opened.store.has_hint(K)
-    await told.error()
+    await commit.error()
     assert opened.store.has_hint(K)
     assert not opened.store.has_hint(LONG)
     await opened.drop(N1, K, state(A, b"1"))
@@ -255,9 +255,9 @@ async def test_on_change_reports_added_and_removed_hints():
         return opened
 
     opened = open_again(SimulatedDisk())
-    told = opened.begin_merge(N1, K, state(A, b"1"))
+    commit = opened.begin_merge(N1, K, state(A, b"1"))
     assert there == {K: 1}
-    await told.error()
+    await commit.error()
     assert there == {K: 1}
     await opened.merge(N1, K, state(B, b"2"))
     await opened.merge(N2, K, state(A, b"1"))
@@ -269,32 +269,34 @@ async def test_on_change_reports_added_and_removed_hints():
     assert there == {K: 1, LONG: 0}
     opened = open_again(opened.disk)
     assert there == {K: 1}
-    opened.store.expire(N1, K, clock_of(opened.store.get(N1, K)), Told())
+    opened.store.expire(N1, K, clock_of(opened.store.get(N1, K)), CommitWaiter())
     await opened.settle()
     assert there == {K: 0}
 
 
 async def test_on_change_fires_before_removal_is_committed():
-    told = []
+    changes = []
     opened = Opened()
     opened.store = HintStore(
         opened.engine,
         partition_of,
-        on_change=lambda key, change: told.append((change, opened.store.get(N1, key) is not None)),
+        on_change=lambda key, change: changes.append(
+            (change, opened.store.get(N1, key) is not None)
+        ),
     )
     await opened.merge(N1, K, state(A, b"1"))
-    told.clear()
+    changes.clear()
     await opened.drop(N1, K, state(A, b"1"))
-    assert told == [(0, True), (-1, False)]
+    assert changes == [(0, True), (-1, False)]
 
 
 async def test_on_change_reports_empty_key_for_corrupt_row():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 1))
-    told = []
-    HintStore(opened.engine, partition_of, on_change=lambda *change: told.append(change))
-    assert told == [(b"", 1)]
+    changes = []
+    HintStore(opened.engine, partition_of, on_change=lambda *change: changes.append(change))
+    assert changes == [(b"", 1)]
 
 
 # -- order ---------------------------------------------------------------------------------------
@@ -346,9 +348,9 @@ async def test_delivered_hint_is_removed():
 async def test_hint_updated_during_delivery_is_kept(durable):
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    told = opened.begin_merge(N1, K, state(B, b"2"))
+    commit = opened.begin_merge(N1, K, state(B, b"2"))
     if durable:
-        await told.error()
+        await commit.error()
         await opened.drop(N1, K, state(A, b"1"))
         assert opened.store.counts == HintCounts(stored=2, superseded=1)
     else:
@@ -373,8 +375,8 @@ async def test_failed_commit_leaves_counts_unchanged():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     opened.engine.fail_next_commit(CommitFault.FULL)
-    told = opened.begin_merge(N1, K, state(B, b"2"))
-    assert isinstance(await told.error(), CommitFailed)
+    commit = opened.begin_merge(N1, K, state(B, b"2"))
+    assert isinstance(await commit.error(), CommitFailed)
     assert opened.store.get(N1, K) == state(A, b"1")
     assert opened.store.counts == again(opened).counts == HintCounts(stored=1)
     await opened.merge(N1, K, state(B, b"3"))
@@ -396,11 +398,11 @@ async def test_full_disk_allows_removals_but_rejects_new_hints():
 
 async def test_close_finishes_pending_writes():
     opened = Opened()
-    tolds = [
+    commits = [
         opened.begin_merge(N1, key(b"%d" % number), state(A, b"x" * 2**20)) for number in range(10)
     ]
     await opened.store.close()
-    assert all(told.is_told for told in tolds)
+    assert all(commit.is_done for commit in commits)
     assert again(opened).counts_by_target() == {N1: 10}
 
 
@@ -419,7 +421,7 @@ SIZE_BYTES = len(key(b"00")) + len(state(A, b"x" * 100))
 async def test_hint_over_quota_is_rejected_without_eviction():
     """What is on its way to the disk has taken its part of the quota."""
     opened = Opened(bytes_max=10 * SIZE_BYTES)
-    tolds = [
+    commits = [
         opened.begin_merge((N1, N2)[number % 2], key(b"%02d" % number), state(A, b"x" * 100))
         for number in range(10)
     ]
@@ -427,7 +429,7 @@ async def test_hint_over_quota_is_rejected_without_eviction():
         with pytest.raises(HintsFull) as caught:
             opened.begin_merge(target, key(b"10"), state(A, b"x"))
         assert caught.value.definite
-    assert [await told.error() for told in tolds] == [None] * 10
+    assert [await commit.error() for commit in commits] == [None] * 10
     assert (opened.store.quota.fullness, opened.store.quota.refused) == (1.0, 2)
     assert opened.store.counts == again(opened).counts == HintCounts(stored=10)
     assert opened.store.counts_by_target() == again(opened).counts_by_target() == {N1: 5, N2: 5}
@@ -470,7 +472,7 @@ async def test_replacement_during_delivery_stays_within_quota():
     held = state(A, b"x" * 100)
     await opened.merge(N1, key(b"01"), held)
     await opened.merge(N1, key(b"02"), held)
-    opened.store.remove_delivered(N1, key(b"01"), held, Told())
+    opened.store.remove_delivered(N1, key(b"01"), held, CommitWaiter())
     await opened.merge(N1, key(b"01"), superseding(held, b"y" * 50))
     assert opened.store.total_bytes <= 2 * SIZE_BYTES
 
@@ -521,8 +523,8 @@ async def test_hint_exceeding_disk_space_does_not_fail_others():
     await opened.merge(N1, large, state(A, b"x" * 5 * 2**20))
     opened.engine.fail_next_commit(CommitFault.FULL, after=1)
     names = [key(b"1"), large, key(b"2")]
-    tolds = [opened.begin_merge(N1, name, state(B, b"y")) for name in names]
-    errors = [await told.error() for told in tolds]
+    commits = [opened.begin_merge(N1, name, state(B, b"y")) for name in names]
+    errors = [await commit.error() for commit in commits]
     assert [type(error) for error in errors] == [type(None), NoDiskSpace, type(None)]
 
 
@@ -533,9 +535,9 @@ async def test_expire_removes_hint_only_if_unchanged():
     await opened.merge(N1, K, state(B, b"2"))
     await opened.merge(N1, LONG, state(A, b"1"))
     for name in (K, LONG):
-        told = Told()
-        opened.store.expire(N1, name, clock, told)
-        assert await told.error() is None
+        commit = CommitWaiter()
+        opened.store.expire(N1, name, clock, commit)
+        assert await commit.error() is None
     assert opened.order(N1) == [K]
     assert opened.store.counts == HintCounts(stored=3, superseded=1, expired=1)
 
@@ -563,7 +565,7 @@ async def test_backlog_empties_after_delivery_or_expiry():
     await opened.drop(N1, key(b"1"), state(A, b"x"))
     assert backlog.left == {N2: 1}
     assert not backlog.empty.is_set()
-    opened.store.expire(N2, key(b"2"), clock_of(state(A, b"x")), Told())
+    opened.store.expire(N2, key(b"2"), clock_of(state(A, b"x")), CommitWaiter())
     await backlog.empty.wait()
     opened.store.untrack_backlog(backlog)
 

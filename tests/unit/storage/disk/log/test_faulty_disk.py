@@ -1,8 +1,8 @@
-"""The log on a disk that loses, tears and refuses writes, beside a dict.
+"""The log on a disk that loses, tears and rejects writes, compared with a dict.
 
-The disk keeps an image of what a power cut would leave: within writes of the log, and after
-transactions of LMDB (`test_lmdb_crash_images.py` looks within those). Each image must hold what was
-acknowledged, with or without the batch under way. The next run begins on one of them.
+The disk records images of what a power cut would leave, during log writes and after LMDB
+transactions (`test_lmdb_crash_images.py` covers cuts inside a transaction). Each image must contain
+all acknowledged batches, with or without the batch in flight. The next run starts from one image.
 """
 
 import errno

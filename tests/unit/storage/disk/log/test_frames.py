@@ -1,4 +1,4 @@
-"""The reader of a log file drops a torn tail, and refuses all other loss."""
+"""The log reader drops a torn tail and rejects all other corruption."""
 
 from contextlib import suppress
 

@@ -142,7 +142,7 @@ async def test_backup_includes_log_created_during_snapshot(crashed, store, monke
 async def test_a_torn_tail_is_dropped_with_a_warning(crashed, caplog):
     file = damage(crashed, 19)
     assert await numbers_in(crashed) == list(range(19))
-    assert [(told.levelno, told.file) for told in caplog.records] == [(logging.WARNING, file)]
+    assert [(record.levelno, record.file) for record in caplog.records] == [(logging.WARNING, file)]
 
 
 # -- checkpoints ---------------------------------------------------------------------------------
@@ -228,10 +228,10 @@ async def test_failed_checkpoint_stops_writes_without_data_loss(store, monkeypat
     await write(engine, [0])
     with monkeypatch.context() as patched:
         patched.setattr(LmdbStore, "write", fail)
-        told = [await committed(engine, PutRow(OBJECTS, b"%04d" % n, b"")) for n in range(1, 40)]
+        results = [await committed(engine, PutRow(OBJECTS, b"%04d" % n, b"")) for n in range(1, 40)]
     assert await committed(engine) is engine.failure is not None
     await engine.close()
-    assert await numbers_in(store) == list(range(1 + told.count(None)))
+    assert await numbers_in(store) == list(range(1 + results.count(None)))
 
 
 # -- space ---------------------------------------------------------------------------------------
