@@ -63,6 +63,13 @@ class Checkpoint:
             target=self._run, args=(store, memtable, position), name="checkpoint", daemon=True
         ).start()
 
+    def set_needed_fraction(self, fraction: float) -> None:
+        """Announce the progress that the next write will wait for. This may end a pause."""
+        with self._progress:
+            self._needed_fraction = fraction
+            if self._is_urgent():
+                self._progress.notify_all()
+
     def wait(self, fraction: float) -> bool:
         """Wait until over `fraction` of the memtable is written; returns whether all is done.
 
@@ -70,9 +77,7 @@ class Checkpoint:
             Exception: the checkpoint failed; see `LmdbStore.write`.
         """
         with self._progress:
-            self._needed_fraction = fraction
-            if self._is_urgent():
-                self._progress.notify_all()
+            self.set_needed_fraction(fraction)
             self._progress.wait_for(lambda: self._has_ended or self._fraction > fraction)
             if self._error is not None:
                 raise self._error

@@ -165,10 +165,8 @@ class LoggedStore:
         return self._write_stuck(self._log, batches)
 
     def _write_logged(self, log: LogWriter, batches: Sequence[Batch]) -> None:
-        fill, free = self._fill_fraction(log), self._free_fill
-        # Back-pressure: once the fill is above `free`, writes advance only as the checkpoint does.
-        # So writers that outrun LMDB wait for one transaction at a time, not for all at the end.
-        if self._await_checkpoint(log, (fill - free) / (1 - free)) and fill >= 1:
+        needed = self._needed_fraction(log)
+        if self._await_checkpoint(log, needed) and needed >= 1:
             self._rotate(log)
         body = encode_body(batches)
         keys, size_bytes = sum(map(len, batches)), len(body)
@@ -177,6 +175,8 @@ class LoggedStore:
             size_bytes += memtable.size_bytes
         self._store.space.reserve(keys, size_bytes)
         log.append(body)
+        if self._checkpoint is not None:  # a large value may have filled the log at once
+            self._checkpoint.set_needed_fraction(self._needed_fraction(log))
 
     def _write_directly(self, batches: Sequence[Batch]) -> Errors:
         half = len(batches) // 2
@@ -234,6 +234,14 @@ class LoggedStore:
             log.end / limits.bytes_max,
             self.overlay.memtables[0].weighted_key_count / limits.keys_max,
         )
+
+    def _needed_fraction(self, log: LogWriter) -> float:
+        """The checkpoint progress that the next write waits for; at least 1 if the log is full.
+
+        Back-pressure: once the fill is above `_free_fill`, writes advance only as the checkpoint
+        does. Writers that outrun LMDB thus wait for one transaction at a time, not for all at once.
+        """
+        return (self._fill_fraction(log) - self._free_fill) / (1 - self._free_fill)
 
     def _rotate(self, log: LogWriter) -> None:
         (full,) = self.overlay.memtables
