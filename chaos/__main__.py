@@ -8,6 +8,7 @@ import click
 
 from chaos.clusters.local.packages import missing_packages
 from dynamo.process.installation import install_command_for_extra
+from dynamo.system import IS_WINDOWS, explain_unix_requirement
 from dynamo.terminal.text import unescaped_stream
 
 _HELP = """\
@@ -34,6 +35,8 @@ Usage: {name} COMMAND [ARGS]...
 
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
     """Run a lab command and exit, or report which required packages are missing."""
+    if IS_WINDOWS:
+        raise SystemExit(f"Error: {explain_unix_requirement(f'`{prog_name}`')}")
     if list(arguments[:1]) in (["exec"], ["new"], ["search"]):
         from chaos.commands import commands_without_extras
 

@@ -20,6 +20,7 @@ import click
 
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
+from dynamo.system import IS_WINDOWS, explain_unix_requirement
 from dynamo.terminal.options import (
     NODES_VARIABLE,
     connection_advice,
@@ -79,6 +80,9 @@ _DECLARED_IN = {
 }
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
+_UNIX_COMMANDS = {"backup", "chaos", "compact", "demo", "detach", "prepare", "serve", "up"}
+"""Commands that run nodes or handle their files. Their modules cannot be imported on Windows."""
+
 _HELP_SECTIONS = {
     "Commands": "demo up put get delete status chaos",  # scripts look for click's usual heading
     "Diagnostics": "locate hints gossip divergence tombstones",
@@ -101,6 +105,8 @@ class LazyCommandGroup(click.Group):
         return sorted([*super().list_commands(ctx), *_DECLARED_IN])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if IS_WINDOWS and cmd_name in _UNIX_COMMANDS:
+            return _make_unavailable_command(cmd_name)
         if cmd_name in _DECLARED_IN:
             with _gc_paused_for_imports():
                 return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
@@ -154,6 +160,21 @@ class LazyCommandGroup(click.Group):
             _discard_output()
             click.echo(f"Error: cannot write the output: {error.strerror}", err=True)
             raise SystemExit(1) from error
+
+
+def _make_unavailable_command(name: str) -> click.Command:
+    """A command that accepts any arguments, and explains how to run the real one on Windows."""
+
+    def fail() -> None:
+        raise click.ClickException(explain_unix_requirement(f"`dynamo {name}`"))
+
+    return click.Command(
+        name,
+        callback=fail,
+        short_help="Not available on Windows; run it in WSL 2.",
+        add_help_option=False,
+        context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
+    )
 
 
 @contextmanager

@@ -31,12 +31,7 @@ from dynamo.local.processes import (
     configs_of_processes,
     require_enough_processes,
 )
-from dynamo.net.open_files import (
-    FILES_WANTED,
-    ClientFileBudget,
-    client_budget,
-    raise_open_file_limit,
-)
+from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_budget
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
@@ -44,7 +39,7 @@ from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.pauses import pause_metrics
 from dynamo.process import limits
 from dynamo.process.logs import log_to_stderr
-from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers, signal_when_parent_dies
+from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
     install_background_writers,
@@ -65,7 +60,9 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_i
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
-from dynamo.storage.disk.mounts import MOUNTS, network_file_system
+from dynamo.storage.disk.mounts import network_file_system
+from dynamo.system.files import read_mount_table
+from dynamo.system.processes import raise_open_file_limit, signal_when_parent_dies
 from dynamo.tls.certificates import NodeCertificates, certificates_of
 from dynamo.tls.contexts import certificate_files_of
 
@@ -164,7 +161,7 @@ def _warn_of_settings(settings: Settings) -> None:
 
 def _warn_of_network(store: Path) -> None:
     with suppress(OSError):  # not every system has this file
-        mounts = MOUNTS.read_text("utf-8", "surrogateescape")
+        mounts = read_mount_table()
         if (kind := network_file_system(store.resolve(), mounts)) is not None:
             log.warning(
                 "the store lies on a network file system, which can damage it; use a local disk",

@@ -39,3 +39,19 @@ jobs:
           fetch-depth: 0 # the upgrade tests build earlier releases from the history
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.command }}
+
+  macos:
+    name: macOS
+    runs-on: macos-latest
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11" # lacks os.waitid, which macOS has only from Python 3.13
+      - run: python3 -m venv .venv && .venv/bin/pip install -q -c .ci/constraints.txt -e '.[test]'
+      - name: Quick tests
+        run: .venv/bin/pytest -q -n 2
+      - name: Demo, fixtures and fault search
+        if: ${{ !cancelled() }}
+        run: .venv/bin/pytest -q tests/platforms tests/applications/test_real_ports.py tests/applications/test_callers.py

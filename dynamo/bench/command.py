@@ -1,7 +1,6 @@
 """`dynamo bench`: the benchmark on the command line."""
 
 import asyncio
-import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -17,7 +16,8 @@ from dynamo.bench.report import to_json, to_table, to_table_by_second
 from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.credentials import find_credentials
 from dynamo.errors import DynamoError
-from dynamo.net.open_files import raise_open_file_limit
+from dynamo.system import IS_WINDOWS
+from dynamo.system.processes import raise_open_file_limit
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
@@ -299,7 +299,7 @@ def _progress_display() -> Iterator[Callable[[str, float, int], None]]:
 
 def _run_with_uvloop(main: Coroutine[None, None, _T]) -> _T:
     """Run with uvloop if the system has it."""
-    if sys.platform == "win32":
+    if IS_WINDOWS:
         return asyncio.run(main)
     import uvloop  # not available on Windows
 

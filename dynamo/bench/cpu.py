@@ -1,41 +1,21 @@
-"""CPU time and memory of processes, read from /proc (`man proc`)."""
+"""The CPU time and memory of the node processes under test."""
 
-import os
 from collections.abc import Sequence
-from pathlib import Path
 
-_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-
-
-def parse_proc_stat_cpu_s(text: str, ticks_per_s: int) -> float:
-    """The CPU seconds (user and system, all threads) in a line of `/proc/PID/stat`.
-
-    Raises:
-        ValueError: not such a line.
-    """
-    # The process name is in parentheses and may contain spaces and parentheses itself.
-    fields = text.rpartition(")")[2].split()
-    if len(fields) < 13:
-        raise ValueError(f"not a process's stat line: {text[:80]!r}")
-    user, system = int(fields[11]), int(fields[12])
-    return (user + system) / ticks_per_s
+from dynamo.system.processes import read_cpu_s, read_resident_memory
 
 
 def cpu_s(pids: Sequence[int]) -> float | None:
     """The CPU seconds that these processes have used together; None if one has ended."""
-    try:
-        return sum(
-            parse_proc_stat_cpu_s(Path(f"/proc/{pid}/stat").read_text(), _TICKS_PER_S)
-            for pid in pids
-        )
-    except OSError:
-        return None
+    total_s = 0.0
+    for pid in pids:
+        if (used_s := read_cpu_s(pid)) is None:
+            return None
+        total_s += used_s
+    return total_s
 
 
 def rss_bytes(pid: int) -> int | None:
     """The resident memory of a process, including mapped files; None if it has ended."""
-    try:
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE_BYTES
-    except (OSError, IndexError):
-        return None
+    memory = read_resident_memory(pid)
+    return memory.total_bytes if memory else None

@@ -42,7 +42,6 @@ from dynamo.storage.disk.directory import (
     lock_for_reading,
     other_process_directories,
 )
-from dynamo.storage.disk.files import fsync_descriptor, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached_lineage, encode_lineage
 from dynamo.storage.disk.lmdb_check import (
     DATA_FILE,
@@ -54,6 +53,7 @@ from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
 from dynamo.storage.disk.local_admin import LOCAL_ADMIN_FILE
+from dynamo.system.files import fsync_descriptor, sync_directory
 
 
 def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> None:

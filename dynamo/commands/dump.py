@@ -25,7 +25,13 @@ from dynamo.commands.dump_requests import (
     with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
+from dynamo.commands.output_files import (
+    discard_partial_file,
+    is_stream,
+    open_atomic_file,
+    open_stream,
+    partial_path_of,
+)
 from dynamo.core.dumps.contents import (
     DumpCursor,
     DumpHeader,
@@ -165,7 +171,7 @@ def _to_file(
             write(out)
         except DynamoError as error:
             if written.header is None and not os.fstat(out.fileno()).st_size:
-                partial.unlink()
+                discard_partial_file(out, path)
             elif written.header is not None and not isinstance(error, BadRequest):
                 error.add_note(f"To continue {partial}, run the command again with --resume.")
             raise

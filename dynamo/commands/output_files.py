@@ -5,7 +5,6 @@ temporary files.
 """
 
 import contextlib
-import fcntl
 import os
 import sys
 from collections.abc import Iterator
@@ -14,7 +13,7 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.storage.disk.files import fsync_descriptor, sync_directory
+from dynamo.system.files import fsync_descriptor, open_exclusively, prepare_to_move, sync_directory
 from dynamo.terminal.options import STANDARD_OUTPUT
 
 
@@ -48,19 +47,24 @@ def partial_path_of(path: Path) -> Path:
 @contextlib.contextmanager
 def open_atomic_file(path: Path) -> Iterator[BinaryIO]:
     """Open and lock FILE.partial without truncating it, and rename it to `path` on success."""
-    partial, flags = partial_path_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
-    with _errors_of(partial), open(os.open(partial, flags, 0o600), "r+b") as out:
+    partial = partial_path_of(path)
+    with _errors_of(partial), contextlib.ExitStack() as stack:
         try:
-            fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            out = stack.enter_context(open_exclusively(partial))
         except BlockingIOError:
             raise click.ClickException(f"another command is writing {partial}") from None
-        partial.stat()  # raises if the previous holder of the lock has renamed the file
-        os.fchmod(out.fileno(), 0o600)  # an existing file may have a wider mode
         yield out
         out.flush()
         fsync_descriptor(out.fileno())
+        prepare_to_move(out)
         partial.replace(path)
         sync_directory(path.parent)
+
+
+def discard_partial_file(out: BinaryIO, path: Path) -> None:
+    """Delete the file that `open_atomic_file(path)` has opened as `out`."""
+    prepare_to_move(out)
+    partial_path_of(path).unlink()
 
 
 @contextlib.contextmanager

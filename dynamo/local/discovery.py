@@ -1,6 +1,5 @@
 """Finds the running local clusters in a directory; `local/cluster_directory.py` creates them."""
 
-import fcntl
 import json
 import os
 from collections.abc import Collection
@@ -12,6 +11,7 @@ from dynamo.errors import ConfigError
 from dynamo.local.admin_login import local_address
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import load
+from dynamo.system.files import is_locked, is_own_file
 
 MARKER: Final = "dynamo-up.json"
 
@@ -47,15 +47,12 @@ def only_running_cluster(under: Path = Path()) -> Path | None:
 def _runs(marker: Path) -> bool:
     # Ignore marker files of other users, as in /tmp: they could redirect requests and passwords.
     with suppress(*_UNREADABLE):
-        if marker.is_file() and marker.stat().st_uid == os.geteuid():
+        if marker.is_file() and is_own_file(marker):
             with marker.open("rb") as file:
                 # Check the process first: probing the lock could make a cluster that is just
                 # starting fail to get it.
                 os.kill(json.loads(file.read(256))["process"], 0)
-                try:
-                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    return True
+                return is_locked(file)
     return False
 
 

@@ -21,6 +21,7 @@ from typing import Final
 from dynamo.core.ids import Address
 from dynamo.core.users.rates import RateLimiter
 from dynamo.net.ports import bind_all
+from dynamo.system.sockets import enable_keepalive
 
 log = logging.getLogger(__name__)
 
@@ -38,12 +39,7 @@ TLS_HANDSHAKE_S_MAX = 5.0
 TLS_SHUTDOWN_S_MAX: Final = 60.0
 """How long the other end may take to read the remaining data after a TLS connection is closed."""
 
-_KEEPALIVE: Final = {
-    "TCP_KEEPIDLE": 120,
-    "TCP_KEEPALIVE": 120,  # its name on macOS
-    "TCP_KEEPINTVL": 20,
-    "TCP_KEEPCNT": 3,
-}
+_KEEPALIVE: Final = {"idle_s": 120, "interval_s": 20, "probes": 3}
 """TCP keepalive settings that detect a dead client in three minutes, not the default two hours.
 
 The probes also keep an idle connection known to NAT gateways, which drop it after four minutes or
@@ -93,7 +89,7 @@ class Listener:
         )
         self.sockets = bind_all(found)
         for port in self.sockets:
-            _keep_alive(port)
+            enable_keepalive(port, **_KEEPALIVE)  # accepted connections inherit it
             port.listen(self._backlog)
             port.setblocking(False)
             self._watch(port)
@@ -190,14 +186,6 @@ MakeListener = Callable[
     [Callable[[], asyncio.Protocol], int, Callable[[], ssl.SSLContext | None] | None], Listener
 ]
 """Creates a listener: the class `Listener`, or the simulation's replacement for it."""
-
-
-def _keep_alive(port: socket.socket) -> None:
-    """Switch on TCP keepalive, which accepted connections inherit."""
-    port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in _KEEPALIVE.items():
-        if hasattr(socket, name):
-            port.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _close_if_cancelled(client: socket.socket, task: asyncio.Task[None]) -> None:

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.errors import StartupError
-from dynamo.net.open_files import FILES_WANTED, raise_open_file_limit
+from dynamo.net.open_files import FILES_WANTED
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED, NodeConfig
+from dynamo.system.processes import raise_open_file_limit
 
 FILES_MIN: Final = 32
 """The lowest open-file limit for a node to start. Without peers and clients it uses about 20."""

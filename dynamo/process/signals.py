@@ -1,13 +1,11 @@
-"""Signal handling for a node and its supervisor, including a signal on the parent's death."""
+"""Signal handling for a node and its supervisor."""
 
 import asyncio
-import ctypes
 import faulthandler
 import logging
 import signal
 import sys
 from collections.abc import Awaitable
-from contextlib import suppress
 
 log = logging.getLogger(__name__)
 
@@ -18,8 +16,6 @@ IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 Operators may send them out of habit, since other servers reload settings or reopen logs on them.
 """
-
-_PR_SET_PDEATHSIG = 1  # sys/prctl.h
 
 
 def install_signal_handlers() -> None:
@@ -37,13 +33,6 @@ def install_signal_handlers() -> None:
     for number in IGNORED_SIGNALS:
         signal.signal(number, ignore)
         signal.siginterrupt(number, False)
-
-
-def signal_when_parent_dies(number: signal.Signals) -> None:
-    """Ask the system to signal this process when its parent dies. Only Linux offers this."""
-    if sys.platform == "linux":
-        with suppress(OSError, AttributeError):  # not every C library has it
-            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
 
 
 def make_stop_signal_event() -> asyncio.Event:

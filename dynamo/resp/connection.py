@@ -6,7 +6,6 @@ command is run, but its input is still read, up to a limit; otherwise both sides
 
 import asyncio
 import logging
-import select
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -23,6 +22,7 @@ from dynamo.resp.commands.command import (
     SocketInfo,
 )
 from dynamo.resp.session import RedisSession
+from dynamo.system.sockets import has_hung_up
 
 log = logging.getLogger(__name__)
 
@@ -387,9 +387,7 @@ def _has_peer_closed(transport: asyncio.BaseTransport) -> bool:
     """
     if transport.is_closing() or (socket := transport.get_extra_info("socket")) is None:
         return transport.is_closing()
-    poll = select.poll()
-    poll.register(socket.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
-    return bool(poll.poll(0))
+    return has_hung_up(socket.fileno())
 
 
 def _socket_of(transport: asyncio.BaseTransport, now_s: float) -> SocketInfo:

@@ -12,6 +12,7 @@ import sys
 from typing import Any
 
 from dynamo.process.standard_streams import open_missing_streams
+from dynamo.system import IS_WINDOWS
 
 
 class InputError(OSError):
@@ -27,7 +28,7 @@ def prepare_standard_streams() -> None:
         stream = getattr(sys, name)
         if stream is getattr(sys, f"__{name}__"):
             _prepare_output(name, stream)
-    if is_input_inherited and os.name == "posix":
+    if is_input_inherited and not IS_WINDOWS:
         raw = (_ClosedInput if is_input_closed else _BlockingFile)(0, "r", closefd=False)
         raw.name = "<stdin>"
         sys.stdin = io.TextIOWrapper(io.BufferedReader(raw), sys.stdin.encoding, "surrogateescape")
@@ -41,7 +42,7 @@ def is_output_closed() -> bool:
 def _prepare_output(name: str, stream: io.TextIOWrapper) -> None:
     if stream.errors == "strict":  # the locale's encoding may be unable to represent a key
         stream.reconfigure(errors="backslashreplace")
-    if os.name == "posix" and not os.get_blocking(stream.fileno()):
+    if not IS_WINDOWS and not os.get_blocking(stream.fileno()):
         buffer = io.BufferedWriter(_BlockingFile(stream.fileno(), "w", closefd=False))
         setattr(
             sys, name, io.TextIOWrapper(buffer, stream.encoding, stream.errors, line_buffering=True)

@@ -23,6 +23,9 @@ _SIMULATIONS = Path(__file__).parents[1] / "simulation"
 
 _SCRIPT_PATIENCE = 50
 
+_OPEN_FILES_MIN = 1024
+"""The usual limit on Linux. A macOS terminal allows only 256."""
+
 _OWN_WARNINGS = (
     "error::dynamo.UsageWarning",
     "error::dynamo.StandInWarning",
@@ -40,6 +43,7 @@ GUARD = pytest.StashKey[Guard]()
 def pytest_configure(config):
     for rule in _OWN_WARNINGS:
         config.addinivalue_line("filterwarnings", rule)
+    import_module("dynamo.system.processes").raise_open_file_limit(_OPEN_FILES_MIN)
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -1,15 +1,14 @@
 """Manipulates a node's files from outside: size limits, snapshots, and watching for writes."""
 
 import asyncio
-import resource
 import shutil
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from chaos.clusters.local.modules import module_command
 from chaos.clusters.real import faulty_disk
+from chaos.system.processes import limit_file_size
 from dynamo.local.node_process import NodeProcess, ProcessState
 
 NODE_COMMAND: Final = module_command(faulty_disk.__name__)
@@ -37,11 +36,9 @@ def set_disk_faults(process: NodeProcess, *, is_full: bool, delay_ms: int = 0) -
     if path.exists():
         with path.open("r+b") as file:
             file.write(faulty_disk.LAYOUT.pack(is_full, delay_ms))
-    elif sys.platform == "linux" and process.pid is not None:
-        soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-        limit_bytes = process.log_path.stat().st_size + _LOG_ROOM_BYTES if is_full else soft
-        with suppress(ProcessLookupError):
-            resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (limit_bytes, hard))
+    elif process.pid is not None:
+        limit_bytes = process.log_path.stat().st_size + _LOG_ROOM_BYTES if is_full else None
+        limit_file_size(process.pid, limit_bytes)
 
 
 async def take_snapshot(process: NodeProcess) -> None:

@@ -28,7 +28,6 @@ import hashlib
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -36,6 +35,7 @@ from typing import Final
 
 from chaos.clusters.local.cache import cache_directory
 from chaos.errors import PowerError
+from chaos.system import IS_LINUX
 
 _SOURCE: Final = Path(__file__).with_suffix(".c")
 _OPTIONS: Final = ("-shared", "-fPIC", "-O2", "-pthread", "-U_FORTIFY_SOURCE")
@@ -75,7 +75,7 @@ def build_preload_library(directory: Path) -> Path:
     Raises:
         PowerError: the library cannot be built, or cannot be loaded from that directory.
     """
-    if sys.platform != "linux":
+    if not IS_LINUX:
         raise PowerError("the power of a node can be cut on Linux only")
     if re.search(r"[\s:]", str(directory)):
         raise PowerError(

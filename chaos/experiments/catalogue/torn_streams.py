@@ -10,7 +10,6 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
-from chaos.clusters.local.open_files import count_open_files
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import unanswered_breaches
 from chaos.experiments.trial.context import TrialContext
@@ -20,6 +19,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
 from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_answered
+from chaos.system.processes import count_open_files
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.registers import Registers

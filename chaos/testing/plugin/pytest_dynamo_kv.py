@@ -129,6 +129,11 @@ def _keep_packages_from_rewriting(pluginmanager: pytest.PytestPluginManager) -> 
 
 def _prepare_imports(fixture: str) -> None:
     """Make the fixture's modules importable, or fail the test with the reason."""
+    if sys.platform == "win32":
+        _fail(
+            f"the fixture {fixture} requires Linux or macOS; on Windows, run the tests in WSL 2"
+            " (install that with `wsl --install`) or in a container"
+        )
     has_wrappers = "wrapper" in inspect.signature(pytest.hookimpl).parameters
     if not hasattr(pytest, "StashKey") or (fixture == _SIMULATION_FIXTURE and not has_wrappers):
         _fail(

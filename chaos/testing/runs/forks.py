@@ -1,7 +1,5 @@
 """Runs a function in a forked child, so that its changes to memory do not persist."""
 
-import ctypes
-import fcntl
 import os
 import select
 import signal
@@ -16,8 +14,8 @@ from multiprocessing.connection import Connection, Pipe
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
 from chaos.errors import ClusterError
+from chaos.system.processes import kill_processes, lead_mortal_session
 from chaos.testing.runs.failures import Crash, Hang, make_picklable_error
-from chaos.testing.runs.processes import kill_processes
 
 T = TypeVar("T")
 
@@ -29,8 +27,6 @@ _EXIT_POLL_S: Final = 0.2
 """How often to check whether a child has exited. A crash does not close the child's pipe if a
 grandchild still holds it open, and conda's Python lacks pidfd support.
 """
-
-_PR_SET_CHILD_SUBREAPER: Final = 36  # sys/prctl.h
 
 
 def read_real_clock_s() -> float:
@@ -57,7 +53,7 @@ def _wait_for_first(forks: Sequence["Fork[Any]"], within_s: float) -> bool:
         left_s = max(until_s - read_real_clock_s(), 0.0)
         if _poll([one.results for one in forks], min(left_s, _EXIT_POLL_S)):
             return True
-        if any(os.waitid(os.P_PID, one.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) for one in forks):
+        if any(one.poll_exit() is not None for one in forks):
             return True
         if not left_s:
             return False
@@ -77,6 +73,7 @@ class Fork(Generic[T]):
         self.results, sender = Pipe(duplex=False)
         lifeline, self._lifeline = os.pipe()
         self._is_busy = True
+        self._exit_code: int | None = None
         pool_workers = [one for one in threading.enumerate() if _is_pool_worker(one)]
         _flush_output()
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
@@ -92,15 +89,22 @@ class Fork(Generic[T]):
     def __exit__(self, *_: object) -> None:
         try:
             if self._is_busy:
-                os.kill(self.pid, signal.SIGINT)
+                self._signal(signal.SIGINT)
                 self._has_ended_within(_TEARDOWN_S_MAX)
         finally:
-            kill_processes([self.pid])
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self.pid, signal.SIGKILL)  # descendants whose parent has crashed
-            os.waitpid(self.pid, 0)
-            os.close(self._lifeline)
-            self.results.close()
+            try:
+                if self._exit_code is None:
+                    kill_processes([self.pid])
+            finally:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(self.pid, signal.SIGKILL)  # descendants whose parent has crashed
+                self._kill_and_reap()
+                os.close(self._lifeline)
+                self.results.close()
+
+    def poll_exit(self) -> int | None:
+        """The child's exit status, or minus the signal that killed it; None while it runs."""
+        return self._reap(os.WNOHANG)
 
     def wait(self, timeout_s: float, server: "Fork[Any] | None" = None) -> T:
         """Wait for the child's function, and return its result or raise its error.
@@ -119,7 +123,7 @@ class Fork(Generic[T]):
             except Exception as cause:
                 raise ClusterError(f"the simulated nodes have failed: {cause!r}") from cause
         if not self._has_ended_within(0):
-            os.kill(self.pid, _HANG_SIGNAL)
+            self._signal(_HANG_SIGNAL)
             if not self._has_ended_within(_TEARDOWN_S_MAX):
                 self._is_busy = False
                 raise Hang(f"the test has not ended after {timeout_s:.0f} s of real time")
@@ -137,20 +141,36 @@ class Fork(Generic[T]):
     def _has_ended_within(self, within_s: float) -> bool:
         return _wait_for_first([self], within_s)
 
+    def _signal(self, number: signal.Signals) -> None:
+        if self._exit_code is None:  # once the child is reaped, its process id may be reused
+            with suppress(ProcessLookupError):  # macOS cannot signal a process that is exiting
+                os.kill(self.pid, number)
+
+    def _reap(self, options: int) -> int | None:
+        if self._exit_code is None:
+            pid, status = os.waitpid(self.pid, options)
+            if pid:
+                self._exit_code = os.waitstatus_to_exitcode(status)
+        return self._exit_code
+
+    def _kill_and_reap(self) -> int:
+        self._signal(signal.SIGKILL)
+        code = self._reap(0)
+        assert code is not None
+        return code
+
     def _describe_exit(self) -> str:
-        os.kill(self.pid, signal.SIGKILL)  # it may only have closed its files
-        status = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT)
-        assert status is not None
-        if status.si_code == os.CLD_EXITED:
-            return f"exited with status {status.si_status}"
-        return f"died of signal {status.si_status} ({signal.strsignal(status.si_status)})"
+        code = self._kill_and_reap()  # it may only have closed its files
+        if code >= 0:
+            return f"exited with status {code}"
+        return f"died of signal {-code} ({signal.strsignal(-code)})"
 
     def _live_as_child(
         self, work: Callable[[], T], sender: Connection, lifeline: int, pool_workers: Iterable[Any]
     ) -> NoReturn:
         try:
             os.close(self._lifeline)
-            _lead_mortal_session(lifeline)
+            lead_mortal_session(lifeline)
             signal.signal(_HANG_SIGNAL, _raise_hang)
             signal.signal(signal.SIGINT, signal.default_int_handler)
             for one in pool_workers:
@@ -180,18 +200,6 @@ def _is_pool_worker(thread: threading.Thread) -> bool:
     return (
         getattr(getattr(thread, "_target", None), "__module__", "") == "concurrent.futures.thread"
     )
-
-
-def _lead_mortal_session(lifeline: int) -> None:
-    """Start a new session, and become the parent of its orphaned processes.
-
-    The kernel kills the whole process group once the write end of the pipe `lifeline` is closed.
-    """
-    os.setsid()
-    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
-    fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
-    fcntl.fcntl(lifeline, fcntl.F_SETOWN, -os.getpid())
-    fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
 
 
 def _raise_hang(*_: object) -> NoReturn:

@@ -23,11 +23,11 @@ from chaos.errors import LabError
 from chaos.simulation.application import Application
 from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.simulation.world import EPOCH_MS, until
+from chaos.system.processes import are_all_threads_waiting
 from chaos.testing.runs.cases import FaultCase, RunResult
 from chaos.testing.runs.forks import is_readable, read_real_clock_s
 from chaos.testing.runs.injector import FaultInjector
 from chaos.testing.runs.ports import Listener, NodePorts
-from chaos.testing.runs.processes import are_all_threads_waiting
 from chaos.testing.runs.relay import RealConnectionBridge
 from chaos.testing.runs.started_cluster import StartedCluster
 from chaos.testing.runs.wall_clock import WallClockOffset
@@ -187,7 +187,7 @@ class RealPortServer:
         poller = select.poll()
         poller.register(self._orders, select.POLLIN)
         for listener in self._listeners:
-            if listener.is_open:
+            if listener.socket:
                 poller.register(listener.socket, select.POLLIN)
         for relay in self._relays:
             if not relay.is_closed and relay.wanted_events:
@@ -199,7 +199,7 @@ class RealPortServer:
         self._relays = [relay for relay in self._relays if not relay.is_closed]
         ready = self._poll(0)
         for listener in self._listeners:
-            if listener.socket.fileno() in ready:
+            if listener.socket and listener.socket.fileno() in ready:
                 ready |= self._accept(listener)
         self._open_ports_of_running_nodes()
         senders = [relay for relay in self._relays if relay.socket.fileno() in ready]
@@ -216,7 +216,7 @@ class RealPortServer:
     def _accept(self, listener: Listener) -> set[int]:
         accepted = set[int]()
         with suppress(OSError):
-            while True:
+            while listener.socket:
                 client = listener.socket.accept()[0]
                 self._relays.append(RealConnectionBridge(client, listener, self._on_output))
                 accepted.add(client.fileno())
@@ -231,8 +231,7 @@ class RealPortServer:
     def _open_ports_of_running_nodes(self) -> None:
         for listener in self._listeners:
             host, port = listener.target
-            if listener.is_open != (is_up := port in self._world.network.host(host).listening):
-                listener.set_open(is_up)
+            listener.set_open(port in self._world.network.host(host).listening)
 
     # -- calls from the test ---------------------------------------------------------------------
 

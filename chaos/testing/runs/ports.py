@@ -4,13 +4,15 @@ import os
 import socket
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Final, Self
 
 from chaos.clusters.local.ports import HOST, free_ports
 from chaos.errors import SettingError
 from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT
+from chaos.system import HAS_SYSTEM_PROXY_SETTINGS
+from chaos.system.sockets import keep_port_from_clients, try_lock_port
 from dynamo.core.ids import Address
 from dynamo.local.cluster import REDIS_PORT_OFFSET
 
@@ -56,66 +58,80 @@ class NodePorts:
 
 
 class Listener:
-    """A bound port that forwards to a node.
+    """A port that forwards to a node. It is closed until `set_open` is called.
 
     Attributes:
         beside: the node whose side of a network partition its clients are on; "" if they reach all
             nodes.
+        socket: the listening socket; None while the port is closed.
     """
 
     def __init__(self, port: int, target: Address, beside: str = "") -> None:
-        self.target, self.beside = target, beside
-        self.socket = socket.socket()
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.socket.setblocking(False)
-        self.is_open = False
-        try:
-            self.socket.bind((HOST, port))
-            self.set_open(True)
-        except OSError as error:
-            self.socket.close()
-            raise SettingError(
-                f"the simulated nodes cannot listen on port {port}: {error.strerror}; stop what"
-                " uses it, such as a cluster of `dynamo up`, or choose another base port"
-            ) from None
+        self._port, self.target, self.beside = port, target, beside
+        self.socket: socket.socket | None = None
 
     def set_open(self, is_open: bool) -> None:
-        """Accept connections, or refuse them as a dead node does. The port stays bound."""
-        if is_open:
-            self.socket.listen(socket.SOMAXCONN)
-        else:
-            with suppress(OSError):  # it was closed already, in a fork
-                self.socket.shutdown(socket.SHUT_RD)
-        self.is_open = is_open
+        """Accept connections, or refuse them as a dead node does.
+
+        The only portable way to refuse connections is to close the socket in every process that
+        has it, so a process must not fork while the port is open.
+
+        Raises:
+            SettingError: another program is using the port.
+        """
+        if self.socket and not is_open:
+            self.socket.close()
+            self.socket = None
+        elif is_open and not self.socket:
+            with _explain_port_error(self._port):
+                self.socket = socket.create_server((HOST, self._port), backlog=socket.SOMAXCONN)
+            self.socket.setblocking(False)
 
 
 @contextmanager
-def listen_on(ports: NodePorts) -> Iterator[list[Listener]]:
-    """Wait until no other fault search uses these ports, and listen on them inside the block.
+def reserve_ports(ports: NodePorts) -> Iterator[list[Listener]]:
+    """Wait until no other fault search uses these ports, and reserve them inside the block.
 
     Raises `SettingError` if another program is using one of the ports.
     """
     with ExitStack() as stack:
-        _wait_for_turn(stack.enter_context(socket.socket(socket.AF_UNIX)), min(ports.targets))
-        listeners: list[Listener] = []
-        for port, target in ports.targets.items():
-            listeners.append(Listener(port, target))
-            stack.enter_context(listeners[-1].socket)
+        _wait_for_turn(min(ports.targets), stack)
+        listeners = [Listener(port, target) for port, target in ports.targets.items()]
+        for port, listener in zip(ports.targets, listeners, strict=True):
+            listener.set_open(True)  # report a port that is in use before the first run
+            listener.set_open(False)
+            with _explain_port_error(port):
+                keep_port_from_clients(HOST, port, stack)
         yield listeners
 
 
-def _wait_for_turn(lock: socket.socket, port: int) -> None:
-    """Wait for the lock on this port: an abstract socket name, freed when its process exits."""
+@contextmanager
+def _explain_port_error(port: int) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        reason = os.strerror(error.errno) if error.errno else error
+        raise SettingError(
+            f"the simulated nodes cannot listen on port {port}: {reason}; stop what uses it, such"
+            " as a cluster of `dynamo up`, or choose another base port"
+        ) from None
+
+
+def _wait_for_turn(port: int, until: ExitStack) -> None:
     for _ in range(int(_TURN_S_MAX / _TURN_POLL_S)):
-        with suppress(OSError):
-            return lock.bind(f"\0dynamo-search-{port}")
+        try:
+            if try_lock_port(port, until):
+                return
+        except OSError as error:
+            raise SettingError(f"cannot create the lock for port {port}: {error}") from error
         time.sleep(_TURN_POLL_S)
     raise SettingError(f"another search has held port {port} for an hour; choose another base port")
 
 
 def exempt_from_proxies(nodes: Sequence[str]) -> None:
     """Keep clients that obey `http_proxy` from sending requests for the nodes to a proxy."""
-    if any(name.lower() in ("http_proxy", "all_proxy") for name in os.environ):
+    has_proxy = any(name.lower() in ("http_proxy", "all_proxy") for name in os.environ)
+    if has_proxy or HAS_SYSTEM_PROXY_SETTINGS:  # with `no_proxy` set, urllib ignores those settings
         exempt = os.environ.get("no_proxy", os.environ.get("NO_PROXY", ""))
         if exempt != "*":
             exempt = ",".join(filter(None, [exempt, HOST, "localhost", *nodes]))

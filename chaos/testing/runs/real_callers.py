@@ -16,9 +16,9 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from chaos.errors import SettingError
+from chaos.system.processes import kill_processes, list_children
 from chaos.testing.runs.failures import find_application_line, walk_coroutine, walk_stack
 from chaos.testing.runs.forks import read_real_clock_s
-from chaos.testing.runs.processes import kill_processes, list_children
 from chaos.testing.runs.stage import gather_callers
 
 _OTHERS_S_MAX: Final = 10.0

@@ -5,7 +5,7 @@ import select
 import socket
 import struct
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Final
 
 from chaos.simulation.application import Application
@@ -38,7 +38,8 @@ class RealConnectionBridge(asyncio.Protocol):
         self._unwritten = b""
         self._has_client_finished = self._has_node_finished = self._is_node_full = False
         client.setblocking(False)
-        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with suppress(OSError):  # macOS rejects options once the client has reset the connection
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     @property
     def awaits_node(self) -> bool:
@@ -132,7 +133,8 @@ class RealConnectionBridge(asyncio.Protocol):
             return
         self.is_closed, self._unwritten = True, b""
         if resets:
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+            with suppress(OSError):  # it has been reset already
+                self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
         self.socket.close()
         if self._end is not None:
             self._end.close()

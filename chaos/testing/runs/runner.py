@@ -14,7 +14,7 @@ from chaos.testing.runs.cases import CallerFault, FaultCase, RunOutcome, RunResu
 from chaos.testing.runs.failures import Crash, Hang, make_failure_outcome
 from chaos.testing.runs.forks import Fork, read_real_clock_s
 from chaos.testing.runs.gateway import RealPortServer
-from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, listen_on
+from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, reserve_ports
 from chaos.testing.runs.real_ports import RealPortsEnvironment
 from chaos.testing.runs.stage import Test
 from chaos.testing.runs.started_cluster import StartedCluster
@@ -58,7 +58,7 @@ class Runner:
         """Use real ports for all later runs. Raises `SettingError` if the fixed ports are taken."""
         self._close_cluster()
         self._ports = self._ports or NodePorts.choose_free(self._nodes)
-        self._listeners = self._resources.enter_context(listen_on(self._ports))
+        self._listeners = self._resources.enter_context(reserve_ports(self._ports))
         self.why_real_ports = reason
 
     def run(
@@ -107,9 +107,6 @@ class Runner:
         self, cluster: StartedCluster, test: Test, case: FaultCase, timeout_s: float, *, forks: bool
     ) -> RunResult:
         __tracebackhide__ = True
-        for listener in self._listeners:
-            listener.set_open(False)  # drops the connections left over from the last run
-            listener.set_open(True)
         (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
         lead = WallClockOffset()
         is_mortal = self._is_mortal or any(one.fault is CallerFault.KILL for one in case.faults)
@@ -118,6 +115,7 @@ class Runner:
             __tracebackhide__ = True
             assert cluster.ports is not None
             _close(orders_there, questions_there)
+            orders.recv()  # the ports are open
             exempt_from_proxies(self._nodes)
             random.seed(case.cluster_seed)
             with lead.shift_wall_clock():
@@ -127,6 +125,11 @@ class Runner:
 
         def serve(pid: int) -> RunResult:
             _close(orders, questions)
+            try:
+                for listener in self._listeners:
+                    listener.set_open(True)
+            finally:
+                orders_there.send(None)
             return RealPortServer(
                 cluster, case, self._listeners, pid, orders_there, questions_there, lead
             ).serve()

@@ -11,7 +11,12 @@ from typing import IO, cast
 
 import click
 
-from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
+from dynamo.commands.output_files import (
+    discard_partial_file,
+    is_stream,
+    open_atomic_file,
+    open_stream,
+)
 from dynamo.commands.transfer.fragments import join_fragments
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import read_numbered_lines
@@ -62,7 +67,7 @@ def open_output(path: Path) -> Iterator[IO[bytes]]:
         try:
             yield out
         except BaseException:
-            partial_path_of(path).unlink()
+            discard_partial_file(out, path)
             raise
 
 

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
+from dynamo.system.processes import read_machine_memory, read_resident_memory
 
 _LOAD_UNIT: Final = 256
-_STATM: Final = Path("/proc/self/statm")
-_RESIDENT, _SHARED = 1, 2
 
 MachineStats = dict[str, int | list[dict[str, int | str]]]
 
@@ -28,7 +27,7 @@ def machine_metrics(data_dir: Path) -> MachineStats:
     """
     own_bytes = resident_bytes()
     load = _load_averages()
-    memory_bytes, free_bytes = _pages_bytes("SC_PHYS_PAGES"), _pages_bytes("SC_AVPHYS_PAGES")
+    memory_bytes, free_bytes = read_machine_memory()
     return {
         "cpu_avg1": load[0],
         "cpu_avg5": load[1],
@@ -55,27 +54,20 @@ def process_metrics() -> list[Metric]:
         Gauge(
             "memory_own_bytes",
             "resident memory of the process, without the cached pages of files",
-            lambda: resident_bytes() - _statm_bytes(_SHARED),
+            _own_bytes,
         ),
     ]
 
 
 def resident_bytes() -> int:
     """The memory that this process takes."""
-    return _statm_bytes(_RESIDENT)
+    memory = read_resident_memory()
+    return memory.total_bytes if memory else 0
 
 
-def _statm_bytes(column: int) -> int:
-    with suppress(OSError, ValueError, IndexError):
-        return int(_STATM.read_bytes().split()[column]) * os.sysconf("SC_PAGE_SIZE")
-    return 0
-
-
-def _pages_bytes(name: str) -> int:
-    """The size in bytes of the memory pages that `os.sysconf(name)` counts."""
-    with suppress(OSError, ValueError):
-        return max(os.sysconf(name), 0) * os.sysconf("SC_PAGE_SIZE")
-    return 0
+def _own_bytes() -> int:
+    memory = read_resident_memory()
+    return memory.total_bytes - memory.shared_bytes if memory else 0
 
 
 def _load_averages() -> list[int]:

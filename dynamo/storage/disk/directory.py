@@ -29,9 +29,10 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.files.private_files import DIRECTORY_MODE
 from dynamo.storage.disk import reserve
-from dynamo.storage.disk.files import NO_SPACE_CODES, sync_directory, write_durably
+from dynamo.storage.disk.files import NO_SPACE_CODES, write_durably
 from dynamo.storage.disk.lineage import LineageFile
 from dynamo.storage.disk.migration import move_hints
+from dynamo.system.files import sync_directory
 
 log = logging.getLogger(__name__)
 

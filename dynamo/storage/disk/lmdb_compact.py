@@ -19,7 +19,6 @@ import lmdb
 from rich.filesize import decimal
 
 from dynamo.errors import StorageError
-from dynamo.storage.disk.files import fsync_descriptor, sync_directory
 from dynamo.storage.disk.lmdb_check import (
     DATA_FILE,
     TABLES_MAX,
@@ -30,6 +29,7 @@ from dynamo.storage.disk.lmdb_check import (
 from dynamo.storage.disk.lmdb_copy import compacted_size_bytes
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, LOCK_FILE
+from dynamo.system.files import fsync_descriptor, sync_directory
 
 _TRANSACTION_BYTES: Final = 2**23
 """The most bytes to copy in one transaction, because LMDB keeps its pages in memory."""

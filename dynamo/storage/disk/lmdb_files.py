@@ -3,17 +3,14 @@
 import fcntl
 import os
 import shutil
-import struct
-import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import lmdb
 
-from dynamo.storage.disk.files import sync_directory
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.tables import Table
+from dynamo.system.files import disable_copy_on_write, sync_directory
 
 POSITION_TABLE: Final = b"log"
 """The table of the checkpoint position, which the engine's users do not see."""
@@ -24,9 +21,6 @@ COMPACTED_FILE: Final = "compacted.mdb"
 _LOCK_BYTES: Final = 8192  # enough for LMDB's default of 126 readers
 _NEW: Final = "new"
 _NEW_BYTES_MAX: Final = 2**16
-
-_SET_FLAGS: Final = 0x40086602  # FS_IOC_SETFLAGS of linux/fs.h
-_NO_COPY_ON_WRITE: Final = 0x00800000  # FS_NOCOW_FL
 
 
 def create_store(path: Path) -> None:
@@ -66,9 +60,8 @@ def preallocate_lock_file(path: Path) -> None:
         OSError: the disk has no free space for it, or it may not be written.
     """
     with (path / LOCK_FILE).open("ab") as file:
-        if file.tell() == 0 and sys.platform == "linux":
-            with suppress(OSError):  # other file systems do not know the flag
-                fcntl.ioctl(file, _SET_FLAGS, struct.pack("i", _NO_COPY_ON_WRITE))
+        if file.tell() == 0:
+            disable_copy_on_write(file)
         file.write(bytes(max(_LOCK_BYTES - file.tell(), 0)))
 
 

@@ -13,10 +13,11 @@ Nothing but the cache depends on this. With another layout, values are only read
 import ctypes
 import os
 import struct
-import sys
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Final
+
+from dynamo.system.files import prefetch
 
 NODE: Final = struct.Struct("=IHH")
 PAGE_NUMBER: Final = struct.Struct("=Q")
@@ -68,9 +69,8 @@ def read_all_ahead(file: int, extents: Iterable[range], page_bytes: int) -> None
 
 def read_extents_concurrently(file: int, extents: Sequence[range]) -> None:
     """Read byte ranges of a file into the page cache, requesting all from the disk at once."""
-    if sys.platform == "linux":
-        for extent in extents:
-            os.posix_fadvise(file, extent.start, len(extent), os.POSIX_FADV_WILLNEED)
+    for extent in extents:
+        prefetch(file, extent)
     for extent in extents:
         read_ahead(file, extent)
 

@@ -7,7 +7,6 @@ LMDB uses freed pages again and never returns them, so they count as space for d
 count for a reservation: a backup may hold them, and a large value needs adjacent ones.
 """
 
-import ctypes
 import mmap
 import os
 import resource
@@ -23,6 +22,7 @@ from dynamo.errors import NoDiskSpace
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES
+from dynamo.system.files import allocate_blocks
 
 _STEP_BYTES: Final = 2**20
 _IDLE_RESERVATION_BYTES_MAX: Final = 2**24
@@ -50,11 +50,6 @@ this limit or a quarter of the store.
 
 _NODE_BYTES: Final = 16  # the most bytes that LMDB adds to a key and its value
 _PROBE_BYTES: Final = 2**16
-_KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
-
-_fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
-if _fallocate is not None:
-    _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long)
 
 
 def choose_map_size_bytes(store: Path, bytes_max: int) -> int:
@@ -185,11 +180,12 @@ class LmdbSpace:
         if needed_bytes > (free_bytes := self.free_bytes):
             raise NoDiskSpace(f"no room on the disk: needed {needed_bytes} bytes, got {free_bytes}")
         start, end = max(file_bytes, self._allocated_end), file_bytes + needed_bytes
-        if _fallocate is not None:
-            if _fallocate(self._file, _KEEP_SIZE, start, end - start) == 0:
-                self._allocated_end = end
-            elif (code := ctypes.get_errno()) in NO_SPACE_CODES:
-                raise NoDiskSpace(f"no room on the disk: {os.strerror(code)}")
+        try:
+            allocate_blocks(self._file, start, end - start)
+            self._allocated_end = end
+        except OSError as error:  # any other error means that only free space can be checked
+            if error.errno in NO_SPACE_CODES:
+                raise NoDiskSpace(f"no room on the disk: {error.strerror}") from error
         self._reserved_end = end
 
     @property

@@ -10,8 +10,6 @@ import asyncio
 import math
 import mmap
 import os
-import resource
-import sys
 import time
 from collections import deque
 from collections.abc import Callable
@@ -23,6 +21,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.storage.pending_reads import PendingReads
+from dynamo.system.files import open_uncached
+from dynamo.system.processes import count_major_faults
 
 THREADS: Final = 16
 """The most concurrent reads. Threads are started on demand."""
@@ -60,8 +60,6 @@ One page fault would then double a request's latency.
 
 _SLOW_COLD_S: Final = 10.0
 """How long after the last page cache miss on a slow disk reads still check their pages first."""
-
-_THREAD: Final = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 
 _T = TypeVar("_T")
 
@@ -104,7 +102,11 @@ class ReaderThreads:
 
     def _count_misses(self) -> _Misses:
         read = self._pages_read()
-        return _Misses(self._loop.time(), _major_faults() + read, _major_faults(_THREAD) + read)
+        return _Misses(
+            self._loop.time(),
+            count_major_faults() + read,
+            count_major_faults(of_thread=True) + read,
+        )
 
     def _sample_misses(self, before: _Misses) -> None:
         misses, probes_s = self._count_misses(), sorted(self._probes_s)
@@ -152,21 +154,16 @@ class ReaderThreads:
 
 def _time_page_read(path: Path) -> float | None:
     """Time the read of a random page from the disk itself; None if the cache cannot be bypassed."""
-    if sys.platform == "linux":
-        with suppress(OSError), mmap.mmap(-1, mmap.PAGESIZE) as aligned:
-            file = os.open(path, os.O_RDONLY | os.O_DIRECT)
-            try:
-                page = int.from_bytes(os.urandom(8)) % (os.fstat(file).st_size // len(aligned) or 1)
-                offset = 0
-                with suppress(OSError):  # skip holes in the file, which are read without the disk
-                    offset = os.lseek(file, page * len(aligned), os.SEEK_DATA)
-                began_s = time.monotonic()
-                os.preadv(file, [aligned], offset)
-                return time.monotonic() - began_s
-            finally:
-                os.close(file)
+    with suppress(OSError), mmap.mmap(-1, mmap.PAGESIZE) as aligned:
+        file = open_uncached(path)
+        try:
+            page = int.from_bytes(os.urandom(8)) % (os.fstat(file).st_size // len(aligned) or 1)
+            offset = 0
+            with suppress(OSError):  # skip holes in the file, which are read without the disk
+                offset = os.lseek(file, page * len(aligned), os.SEEK_DATA)
+            began_s = time.monotonic()
+            os.preadv(file, [aligned], offset)
+            return time.monotonic() - began_s
+        finally:
+            os.close(file)
     return None
-
-
-def _major_faults(who: int = resource.RUSAGE_SELF) -> int:
-    return resource.getrusage(who).ru_majflt

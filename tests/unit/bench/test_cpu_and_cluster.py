@@ -5,8 +5,9 @@ import os
 import pytest
 
 from dynamo.bench.cluster import parse_members
-from dynamo.bench.cpu import cpu_s, parse_proc_stat_cpu_s, rss_bytes
+from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.bench.plan import NodeAddress
+from dynamo.system.processes import parse_proc_stat_cpu_s
 
 STAT = "4242 (a (b) c) S 1 4242 4242 0 -1 4194304 9 8 7 6 150 50 1000 2000 20 0 3 0 12345 1 2 3"
 

@@ -5,7 +5,8 @@ import resource
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_budget, raise_open_file_limit
+from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_budget
+from dynamo.system.processes import raise_open_file_limit
 
 
 @given(st.integers(20, 100_000))

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from chaos.clusters.proxies.relay.routes import Relay
 from chaos.clusters.proxies.toxiproxy.messages import ProxyJson
-from dynamo.net.open_files import raise_open_file_limit
+from dynamo.system.processes import raise_open_file_limit
 
 _OPEN_FILES: Final = 65_536  # the largest demo has 702 links, and two sockets for each connection
 

@@ -89,7 +89,8 @@ class RelayedConnection:
             writer.transport.set_write_buffer_limits(0)
             if self._toxics.select(ToxicKind.RESET_PEER, *Stream):
                 endpoint = writer.get_extra_info("socket")
-                endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_NEVER)
+                with suppress(OSError):  # macOS rejects options once the peer has reset it
+                    endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_NEVER)
 
     async def _fail_at_timeout(self) -> None:
         while True:

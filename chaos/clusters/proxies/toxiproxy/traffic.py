@@ -7,13 +7,13 @@ socket (`sock_diag(7)`, what `ss --info` shows). Elsewhere there is only Toxipro
 
 import socket
 import struct
-import sys
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-_NETLINK_SOCK_DIAG: Final = 4
+from chaos.system.sockets import open_socket_diagnostics
+
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _REQUEST_DUMP: Final = 0x301
 _TCP_INFO: Final = 2
@@ -74,12 +74,7 @@ class ByteCounter:
 
 def read_connection_traffic(ports: Collection[int]) -> tuple[ConnectionTraffic, ...]:
     """The connections accepted on these local ports; () if the system does not report them."""
-    if sys.platform != "linux":
-        return ()
-    with (
-        suppress(OSError),
-        socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel,
-    ):
+    with suppress(OSError), open_socket_diagnostics() as kernel:
         kernel.settimeout(_ANSWER_S_MAX)
         query = _QUERY.pack(socket.AF_INET, socket.IPPROTO_TCP, 1 << (_TCP_INFO - 1), 0, _OPEN)
         length = _HEADER.size + len(query)

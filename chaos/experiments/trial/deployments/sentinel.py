@@ -8,7 +8,6 @@ on that address, at the announced ports.
 
 import asyncio
 import shutil
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from pathlib import Path
@@ -26,6 +25,7 @@ from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides, ProxiedDeployment
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
+from chaos.system import IS_LINUX
 from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
 from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, RedisServers, Word
 from chaos.workloads.logins import send_to_master
@@ -47,7 +47,7 @@ _ACQUAINTED_S_MAX: Final = 30.0
 def find_server_program() -> str:
     """The path of `redis-server` or `valkey-server`. Raises `SettingError` if there is none."""
     found = shutil.which("redis-server") or shutil.which("valkey-server")
-    if found is None or sys.platform != "linux":
+    if found is None or not IS_LINUX:
         raise SettingError(
             "this needs Linux, and redis-server or valkey-server 7.0 or later on PATH: get one with"
             " `apt install redis-server`, `dnf install valkey`, or from https://valkey.io/download"

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dynamo.errors import Corrupted, NoDiskSpace
-from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, fsync_descriptor, sync_directory
+from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
@@ -21,6 +21,7 @@ from dynamo.storage.disk.log.frames import (
     encode_frame,
     read_generation,
 )
+from dynamo.system.files import FULL_FSYNC, fsync_descriptor, sync_directory
 
 log = logging.getLogger(__name__)
 

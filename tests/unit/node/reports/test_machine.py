@@ -29,6 +29,6 @@ def test_unavailable_metrics_default_to_zero(monkeypatch):
         raise OSError
 
     monkeypatch.setattr(os, "getloadavg", fails)
-    monkeypatch.setattr(machine, "_STATM", Path("/nosuch/statm"))
+    monkeypatch.setattr(machine, "read_resident_memory", lambda: None)
     metrics = machine_metrics(Path("/nosuch"))
     assert (metrics["disk"], metrics["memory_total"], metrics["cpu_avg1"]) == ([], 0, 0)

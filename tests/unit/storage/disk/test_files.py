@@ -8,10 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 import dynamo
-from dynamo.storage.disk import files
+from dynamo.storage.disk.files import write_durably
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.frames import SALT_BYTES
+from dynamo.system import files
 
 
 @pytest.fixture
@@ -33,7 +34,7 @@ def macos(monkeypatch):
 
 
 def test_files_directories_and_frames_use_full_fsync(tmp_path, macos):
-    files.write_durably(tmp_path / "file", b"content")
+    write_durably(tmp_path / "file", b"content")
     assert macos.full == [(tmp_path / "file").stat().st_ino, tmp_path.stat().st_ino]
     log_files.create_log(tmp_path, bytes(SALT_BYTES))
     log = log_files.LogWriter(tmp_path, CheckpointPosition(1, bytes(SALT_BYTES)), sync=True)
@@ -54,4 +55,4 @@ def test_fsync_fallback_applies_only_if_full_fsync_is_unsupported(macos):
 
 def test_only_files_module_calls_fsync():
     sources = Path(dynamo.__file__).parent.joinpath("storage").rglob("*.py")
-    assert [path.name for path in sources if "os.fsync" in path.read_text()] == ["files.py"]
+    assert [path.name for path in sources if "os.fsync" in path.read_text()] == []

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.storage.disk.mounts import MOUNTS, network_file_system
+from dynamo.storage.disk.mounts import network_file_system
+from dynamo.system.files import read_mount_table
 
 SAMPLE = r"""
 22 28 0:21 / /proc rw,relatime - proc proc rw
@@ -43,4 +44,4 @@ def test_empty_mount_table_returns_none():
 
 @pytest.mark.linux
 def test_system_mount_table_is_parsed():
-    assert network_file_system(Path("/proc/self"), MOUNTS.read_text()) is None
+    assert network_file_system(Path("/proc/self"), read_mount_table()) is None

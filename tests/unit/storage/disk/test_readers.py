@@ -16,8 +16,8 @@ def system(monkeypatch):
     system = SimpleNamespace(faults=0, other_faults=0, pages_read=0, read_s=None)
     monkeypatch.setattr(
         readers,
-        "_major_faults",
-        lambda *of_loop: system.faults + (0 if of_loop else system.other_faults),
+        "count_major_faults",
+        lambda of_thread=False: system.faults + (0 if of_thread else system.other_faults),
     )
     monkeypatch.setattr(readers, "_time_page_read", lambda _: system.read_s)
     monkeypatch.setattr(readers.ReaderThreads, "run", lambda _, read, on_done: on_done(read()))

@@ -1,0 +1,24 @@
+"""Socket options and events whose names differ between systems."""
+
+import select
+import socket
+
+
+def enable_keepalive(port: socket.socket, *, idle_s: int, interval_s: int, probes: int) -> None:
+    """Enable TCP keepalive, with those of the settings that the system supports."""
+    port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in (
+        ("TCP_KEEPIDLE", idle_s),
+        ("TCP_KEEPALIVE", idle_s),  # its name on macOS
+        ("TCP_KEEPINTVL", interval_s),
+        ("TCP_KEEPCNT", probes),
+    ):
+        if hasattr(socket, name):
+            port.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def has_hung_up(descriptor: int) -> bool:
+    """Whether the peer has closed its end of a connection, even if unread data remains."""
+    poll = select.poll()
+    poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
