@@ -56,6 +56,7 @@ class SeenRequest:
     Attributes:
         beside: the node given to `Application.beside`, whose network faults the client shares.
         connection: the number of the application's connection that carried the request.
+        caller: which of the concurrent callers sent it, counted from 1; 0 if that is not known.
         key: the key's name for display; empty unless the request has exactly one key.
         primaries: the primaries of that key.
         is_blocking: it may wait for another client, as BLPOP does.
@@ -69,6 +70,7 @@ class SeenRequest:
     sent_s: float
     beside: str = ""
     connection: int = 0
+    caller: int = 0
     key: str = ""
     primaries: tuple[str, ...] = ()
     is_write: bool = False
@@ -228,8 +230,15 @@ class _HttpTap(RequestTap):
         target = f"{name}?{unquote('&'.join(options))}".removesuffix("?")
         request = self._seen(f"{method} {target} {_shown(body)}".rstrip(), self._log.now_s())
         request.is_write = method not in ("GET", "HEAD")
-        if b"if-none-match" in self._request.headers:
-            request.lease_s = _parse_amount(self._request.headers.get(b"x-dynamo-ttl", b""))
+        headers = self._request.headers
+        ttl_s = _parse_amount(headers.get(b"x-dynamo-ttl", b""))
+        notes = [one for one in ("If-Match", "If-None-Match") if one.lower().encode() in headers]
+        if ttl_s:
+            notes.append(f"TTL {ttl_s:g} s")
+        if notes:
+            request.text += f" ({', '.join(notes)})"
+        if b"if-none-match" in headers:
+            request.lease_s = ttl_s
         self._asked(request, key, name)
 
     def _on_answer(self, _url: bytes, body: bytes) -> None:
@@ -269,8 +278,9 @@ class _RedisTap(RequestTap):
                 not {*(row.needs or ())} <= {Permission.GET},
             )
         key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
-        text = " ".join(_shown(word) or "..." for word in words[:4])
-        if len(words) > 4:
+        shown = 8 if name == b"set" else 4  # SET has its condition and expiry after the value
+        text = " ".join(_shown(word) or "..." for word in words[:shown])
+        if len(words) > shown:
             text += " ..."
         request = self._seen(text, self._log.now_s())
         request.is_write, request.is_blocking = is_write, bool(_BLOCKING_COMMANDS.fullmatch(name))

@@ -20,7 +20,7 @@ def case_of(faults):
     return parse_replay(f"0: {faults}", NODES)[0]
 
 
-def run_case(test, case, timeout_s, *, nodes=NODES, base_port=0, real_ports=False):
+def run_cases(test, cases, timeout_s, *, nodes=NODES, base_port=0, real_ports=False):
     """On virtual time the test runs in this process, so its closures can be inspected."""
 
     def on_stage(stage):
@@ -36,7 +36,11 @@ def run_case(test, case, timeout_s, *, nodes=NODES, base_port=0, real_ports=Fals
     with Runner(nodes, base_port) as runner:
         if real_ports:
             runner.use_real_ports("the test says so")
-        return runner.run(on_stage, case, timeout_s, forks=real_ports)
+        return [runner.run(on_stage, case, timeout_s, forks=real_ports) for case in cases]
+
+
+def run_case(test, case, timeout_s, **options):
+    return run_cases(test, [case], timeout_s, **options)[0]
 
 
 def run(test, faults="", timeout_s=200, **options):

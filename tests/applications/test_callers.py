@@ -1,17 +1,22 @@
 """Faults of the application itself, on virtual time and behind real ports."""
 
 import asyncio
+import re
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 import redis
 import redis.asyncio
 
-from tests.applications.running import passes
+from chaos.testing.runs.failures import make_failure_outcome
+from chaos.testing.search.report import format_failure
+from chaos.testing.search.search import SearchCoverage, ShrunkFailure
+from tests.applications.running import case_of, passes, run_cases
 
 both_ways = pytest.mark.parametrize("real_ports", [False, True], ids=["virtual", "real"])
 
@@ -53,6 +58,60 @@ def test_a_lock_expires_while_its_holder_is_paused_and_no_timeout_of_the_holder_
 
     done = passes(test, "pause-caller at 2 for 15s", real_ports=real_ports)
     assert done.affected_requests == [done.work[1]]
+
+
+@pytest.mark.parametrize("started_by", ["under_faults", "application"])
+def test_pause_outlasts_another_callers_sleep_on_real_time(started_by):
+    def test(cluster):
+        store = redis.from_url(cluster.redis_url("n1"), socket_timeout=None)
+
+        def push(delay_s):
+            time.sleep(delay_s)
+            store.rpush("order", delay_s)
+
+        if started_by == "under_faults":
+            cluster.under_faults(lambda: push(0), lambda: push(2))
+        else:
+            with ThreadPoolExecutor(2) as pool:
+                cluster.under_faults(lambda: [*pool.map(push, [0, 2])])
+
+    cases = [case_of(""), case_of("pause-caller at 1 for 3s")]
+    _, paused = run_cases(test, cases, 200, nodes=["n1", "n2", "n3"], real_ports=True)
+    assert [(one.text, one.answer) for one in paused.work] == [
+        ("RPUSH order 0", "2"),
+        ("RPUSH order 2", "1"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("real_ports", "fault", "sender"),
+    [
+        (False, "pause-caller", "caller"),
+        (False, "pause n1", "caller"),
+        (True, "pause-caller", "conn"),
+    ],
+)
+def test_timeline_lists_a_held_request_when_it_takes_effect(real_ports, fault, sender):
+    async def test(cluster):
+        async with (
+            redis.asyncio.from_url(cluster.redis_url("n1"), socket_timeout=None) as reader,
+            redis.asyncio.from_url(cluster.redis_url("n3")) as writer,
+        ):
+
+            async def write():
+                await asyncio.sleep(0.1)
+                await writer.set("k", "new", nx=True, ex=60)
+
+            await cluster.under_faults(reader.get("k"), write())
+
+    done = passes(test, f"{fault} at 1 for 5s", real_ports=real_ports)
+    done = replace(done, outcome=make_failure_outcome(AssertionError()))
+    finding = ShrunkFailure(run=done, original=done.case, replays=0, equal_replays=0)
+    text = format_failure(finding, SearchCoverage(), "")
+    assert re.findall(r"(\d)  (\w+ \d)  n\d  (.*?) +-> (\w+)", text) == [
+        ("2", f"{sender} 2", "SET k new NX EX 60", "OK"),
+        ("1", f"{sender} 1", "GET k", "new"),
+    ]
 
 
 @both_ways

@@ -255,6 +255,7 @@ def test_a_search_passes_and_finds_beside(tmp_path, name):
     assert "1 failed, 1 passed" in said, said
     assert "every single fault at 1 request" in said
     assert "--dynamo-replay='0: lose-replies n1 at 1" in said
+    assert "NeedsRealPorts" not in said
     is_on_real_time = name not in ("anyio", "hypothesis", "proxy")
     assert ("3 of 3 replays failed" in " ".join(said.split())) == is_on_real_time, said
 

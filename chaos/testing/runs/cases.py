@@ -205,6 +205,25 @@ class RunResult:
         """The string that reproduces this run; see `parse_replay`."""
         return f"{self.case} #{self.digest}".removesuffix(" #")
 
+    def find_departure_s(self, request: SeenRequest) -> float:
+        """When the request left its caller, which is later than `sent_s` if that was paused."""
+        sent_s = request.sent_s
+        for span in self.spans:
+            is_holding = span.fault is CallerFault.PAUSE and span.connection == request.connection
+            if is_holding and span.from_s <= sent_s < span.until_s:
+                sent_s = min(span.until_s, self.ended_s)
+        return sent_s
+
+    def find_arrival_s(self, request: SeenRequest) -> float:
+        """When the node could first process the request, after any pause of caller or node."""
+        at_s = self.find_departure_s(request)
+        for span in self.spans:
+            fault = span.fault
+            paused = fault.nodes if isinstance(fault, Fault) and fault.kind == "pause" else ()
+            if request.node in paused and span.from_s <= at_s < span.until_s:
+                at_s = min(span.until_s, self.ended_s)
+        return at_s
+
     def is_affected(self, request: SeenRequest) -> bool:
         """Whether a fault may have affected the request; see `FaultInterval.affects_request`."""
         return any(span.affects_request(request) for span in self.spans)

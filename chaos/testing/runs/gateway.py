@@ -16,6 +16,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import count
 from multiprocessing.connection import Connection
 from typing import Any, Final
 
@@ -35,7 +36,8 @@ from dynamo.core.ids import NodeId
 
 FIND_LINE: Final = "find the line"
 KILL_CALLERS: Final = "kill the callers"
-"""The two requests that the gateway sends to the application's process (`CallerControl`)."""
+HAS_SEVERAL_CALLERS: Final = "are several callers running"
+"""The requests that the gateway sends to the application's process (`CallerControl`)."""
 
 _TICK_S: Final = 0.01
 """While virtual time follows real time, it advances in steps of this size, slightly ahead."""
@@ -59,7 +61,7 @@ _TIME_CHECK_S: Final = 2.5
 _SILENCE_S: Final = 0.25
 _SILENCE_TRIES: Final = 4
 """After its pause, a caller waits until the other callers have sent nothing for `_SILENCE_S`. It
-waits at most this many such periods."""
+waits at most this many such periods, unless other callers may be asleep."""
 
 
 class RealPortServer:
@@ -77,11 +79,15 @@ class RealPortServer:
         orders: Connection,
         questions: Connection,
         lead: WallClockOffset,
+        baseline_s: float,
     ) -> None:
-        """`orders` carries the test's calls; `questions` goes to a thread in the test's process."""
+        """`orders` carries the test's calls; `questions` goes to a thread in the test's process.
+
+        `baseline_s` is how long the code under test takes without faults.
+        """
         self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
         self._pid, self._orders, self._questions = application_pid, orders, questions
-        self._lead = lead
+        self._lead, self._baseline_s = lead, baseline_s
         self._injector = FaultInjector(self._world, case, self)
         self._app = Application(self._world)
         self._app.watch = self._injector.log.watch
@@ -277,20 +283,28 @@ class RealPortServer:
     def kill(self) -> bool:
         return bool(self._ask(KILL_CALLERS))
 
-    def pause(self) -> Callable[[], Awaitable[None]]:
+    def identify(self) -> int:
+        return 0  # a connection does not reveal which thread is using it
+
+    def pause(self, lasts_s: float) -> Callable[[], Awaitable[None]]:
         """Let virtual time race while the caller's request is held, so that locks expire.
 
-        Returns the function that ends the pause. It lets the other callers proceed first.
+        Returns the function that ends the pause. It lets the other callers proceed first. Racing
+        does not shorten their sleeps, which use real time. While they are still running, they
+        therefore get as long as they needed without faults, up to the length of the pause.
         """
         self._paused_count += 1
 
         async def resume() -> None:
             self._paused_count -= 1
             self._has_output.set()
-            for _ in range(_SILENCE_TRIES):
-                count = self._input_count
+            loop = self._world.loop
+            awake_s = loop.time() + min(lasts_s, self._baseline_s)
+            for period in count(1):
+                is_sleep_possible, inputs = loop.time() < awake_s, self._input_count
                 await asyncio.sleep(_SILENCE_S)
-                if count == self._input_count:
+                is_quiet = inputs == self._input_count or period >= _SILENCE_TRIES
+                if is_quiet and not (is_sleep_possible and self._ask(HAS_SEVERAL_CALLERS)):
                     break
             self._has_output.set()
 

@@ -35,8 +35,11 @@ class CallerControl(Protocol):
     def find_sending_line(self) -> str:
         """The application's source line that sends the request; "" if that is not known."""
 
-    def pause(self) -> Callable[[], Awaitable[None]]:
-        """Pause the request's caller. Returns the function that resumes it."""
+    def identify(self) -> int:
+        """The caller's position among the arguments of `under_faults`, from 1; 0 if not known."""
+
+    def pause(self, lasts_s: float) -> Callable[[], Awaitable[None]]:
+        """Pause the request's caller. Returns the function that resumes it after `lasts_s`."""
 
     def kill(self) -> bool:
         """Kill the request's caller, so that no `finally` runs. False if it cannot be killed."""
@@ -169,6 +172,7 @@ class FaultInjector:
         if not self._is_counting:
             return
         self._work.append(request)
+        request.caller = self._callers.identify()
         due = self._take_due_faults()
         line = self._callers.find_sending_line() if due else ""
         for each in due:
@@ -192,7 +196,7 @@ class FaultInjector:
             connection.reset()
             return True
         connection.outgoing.is_held = True
-        resume = self._callers.pause()
+        resume = self._callers.pause(each.lasts_s)
 
         async def release() -> None:
             await resume()

@@ -70,6 +70,7 @@ class RealCallers:
         self._dead_threads: set[int] = set()
         self._older_children: set[int] = set()
         self._report_death: Callable[[], object] | None = None
+        self._count_running: Callable[[], int] = lambda: 0
 
     def call_functions(
         self, work: Sequence[Callable[[], Any]], wait_for_turn: Callable[[], object]
@@ -77,7 +78,8 @@ class RealCallers:
         """Call the functions concurrently. Each starts once the earlier ones block or end."""
         __tracebackhide__ = True
         if len(work) == 1 and not self._are_mortal:
-            return [work[0]()]  # in this thread, which has the test's database connections
+            with self._track(threading.enumerate, is_inline=True):
+                return [work[0]()]  # in this thread, which has the test's database connections
         results: list[Any] = [None] * len(work)
         ends = SimpleQueue[BaseException | bool]()  # an error, or whether the caller was killed
 
@@ -91,7 +93,7 @@ class RealCallers:
                 ends.put(error)
             self._threads.discard(threading.get_ident())
 
-        with self._expose_to_kill(lambda: ends.put(True)):
+        with self._track(threading.enumerate), self._expose_to_kill(lambda: ends.put(True)):
             for number in range(len(work)):
                 if self._report_death:
                     threading.Thread(
@@ -105,8 +107,15 @@ class RealCallers:
         """Await the coroutines concurrently."""
         __tracebackhide__ = True
         self._coroutines = work
-        if len(work) == 1 and not self._are_mortal:
-            return [await work[0]]
+        loop = asyncio.get_running_loop()
+        is_inline = len(work) == 1 and not self._are_mortal
+        with self._track(
+            lambda: [*asyncio.all_tasks(loop), *threading.enumerate()], is_inline=is_inline
+        ):
+            return [await work[0]] if is_inline else await self._await_tasks(work)
+
+    async def _await_tasks(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
+        __tracebackhide__ = True
         loop, death, outside = asyncio.get_running_loop(), threading.Event(), copy_context()
         if self._are_mortal and not isinstance(loop, KillableLoop):
             raise SettingError("kill-caller needs plain functions, or an `async def` test function")
@@ -122,9 +131,21 @@ class RealCallers:
             return await gather_callers([(task, died) for task in tasks])
 
     @contextmanager
+    def _track(
+        self, list_running: Callable[[], Sequence[object]], *, is_inline: bool = False
+    ) -> Iterator[None]:
+        """Count the threads or tasks started in the block, plus the block if `is_inline`."""
+        older, self._older_children = {*list_running()}, {*list_children(os.getpid())}
+        self._count_running = lambda: len({*list_running()} - older) + is_inline
+        try:
+            yield
+        finally:
+            self._count_running = lambda: 0
+
+    @contextmanager
     def _expose_to_kill(self, report_death: Callable[[], object]) -> Iterator[None]:
         """Let `kill` stop the threads and child processes that are started inside the block."""
-        self._older_children, profile = {*list_children(os.getpid())}, threading.getprofile()
+        profile = threading.getprofile()
         self._report_death = report_death
         if self._are_mortal:
             threading.setprofile(self._block_if_dead)
@@ -139,6 +160,11 @@ class RealCallers:
             threading.Event().wait()
 
     # -- called by the gateway from another thread, while all callers are blocked ----------------
+
+    def are_several_running(self) -> bool:
+        """Whether `under_faults` may be running several callers. A process may contain several."""
+        running = self._count_running()
+        return running > 1 or bool(running and {*list_children(os.getpid())} - self._older_children)
 
     def kill(self) -> bool:
         """Kill the threads, tasks and processes of `under_faults`. False if that is impossible.

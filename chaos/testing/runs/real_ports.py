@@ -13,7 +13,7 @@ from typing import Any
 from chaos.errors import ClusterError
 from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.fixture import Order, SimulationFixture
-from chaos.testing.runs.gateway import FIND_LINE, KILL_CALLERS, RealPortServer
+from chaos.testing.runs.gateway import FIND_LINE, HAS_SEVERAL_CALLERS, KILL_CALLERS, RealPortServer
 from chaos.testing.runs.ports import NodePorts
 from chaos.testing.runs.real_callers import KillableLoop, RealCallers
 from chaos.testing.runs.stage import AsyncTest, RunEnvironment, TaskErrorCollector, cancel_tasks
@@ -112,7 +112,11 @@ class RealPortsEnvironment(RunEnvironment):
         threading.Thread(target=self._answer, args=(questions,), daemon=True).start()
 
     def _answer(self, questions: Connection) -> None:
-        answers = {FIND_LINE: self._callers.find_sending_line, KILL_CALLERS: self._callers.kill}
+        answers = {
+            FIND_LINE: self._callers.find_sending_line,
+            KILL_CALLERS: self._callers.kill,
+            HAS_SEVERAL_CALLERS: self._callers.are_several_running,
+        }
         with questions, suppress(EOFError, OSError):
             while True:
                 questions.send(answers[questions.recv()]())

@@ -46,6 +46,7 @@ class Runner:
         self._listeners: list[Listener] = []
         self._cluster: StartedCluster | None = None
         self._resources = ExitStack()
+        self._baseline_s = 0.0  # how long `under_faults` took in the latest fault-free run
 
     def __enter__(self) -> Self:
         return self
@@ -77,6 +78,9 @@ class Runner:
         began_s = read_real_clock_s()
         run_on_stage = self._run_behind_ports if self.why_real_ports else self._run_on_virtual_time
         run = run_on_stage(self._cluster, test, case, timeout_s, forks=forks)
+        if not case.faults:
+            spans_s = (min(to_s, run.ended_s) - from_s for from_s, to_s in run.work_intervals_s)
+            self._baseline_s = max(spans_s, default=0.0)
         return replace(run, real_s=read_real_clock_s() - began_s)
 
     def _run_on_virtual_time(
@@ -131,7 +135,14 @@ class Runner:
             finally:
                 orders_there.send(None)
             return RealPortServer(
-                cluster, case, self._listeners, pid, orders_there, questions_there, lead
+                cluster,
+                case,
+                self._listeners,
+                pid,
+                orders_there,
+                questions_there,
+                lead,
+                self._baseline_s,
             ).serve()
 
         with ExitStack() as stack:

@@ -60,6 +60,7 @@ class VirtualCallers:
         self.dead: list[Process] = []
         self._loop, self._are_mortal = loop, are_mortal
         self._work: dict[Process, Awaitable[Any]] = {}
+        self._numbers: dict[Process | None, int] = {}
         self._deaths: dict[Process, asyncio.Future[None]] = {}
 
     async def run(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
@@ -68,6 +69,7 @@ class VirtualCallers:
         callers = [Process(self._loop, "caller") for _ in work]
         self._loop.application_processes.update(callers)
         self._work |= zip(callers, work, strict=True)
+        self._numbers = {caller: number for number, caller in enumerate(callers, 1)}
         if len(work) == 1 and not self._are_mortal:
             with callers[0].adopt_current_task():  # so that a traceback shows where it hangs
                 return [await work[0]]
@@ -82,7 +84,10 @@ class VirtualCallers:
         waiting = walk_coroutine(self._work.get(caller)) if caller else []
         return find_application_line([*walk_stack(sys._getframe()), *waiting])
 
-    def pause(self) -> Callable[[], Awaitable[None]]:
+    def identify(self) -> int:
+        return self._numbers.get(process_of_context(None), 0)
+
+    def pause(self, lasts_s: float) -> Callable[[], Awaitable[None]]:
         caller, paused_s = process_of_context(None), self._loop.time()
         is_pausing = caller is not None and caller in self._work and not caller.is_paused
         if caller and is_pausing:

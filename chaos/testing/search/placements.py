@@ -136,6 +136,31 @@ class FaultPlanner:
             if at > last:
                 yield at, [_place(choices, at) for choices in _choose_faults(target, self._kinds)]
 
+    def list_interleavings(self, runs: Sequence[RunResult]) -> list[Placement]:
+        """List the pairs of pauses that switch between two callers twice.
+
+        In each run that pauses one caller, a second caller is paused at a request that it sends
+        during that pause, until after the first caller has resumed. A race usually opens between a
+        read and the write that depends on it, so pauses before writes come first. As with single
+        faults, similar requests are tried last.
+        """
+        ranked: list[tuple[tuple[bool, int], Placement]] = []
+        seen = set[object]()
+        for run in runs:
+            if [each.fault for each in run.case.faults] != [CallerFault.PAUSE]:
+                continue
+            [first] = run.case.faults
+            held = run.work[first.at_request - 1]
+            resumed_s = next(span.until_s for span in run.spans if span.placed == first)
+            for at, request in enumerate(run.work[first.at_request :], first.at_request + 1):
+                if request.sent_s < resumed_s and request.connection != held.connection:
+                    shapes = request_signature(held), request_signature(request)
+                    rank = shapes in seen, [held.is_write, request.is_write].count(False)
+                    seen.add(shapes)
+                    second = PlacedFault(CallerFault.PAUSE, at, first.lasts_s + _LONG_S)
+                    ranked.append((rank, (first, second)))
+        return [placement for _, placement in sorted(ranked, key=lambda one: one[0])]
+
     def _aim(self, run: RunResult) -> list[_Target]:
         targets: list[_Target] = []
         later_nodes: dict[str, list[str]] = {}

@@ -1,7 +1,9 @@
 """Formats the result of a fault search: what it covered, or the faults and how to replay them."""
 
+import math
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from chaos.errors import ClusterError
@@ -34,9 +36,12 @@ def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
         parts = [f"{_count(singles, 'single fault')} at {len(coverage.reached)} of {requests}"]
     if follow_ups.planned:
         parts.append(f"{_count(follow_ups, 'fault')} at requests that only a fault brings about")
+    if coverage.interleavings.planned:
+        parts.append(_count(coverage.interleavings, "caller interleaving"))
     parts.append(_count(coverage.pairs, "pair") if coverage.pairs.planned else "no pairs")
     text = f"{', '.join(parts)}, and {_count(seeds, 'seed')} passed."
-    if missed := singles.missed + follow_ups.missed + coverage.pairs.missed:
+    phases = (singles, follow_ups, coverage.interleavings, coverage.pairs)
+    if missed := sum(phase.missed for phase in phases):
         text += (
             f" In {pluralize(missed, 'run')} the fault could not begin, since the work sent fewer"
             " requests, or the request had no caller to kill."
@@ -53,6 +58,7 @@ def format_progress(coverage: SearchCoverage) -> str:
     steps = {
         "seeds": coverage.seeds,
         "pairs": coverage.pairs,
+        "caller interleavings": coverage.interleavings,
         "faults at new requests": coverage.follow_ups,
         "single faults": coverage.singles,
     }
@@ -179,11 +185,14 @@ def _timeline(run: RunResult) -> Iterator[str]:
     width = min(max((len(request.text) for request in shown), default=0), 48)
     marks = " (* affected by a fault)" if any(row.mark.startswith("*") for row in rows) else ""
     yield f"Timeline{marks}:\n"
+    sender = _choose_sender_label(run)
+    sender_width = max((len(sender(request)) for request in shown), default=0)
     for row in rows:
         at = f"{row.at_s - run.began_s:9.3f} s"
         if request := row.request:
             node = f"{request.beside}>{request.node}" if request.beside else request.node
-            waited_s = (request.ended_s or run.ended_s) - request.sent_s
+            node = f"{sender(request):{sender_width}}{node}"
+            waited_s = (request.ended_s or run.ended_s) - run.find_departure_s(request)
             slow = f", after {waited_s:.1f} s" if waited_s >= 0.5 else ""
             yield f"{at}  {row.mark:5} {node}  {request.text:{width}}  -> {request.answer}{slow}"
         else:
@@ -196,11 +205,30 @@ def _timeline(run: RunResult) -> Iterator[str]:
         yield f"    The primaries of {key} are {list_nodes(primaries)}."
 
 
+def _choose_sender_label(run: RunResult) -> Callable[[SeenRequest], str]:
+    """The timeline column that distinguishes concurrent callers; empty if there is only one.
+
+    Behind real ports the nodes see only connections, so the column shows those instead.
+    """
+    if len({request.caller for request in run.work} - {0}) > 1:
+        return lambda request: f"caller {request.caller}  " if request.caller else ""
+    is_concurrent = any(
+        one.connection != later.connection and later.sent_s < (one.ended_s or math.inf)
+        for one, later in pairwise(run.work)
+    )
+    if is_concurrent and not run.is_deterministic:
+        return lambda request: f"conn {request.connection}  "
+    return lambda _: ""
+
+
 def _event_rows(run: RunResult) -> Iterator[_Row]:
     for span in run.spans:
-        yield _Row(span.from_s, 0, f"FAULT {span.fault.sentence}")
+        which = ""
+        if span.placed and span.fault is CallerFault.PAUSE:  # its request is listed further down
+            which = f" (request {span.placed.at_request})"
+        yield _Row(span.from_s, 0, f"FAULT {span.fault.sentence}{which}")
         if span.until_s < run.ended_s:
-            yield _Row(span.until_s, 0, f"ENDS  {span.fault}")
+            yield _Row(span.until_s, 0, f"ENDS  {span.fault}{which}")
     if any(each.at_request == 0 for each in run.case.faults) and run.work_intervals_s:
         yield _Row(run.work_intervals_s[0][0], 0, "WORK  begins, once the nodes have noticed")
     if run.spans:
@@ -216,30 +244,30 @@ def _event_rows(run: RunResult) -> Iterator[_Row]:
 def _request_rows(run: RunResult) -> Iterator[_Row]:
     """Timeline rows for the requests that a fault affected, their neighbours, and the last ones.
 
-    The other requests are only counted.
+    The other requests are only counted. Each request is listed when its node could process it.
     """
-    requests = run.requests
+    numbers: dict[int, int] = {}
+    for request in run.requests:
+        if len(numbers) < len(run.work) and request == run.work[len(numbers)]:
+            numbers[id(request)] = len(numbers) + 1
+    requests = sorted(run.requests, key=run.find_arrival_s)
     met = [at for at, one in enumerate(requests) if run.is_affected(one)]
     shown = {*met[:_AFFECTED_ROWS_PER_END], *met[-_AFFECTED_ROWS_PER_END:], len(requests) - 1}
     if met and len(requests) > _UNABRIDGED_REQUESTS_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
     else:
         shown |= {*range(len(requests) - _UNABRIDGED_REQUESTS_MAX, len(requests))}
-    numbers = iter(enumerate(run.work, 1))
-    number, numbered = next(numbers, (0, None))
     hidden: list[SeenRequest] = []
     for at, request in enumerate(requests):
         mark = "*" if at in met else " "
-        if request == numbered:
-            mark += f"{number:>3}"
-            number, numbered = next(numbers, (0, None))
+        mark += f"{numbers.get(id(request), ''):>3}"
         if at not in shown and (hidden or at + 1 not in shown):
             hidden.append(request)
             continue
         if hidden:
-            yield _Row(hidden[0].sent_s, 1, _left_out(hidden))
+            yield _Row(run.find_arrival_s(hidden[0]), 1, _left_out(hidden))
             hidden = []
-        yield _Row(request.sent_s, 1, "", request, mark)
+        yield _Row(run.find_arrival_s(request), 1, "", request, mark)
 
 
 def _left_out(requests: Sequence[SeenRequest]) -> str:

@@ -2,8 +2,9 @@
 
 1. Each single fault at each request of the fault-free run, and before the code under test starts.
 2. Each single fault at the requests that are sent only after a fault, such as fallback requests.
-3. Some pairs of faults.
-4. Random cases of up to three faults, one for each seed.
+3. If there are several callers, pairs of pauses that interleave two of them.
+4. Some other pairs of faults.
+5. Random cases of up to three faults, one for each seed.
 """
 
 import math
@@ -83,6 +84,7 @@ class SearchCoverage:
     reached: set[int] = field(default_factory=set)
     singles: PhaseProgress = field(default_factory=PhaseProgress)
     follow_ups: PhaseProgress = field(default_factory=PhaseProgress)
+    interleavings: PhaseProgress = field(default_factory=PhaseProgress)
     pairs: PhaseProgress = field(default_factory=PhaseProgress)
     seeds: PhaseProgress = field(default_factory=PhaseProgress)
     runs: int = 0
@@ -160,8 +162,12 @@ class Search:
         if not coverage.is_cut_short:
             follow_ups, pairs = self._plan_second_faults(baseline, passed)
             yield from self._try(follow_ups, coverage.follow_ups)
-            yield from self._try(pairs[: self.settings.pairs], coverage.pairs)
-            coverage.pairs.planned = len(pairs)
+            for placements, progress in (
+                (self._planner.list_interleavings(passed), coverage.interleavings),
+                (pairs, coverage.pairs),
+            ):
+                yield from self._try(placements[: self.settings.pairs], progress)
+                progress.planned = len(placements)
         yield from self._try_seeds()
 
     def _try(self, placements: Sequence[Placement], progress: PhaseProgress) -> Iterator[RunResult]:

@@ -63,7 +63,7 @@ class SearchSettings:
         faults: the kinds of fault to try.
         kill_caller: also kill the application at each request.
         base_port: the first of the fixed ports; 0 to use any free ports.
-        pairs: how many pairs of faults to try.
+        pairs: how many pairs of faults to try, and also how many interleavings of two callers.
         seeds: the number of random cases that must pass, regardless of the budget. If None, up to
             `SEEDS_DEFAULT` are tried within the budget.
         budget_s: the real time after which the search starts no new runs.

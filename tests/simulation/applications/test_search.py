@@ -113,6 +113,16 @@ def test_requests_are_read_from_the_wire_and_a_fault_begins_at_one():
     assert done.affected_requests == done.work[5:]
 
 
+def test_request_log_shows_http_conditions_and_ttl():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            await cluster.under_faults(
+                client.bucket("b").put("k", b"v", if_none_match=True, ttl_s=9)
+            )
+
+    assert passes(test).work[0].text.endswith(" v (If-None-Match, TTL 9 s)")
+
+
 def test_a_read_of_a_set_shows_its_members_and_not_its_context():
     async def test(cluster):
         async with cluster.client("n1") as client, aiohttp.ClientSession() as http:

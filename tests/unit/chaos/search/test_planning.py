@@ -1,5 +1,6 @@
 """Which runs a search makes and what it says of them, with a model in place of the nodes."""
 
+from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -101,6 +102,31 @@ def test_a_request_that_only_a_fault_brings_about_gets_every_fault():
 
     _, failed = search(model, pairs=0, seeds=0)
     assert str(failed.case).endswith("kill n2 at 2 for 5s")
+
+
+def two_callers(case):
+    """Each caller reads and writes six keys. The second runs while the first is paused."""
+    texts = [f"{verb} {key}" for key in "abcdef" for verb in ("GET", "PUT")]
+    first, second = ([f"{node} {text}" for text in texts] for node in ("n1", "n3"))
+    pauses = [one for one in case.faults if one.fault is CallerFault.PAUSE]
+    at = pauses[0].at_request if pauses else len(first)
+    texts = first[:at] + second + first[at:]
+    is_race = [texts[one.at_request - 1] for one in pauses] == ["n1 PUT e", "n3 PUT f"]
+    run = make_run(texts, case, fails=is_race and pauses[1].lasts_s > pauses[0].lasts_s)
+    work = [replace(one, connection=int(one.node[1])) for one in run.work]
+    return replace(run, requests=work, work=work)
+
+
+def test_search_finds_a_race_that_needs_two_context_switches():
+    done, failed = search(two_callers, budget_s=9999, seeds=0, faults=["pause-caller", "kill"])
+    assert str(failed.case) == "0: pause-caller at 10 for 15s; pause-caller at 22 for 20s"
+    assert not done.coverage.pairs.done
+
+
+def test_interleavings_are_reported_and_do_not_displace_other_pairs():
+    done, _ = search(two_callers, budget_s=9999, seeds=0, pairs=3, faults=["pause-caller"])
+    assert done.coverage.interleavings.done == done.coverage.pairs.done == 3
+    assert " caller interleavings, 3 of " in format_coverage(done.coverage, 9999)
 
 
 def test_a_pass_says_what_it_covered():
