@@ -40,6 +40,13 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     add("--dynamo-first-seed", type=whole_number, default=0, metavar="N", help="begin at seed N")
     add("--dynamo-keep-going", action="store_true", help="count all runs that fail")
     add("--dynamo-replay", metavar="RUN", help="repeat the run that a failure has printed")
+    parser.addini(
+        "dynamo_isolate",
+        "Execute each run of a fault search in a forked process. If false, the runs share globals"
+        " and wider-scoped fixtures with each other and with later tests. Default: true.",
+        type="bool",
+        default=True,
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -47,8 +54,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         "dynamo_faults(faults=[KIND, ...], kill_caller=False, nodes=5, base_port=PORT, pairs=40,"
-        " seeds=20, budget_s=90, timeout_s=600): how a test with the fixture dynamo_simulation is"
-        " searched",
+        " seeds=20, budget_s=90, timeout_s=600, isolate=True): configure the fault search for a"
+        " test that uses the dynamo_simulation fixture.",
     )
 
 

@@ -1,10 +1,11 @@
-"""Runs a test repeatedly, each time in a fork of this process and its already started cluster."""
+"""Runs a test repeatedly, normally in forks of this process and its already started cluster."""
 
 import gc
 import os
 import random
+import socket
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from multiprocessing.connection import Connection, Pipe
 from typing import Final, Self
@@ -14,6 +15,7 @@ from chaos.testing.runs.cases import CallerFault, FaultCase, RunOutcome, RunResu
 from chaos.testing.runs.failures import Crash, Hang, make_failure_outcome
 from chaos.testing.runs.forks import Fork, read_real_clock_s
 from chaos.testing.runs.gateway import RealPortServer
+from chaos.testing.runs.in_process import guard_this_process
 from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, reserve_ports
 from chaos.testing.runs.real_ports import RealPortsEnvironment
 from chaos.testing.runs.stage import Test
@@ -65,7 +67,7 @@ class Runner:
     def run(
         self, test: Test, case: FaultCase, timeout_s: float, *, forks: bool = True
     ) -> RunResult:
-        """Run the test once. Without `forks` it runs in this process, where a debugger can see it.
+        """Run the test once. Without `forks` it runs in this process, and its changes persist.
 
         Raises:
             NeedsRealPorts: the test cannot run on virtual time.
@@ -74,7 +76,8 @@ class Runner:
         if self._cluster is None or self._cluster.seed != case.cluster_seed:
             self._close_cluster()
             self._cluster = StartedCluster(case.cluster_seed, len(self._nodes), self._ports)
-        gc.freeze()  # else each fork's garbage collector would touch, and so copy, all memory
+        if forks:
+            gc.freeze()  # else each fork's garbage collector would touch, and so copy, all memory
         began_s = read_real_clock_s()
         run_on_stage = self._run_behind_ports if self.why_real_ports else self._run_on_virtual_time
         run = run_on_stage(self._cluster, test, case, timeout_s, forks=forks)
@@ -96,16 +99,18 @@ class Runner:
             outcome = test(stage)
             return replace(stage.run, outcome=outcome)
 
-        if not forks:
-            try:
+        real_timeout_s = max(timeout_s, _REAL_S_MIN)
+        try:
+            if forks:
+                with Fork(run_test) as application:
+                    return application.wait(real_timeout_s)
+            with guard_this_process(real_timeout_s):
                 return run_test()
-            finally:
+        except (Hang, Crash) as error:
+            return RunResult(case=case, digest=NO_TRACE, outcome=make_failure_outcome(error))
+        finally:
+            if not forks:
                 self._close_cluster()
-        with Fork(run_test) as application:
-            try:
-                return application.wait(max(timeout_s, _REAL_S_MIN))
-            except (Hang, Crash) as error:
-                return RunResult(case=case, digest=NO_TRACE, outcome=make_failure_outcome(error))
 
     def _run_behind_ports(
         self, cluster: StartedCluster, test: Test, case: FaultCase, timeout_s: float, *, forks: bool
@@ -154,11 +159,13 @@ class Runner:
             with application:  # it ends first, since its teardown may need the nodes
                 if child:
                     _close(orders_there, questions, questions_there)
+                else:
+                    application.enter_context(guard_this_process(timeout_s))
                 try:
                     outcome = child.wait(timeout_s, gateway) if child else run_test()
                 except (Hang, Crash) as error:
                     outcome = make_failure_outcome(error)
-            orders.close()
+            _shut_down(orders)
             return replace(gateway.wait(_GATEWAY_END_S_MAX), outcome=outcome)
 
     def _close_cluster(self) -> None:
@@ -166,6 +173,12 @@ class Runner:
             self._cluster.close()
             self._cluster = None
             gc.unfreeze()
+
+
+def _shut_down(connection: Connection) -> None:
+    """End a connection, even if a process that the test has forked still holds it open."""
+    with socket.socket(fileno=os.dup(connection.fileno())) as end, suppress(OSError):
+        end.shutdown(socket.SHUT_WR)
 
 
 def _close(*connections: Connection) -> None:

@@ -124,7 +124,7 @@ def _headline(finding: ShrunkFailure, coverage: SearchCoverage, is_known: bool) 
 
 def _describe_repeatability(finding: ShrunkFailure) -> str:
     if not finding.replays:
-        return "This run took too long to be repeated. To replay it:"
+        return "To replay this run:"
     if not finding.run.is_deterministic:
         return (
             "The application ran on real time, so a replay has the same faults, but may differ in"

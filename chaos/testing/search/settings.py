@@ -45,6 +45,7 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
         " real nodes of dynamo_cluster, and callers are killed with kill_caller=True",
     ),
     "kill_caller": (lambda value: type(value) is bool, "True or False"),
+    "isolate": (lambda value: type(value) is bool, "True or False"),
     "nodes": (_is_whole_in(3, NODES_MAX), f"a whole number from 3 to {NODES_MAX}"),
     "base_port": (_is_whole_in(BASE_PORTS[0], BASE_PORTS[-1]), f"a port up to {BASE_PORTS[-1]}"),
     "pairs": (_is_whole_in(0), "a whole number from 0"),
@@ -96,7 +97,8 @@ class SearchSettings:
             is_valid, valid = _RULES[name]
             if not is_valid(value):
                 raise SettingError(f"{name} of dynamo_faults is {valid}, not {value!r:.60}")
-        return cls(**given)
+        # `isolate` configures the plugin rather than the search.
+        return cls(**{name: value for name, value in given.items() if name != "isolate"})
 
     def __post_init__(self) -> None:
         if "ring" in self.faults:  # raises if there are too few nodes
