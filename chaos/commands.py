@@ -57,13 +57,16 @@ def new(file: Path) -> None:
 
 
 @commands_without_extras.command("exec", context_settings={"allow_interspersed_args": False})
-@click.option("--seed", type=click.IntRange(0, SEED_MAX), help="Seeds the faults and their times.")
+@click.option(
+    "--seed", type=click.IntRange(0, SEED_MAX), help="Random seed for the faults and their timing."
+)
 @click.option(
     "--fault",
     "words",
     multiple=True,
     metavar="WORDS",
-    help="Repeat this fault, such as 'split n1,n2', instead of drawing. Several take turns.",
+    help="Inject this fault, such as 'split n1,n2', instead of random ones."
+    " Repeat the option to cycle through several faults.",
 )
 @click.option(
     "--nodes",
@@ -74,18 +77,19 @@ def new(file: Path) -> None:
 )
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[str, ...]) -> None:
-    """Run COMMAND against a real cluster, while faults come and go.
+    """Run COMMAND against a real cluster while injecting faults.
 
-    DYNAMO_NODES and DYNAMO_REDIS_URLS give it the nodes' addresses, with commas between them. A
-    request to DYNAMO_RECOVER_URL ends the faults, and is answered when all replicas are equal.
+    The environment variables DYNAMO_NODES and DYNAMO_REDIS_URLS contain the nodes' comma-separated
+    addresses. A request to DYNAMO_RECOVER_URL ends all faults, and returns once the replicas have
+    converged.
 
-    The exit status is that of COMMAND, or 125 if the cluster could not be run.
+    Exits with the status of COMMAND, or with 125 if the cluster fails.
     """
     names = [f"n{number}" for number in range(1, nodes + 1)]
     try:
         faults = [Fault.parse(one).resolve_nodes(names) for one in words]
     except SettingError as error:
-        hint = "" if all(" " in one for one in words) else "; put its words in quotes"
+        hint = "" if all(" " in one for one in words) else "; quote the whole fault as one argument"
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None
     for reason in filter(
         None, (why_impossible_on_real_nodes(fault, tracks_syncs=False) for fault in faults)
@@ -101,7 +105,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
             CommandRun(command, draw_schedule(seed, names, faults), _say).run(nodes)
         )
     except (LabError, DynamoError) as error:
-        _say(f"the cluster could not be run: {error}")
+        _say(f"the cluster failed: {error}")
         status = _CANNOT_WORK
     except OSError as error:
         _say(f"cannot run {command[0]}: {error}")
@@ -110,14 +114,12 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
 
 
 @commands_without_extras.command(context_settings={"allow_interspersed_args": False})
-@click.option(
-    "--setup", default="", metavar="CMD", help="A line for the shell, run before the work."
-)
+@click.option("--setup", default="", metavar="CMD", help="Shell command to run before COMMAND.")
 @click.option(
     "--check",
     default="",
     metavar="CMD",
-    help="A line for the shell, run once the cluster has recovered. Its status is the verdict.",
+    help="Shell command to run after the cluster recovers. A nonzero exit status fails the run.",
 )
 @click.option(
     "--fault",
@@ -138,19 +140,20 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
 @click.option(
     "--base-port",
     type=click.IntRange(BASE_PORTS[0], BASE_PORTS[-1]),
-    help="Use the ports of `dynamo up --base-port`, instead of free ones.",
+    help="Use fixed ports, as `dynamo up --base-port` does. By default, free ports are chosen.",
 )
 @click.option(
     "--pairs",
     type=click.IntRange(0),
     default=_SEARCH_DEFAULTS.pairs,
     show_default=True,
-    help="How many pairs of faults to try.",
+    help="Number of fault pairs to try. Up to this many caller interleavings are also tried.",
 )
 @click.option(
     "--seeds",
     type=click.IntRange(0),
-    help=f"Try so many random cases, whatever the budget; else {settings.SEEDS_DEFAULT} within it.",
+    help="Number of random cases to try, regardless of the budget."
+    f" By default, up to {settings.SEEDS_DEFAULT} are tried within the budget.",
 )
 @click.option(
     "--budget",
@@ -158,7 +161,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     type=click.IntRange(1, 10**6),
     default=round(_SEARCH_DEFAULTS.budget_s),
     show_default=True,
-    help="The seconds after which no further run begins.",
+    help="Time budget in seconds, after which no new run starts.",
 )
 @click.option(
     "--timeout",
@@ -166,9 +169,9 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     type=click.IntRange(1, 10**6),
     default=round(_SEARCH_DEFAULTS.timeout_s),
     show_default=True,
-    help="The seconds after which a run fails.",
+    help="Time limit for each run, in seconds.",
 )
-@click.option("--replay", metavar="RUN", help="Repeat only the run that a failure has printed.")
+@click.option("--replay", metavar="RUN", help="Replay only this run, copied from a failure report.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def search(
     setup: str,
@@ -177,17 +180,18 @@ def search(
     command: tuple[str, ...],
     **options: Any,  # noqa: ANN401
 ) -> None:
-    """Try every fault at every request of COMMAND, on simulated nodes.
+    """Search for faults that make COMMAND fail.
 
-    Each run has a new cluster. DYNAMO_NODES and DYNAMO_REDIS_URLS give the commands its addresses,
-    and a request to DYNAMO_RECOVER_URL ends the faults early. Without --check, the exit status of
-    COMMAND is the verdict.
+    Runs COMMAND repeatedly, each time against a new simulated cluster, injecting each kind of fault
+    at each request. The environment variables DYNAMO_NODES and DYNAMO_REDIS_URLS contain the nodes'
+    addresses, and a request to DYNAMO_RECOVER_URL ends the faults early. Without --check, the exit
+    status of COMMAND determines whether a run passes.
 
-    The exit status is 1 if a fault makes a run fail, and 125 if there is no verdict.
+    Exits with 1 if a fault makes a run fail, and with 125 if the search is inconclusive.
     """
     if options["kill_caller"] and not check:
         raise click.UsageError(
-            "--kill-caller needs --check, since a killed COMMAND gives no verdict"
+            "--kill-caller requires --check, because a killed COMMAND cannot report a result"
         )
     _require_program(command[0])
     try:
@@ -219,10 +223,10 @@ def search(
                 show_progress=progress.show,
             )
     except LabError as error:
-        _say(f"there is no verdict: {error}")
+        _say(f"the search is inconclusive: {error}")
         raise SystemExit(_CANNOT_WORK) from None
     except KeyboardInterrupt:
-        _say("interrupted: there is no verdict")
+        _say("interrupted; the search is inconclusive")
         raise SystemExit(128 + signal.SIGINT) from None
     click.echo(verdict.text)
     if verdict.failed:
@@ -253,7 +257,7 @@ class _ProgressLine:
 
 def _require_program(name: str) -> None:
     if shutil.which(name) is None:
-        _say(f"there is no program {name!r}; for a line of the shell, use sh -c '...'")
+        _say(f"command not found: {name!r}; to run a shell command, use sh -c '...'")
         raise SystemExit(_NOT_FOUND)
 
 

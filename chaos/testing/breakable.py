@@ -72,7 +72,7 @@ class ActiveFault(Change):
 
     def _enter(self) -> None:
         if self._is_entered:
-            raise SettingError("a fault serves one block; call its verb again for another")
+            raise SettingError("a fault cannot be reused; inject a new one for each `with` block")
         self._is_entered = True
 
 
@@ -106,7 +106,7 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         messages names the proxy server in use.
         """
         if type(nodes) is not int or nodes < 1:
-            raise SettingError(f"`nodes` is a number from 1, not {nodes!r:.40}")
+            raise SettingError(f"`nodes` must be a positive integer, got {nodes!r:.40}")
         self._count, self._data_dir, self._say = nodes, data_dir, say
         self._running: ControlClient | None = None
         self._fault_numbers = itertools.count()
@@ -194,13 +194,13 @@ class BreakableCluster(FaultMethods[ActiveFault]):
 
     def _spawn_control(self) -> ControlClient:
         if self._running is not None:
-            raise SettingError("the cluster runs already")
+            raise SettingError("the cluster is already running")
         self._running = ControlClient(self._count, os.fspath(self._data_dir or ""), self._say)
         return self._running
 
     def _send(self, *words: str) -> PendingRequest:
         if self._running is None:
-            raise SettingError("the cluster runs only inside `with` or `async with`")
+            raise SettingError("the cluster is not running; use it inside `with` or `async with`")
         return self._running.send(*words)
 
     def _change(self, *words: str) -> PendingRequest:

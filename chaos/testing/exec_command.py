@@ -127,8 +127,8 @@ class CommandRun:
                 breaking.cancel()
                 await asyncio.wait([breaking])
         if not self._faults:
-            did = "asked to recover" if self._recovery_requested.is_set() else "ended"
-            self._say(f"the command {did} before any fault began, so it met none")
+            did = "requested recovery" if self._recovery_requested.is_set() else "exited"
+            self._say(f"the command {did} before any fault was injected")
         return status if status >= 0 else 128 - status
 
     async def _inject_until_recovery(self, control: ClusterControl) -> str:
@@ -138,7 +138,7 @@ class CommandRun:
                 break
             await self._break(control, each)
         await control.recover()
-        self._tell("all is healed, all replicas are equal, and no fault follows")
+        self._tell("cluster recovered and replicas converged; fault injection has stopped")
         return "recovered\n"
 
     async def _break(self, control: ClusterControl, each: ScheduledFault) -> None:
@@ -149,7 +149,7 @@ class CommandRun:
         before = ON_CHANGE_APPLIED.set(begun)
         await control.inject(each.fault, each)
         await self._is_recovery_requested_within(each.lasts_s)
-        ON_CHANGE_APPLIED.set(lambda: self._tell("that fault has ended"))
+        ON_CHANGE_APPLIED.set(lambda: self._tell("fault ended"))
         await control.undo(each)
         ON_CHANGE_APPLIED.reset(before)
 

@@ -61,7 +61,7 @@ class CommandTest:
             map(cluster.redis_url, cluster.nodes),
             _serve_callback(lambda: cluster.send_order(FaultInjector.end_under_faults)),
         )
-        step = "the setup"
+        step = "the setup command"
 
         def run(command: Sequence[str]) -> int:
             try:
@@ -73,16 +73,16 @@ class CommandTest:
 
         try:
             if not (status := run(["sh", "-c", self.setup]) if self.setup else 0):
-                step = "the work"
+                step = "the command under test"
                 status = cluster.under_faults(lambda: run(self.work))
                 if self.check:
-                    step = "the check"
+                    step = "the check command"
                     status = run(["sh", "-c", self.check])
         except Hang:
-            return RunOutcome(Hang(f"{step} has not ended in time"), (Hang.__name__, step))
+            return RunOutcome(Hang(f"{step} timed out"), (Hang.__name__, step))
         if not status:
             return RunOutcome()
-        how = f"exited with status {status}" if status > 0 else f"died of signal {-status}"
+        how = f"exited with status {status}" if status > 0 else f"was killed by signal {-status}"
         return RunOutcome(CommandFailed(f"{step} {how}"), (CommandFailed.__name__, step, how))
 
 
@@ -146,10 +146,10 @@ def search_commands(
         if replay is not None:
             failed = search.run(parse_replay(replay, settings.node_names)[0])
             if not failed.error:
-                return CommandVerdict(f"No failure: {report.describe_passed_replay(failed)}")
+                return CommandVerdict(f"No failure found: {report.describe_passed_replay(failed)}")
         elif not (found := search.find_failure()):
             summary = report.format_coverage(search.coverage, settings.budget_s)
-            return CommandVerdict(report.wrap_text(f"No failure: {summary}"))
+            return CommandVerdict(report.wrap_text(f"No failure found: {summary}"))
         else:
             failed = found
         finding = search.shrink_failure(failed, shrinks=replay is None)
@@ -158,5 +158,5 @@ def search_commands(
     )
     if output := str(finding.run.outcome.display or "").strip():
         lines = "\n".join(f"    {escape_control_characters(line)}" for line in output.splitlines())
-        text = f"The output of the failing run ends with:\n\n{lines}\n\n{text}"
+        text = f"Last output of the failing run:\n\n{lines}\n\n{text}"
     return CommandVerdict(text, finding.run)

@@ -35,13 +35,13 @@ def test_the_shop_has_three_mistakes_that_replay_in_another_process(tmp_path):
     command = shlex.split(re.findall(r"^    pytest (.*)", said, re.M)[0])
     replayed = pytest_in(ROOT, *command, *options, PYTHONHASHSEED="2")
     assert "1 failed" in replayed
-    assert "Its trace is the recorded one." in replayed
+    assert "The trace matches the original run." in replayed
 
     missed = pytest_in(ROOT, command[0], "--dynamo-replay=0: kill n1 at 999 for 1s", *options)
     assert "the replay passed; its faults affected 0 requests" in missed
 
     again = pytest_in(ROOT, command[0], *options)
-    assert "as in the last session" in again
+    assert "as in the previous pytest session" in again
 
 
 def test_the_fixed_shop_passes():

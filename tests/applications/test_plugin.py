@@ -110,8 +110,8 @@ def test_it_works_beside_other_plugins(tmp_path, options):
     assert "2 seeds passed" in said
     assert 'async with dynamo_cluster.lose_replies("n1"):' in said
     assert said.count("printed once") == 1
-    assert "no argument seed; did you mean seeds?" in said
-    assert "faults of dynamo_faults is a list" in said
+    assert "unknown dynamo_faults argument seed; did you mean seeds?" in said
+    assert "faults must be a list" in said
     assert "needs 4 nodes or more, not 3" in said
     assert "QuorumError" in said
     assert "UserWarning: shown in the summary" in said

@@ -70,12 +70,12 @@ def test_a_killed_command_sends_nothing_more(search):
 @pytest.mark.parametrize(
     ("words", "status", "message"),
     [
-        (["--", "true"], 125, "sent no request"),
+        (["--", "true"], 125, "did not send any requests"),
         (["--", "false"], 125, "fails without any fault"),
-        (["--setup", "exit 4", "--", "true"], 125, "the setup exited with status 4"),
-        (["--", "no-such-program"], 127, "there is no program"),
-        (["--kill-caller", "--", "true"], 2, "needs --check"),
-        (["--replay", "kill n1", "--", "true"], 2, "is not a run"),
+        (["--setup", "exit 4", "--", "true"], 125, "the setup command exited with status 4"),
+        (["--", "no-such-program"], 127, "command not found"),
+        (["--kill-caller", "--", "true"], 2, "requires --check"),
+        (["--replay", "kill n1", "--", "true"], 2, "invalid replay string"),
     ],
 )
 def test_what_proves_nothing_gives_no_verdict(search, words, status, message):

@@ -83,6 +83,6 @@ async def test_errors_keep_their_classes_and_a_dead_control_is_one(tmp_path):
         assert await asyncio.gather(change, change) == [str(change)] * 2
         [pid] = (pid for pid, line in processes_of(tmp_path).items() if b"control.process" in line)
         os.kill(pid, signal.SIGKILL)
-        with pytest.raises(ClusterError, match="does not answer"):
+        with pytest.raises(ClusterError, match="not responding"):
             cluster.heal()
     await until_none_is_left(tmp_path)

@@ -114,10 +114,10 @@ class ControlClient:
         for word in words:
             if not isinstance(word, str):
                 raise SettingError(
-                    f'a group of nodes is one text, such as "n1,n2", not {word!r:.40}'
+                    f'a node group must be a string such as "n1,n2", got {word!r:.40}'
                 )
         if len(request := json.dumps(words).encode()) > REQUEST_BYTES_MAX:
-            raise SettingError(f"{words!r:.40} is too long; write a group of nodes as n1,n2")
+            raise SettingError(f"arguments too long: {words!r:.40}; write node groups as n1,n2")
         ours, theirs = _socket.socketpair()
         ours.settimeout(timeout_s)
         pending = PendingRequest(ours, self._say)
@@ -146,5 +146,5 @@ class ControlClient:
 
 def _no_answer(cause: Exception) -> ClusterError:
     return ClusterError(
-        f"the process that controls the cluster does not answer ({cause}); start a new cluster"
+        f"the cluster's control process is not responding ({cause}); start a new cluster"
     )

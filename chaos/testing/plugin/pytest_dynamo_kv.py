@@ -34,12 +34,34 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     def whole_number(text: str) -> int:
         return int(text if text.isdigit() else "")
 
-    add = parser.getgroup("dynamo", "faults of a Dynamo cluster").addoption
-    add("--dynamo-budget", type=positive_number, metavar="S", help="search each test for S seconds")
-    add("--dynamo-seeds", type=positive_number, metavar="N", help="search N seeds in each test")
-    add("--dynamo-first-seed", type=whole_number, default=0, metavar="N", help="begin at seed N")
-    add("--dynamo-keep-going", action="store_true", help="count all runs that fail")
-    add("--dynamo-replay", metavar="RUN", help="repeat the run that a failure has printed")
+    add = parser.getgroup("dynamo", "Dynamo fault search").addoption
+    add(
+        "--dynamo-budget",
+        type=positive_number,
+        metavar="S",
+        help="Time budget for each test's fault search, in seconds. Overrides budget_s.",
+    )
+    add(
+        "--dynamo-seeds",
+        type=positive_number,
+        metavar="N",
+        help="Number of random fault cases for each test. Overrides seeds.",
+    )
+    add(
+        "--dynamo-first-seed",
+        type=whole_number,
+        default=0,
+        metavar="N",
+        help="First random seed. Default: 0.",
+    )
+    add(
+        "--dynamo-keep-going",
+        action="store_true",
+        help="Continue after a failure, and report the number of failing runs.",
+    )
+    add(
+        "--dynamo-replay", metavar="RUN", help="Replay only this run, copied from a failure report."
+    )
     parser.addini(
         "dynamo_isolate",
         "Execute each run of a fault search in a forked process. If false, the runs share globals"
@@ -61,7 +83,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def dynamo_cluster(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> object:
-    """Five real nodes that the test can break. They are healed and empty when it begins."""
+    """A real five-node cluster with fault injection. Each test starts with no faults or data."""
     _prepare_imports("dynamo_cluster")
     from chaos.testing.fixtures.cluster import reset_or_start_cluster
 
@@ -70,9 +92,9 @@ def dynamo_cluster(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPat
 
 @pytest.fixture
 def dynamo_simulation(request: pytest.FixtureRequest) -> object:
-    """Five simulated nodes. The test runs many times, with each fault at each of its requests."""
+    """A simulated five-node cluster. With `under_faults`, reruns the test under many faults."""
     if not _is_simulated(request.node):
-        _fail(f"take {_SIMULATION_FIXTURE} as an argument, and not from getfixturevalue")
+        _fail(f"declare {_SIMULATION_FIXTURE} as an argument instead of using getfixturevalue")
     from chaos.testing.fixtures.item_run import get_fixture_value
 
     return get_fixture_value(request.node)
@@ -103,7 +125,7 @@ def _register_hooks(config: pytest.Config) -> None:
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Fail a test whose marker would have no effect."""
     if any(one.name == "dynamo_faults" for one in item.own_markers) and not _is_simulated(item):
-        _fail(f"the marker dynamo_faults needs the fixture {_SIMULATION_FIXTURE}")
+        _fail(f"the dynamo_faults marker requires the {_SIMULATION_FIXTURE} fixture")
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no type in pytest 8.3
@@ -145,7 +167,7 @@ def _prepare_imports(fixture: str) -> None:
     if not hasattr(pytest, "StashKey") or (fixture == _SIMULATION_FIXTURE and not has_wrappers):
         _fail(
             f"pytest {pytest.__version__} with pluggy {pluggy.__version__} is too old for the"
-            f" fixture {fixture}; run `pip install --upgrade pytest pluggy`"
+            f" {fixture} fixture; run `pip install --upgrade pytest pluggy`"
         )
     for package, landmark in _LANDMARKS.items():
         places = _locate(package)
@@ -153,9 +175,9 @@ def _prepare_imports(fixture: str) -> None:
             continue
         if package != "chaos" or not _share_name_chaos(places):
             _fail(
-                f"the fixture {fixture} needs the package `{package}` of dynamo-kv, but"
-                f" {', '.join(places)} hides it; rename that, or add an __init__.py to the folder"
-                " that holds it"
+                f"the {fixture} fixture requires dynamo-kv's `{package}` package, which is"
+                f" shadowed by {', '.join(places)}; rename it, or add an __init__.py to its parent"
+                " directory"
             )
 
 

@@ -45,9 +45,9 @@ class CallerFault(enum.StrEnum):
     def sentence(self) -> str:
         """The fault in English, without a full stop; like `Fault.sentence`."""
         return {
-            CallerFault.LOSE_REQUEST: "the connection is reset before the node gets the request",
+            CallerFault.LOSE_REQUEST: "the connection is reset before the request is delivered",
             CallerFault.PAUSE: "the caller is paused just before it sends the request",
-            CallerFault.KILL: "the caller is killed just after it has sent the request",
+            CallerFault.KILL: "the caller is killed just after it sends the request",
         }[self]
 
 
@@ -92,7 +92,9 @@ def parse_replay(text: str, nodes: Sequence[str]) -> tuple[FaultCase, str]:
     parts = whole[2].split(";") if whole and whole[2].strip() else []
     found = [one for part in parts if (one := _PLACED_FAULT_PATTERN.fullmatch(part.strip()))]
     if whole is None or len(found) < len(parts):
-        raise SettingError(f"{text!r:.80} is not a run such as '3: kill n1 at 2 for 5s'")
+        raise SettingError(
+            f"invalid replay string {text!r:.80}; expected a form such as '3: kill n1 at 2 for 5s'"
+        )
     faults = (_parse_placed_fault(one[1], int(one[2]), float(one[3] or 0), nodes) for one in found)
     return FaultCase(int(whole[1]), tuple(faults)), whole[3] or ""
 
@@ -101,11 +103,13 @@ def _parse_placed_fault(words: str, at: int, lasts_s: float, nodes: Sequence[str
     if words in [*CallerFault]:
         if not at or bool(lasts_s) != (words == CallerFault.PAUSE):
             duration = " for 5s" if words == CallerFault.PAUSE else ""
-            raise SettingError(f"write this fault as '{words} at 1{duration}'")
+            raise SettingError(
+                f"invalid {words} fault; expected a form such as '{words} at 1{duration}'"
+            )
         return PlacedFault(CallerFault(words), at, lasts_s)
     (fault := Fault.parse(words)).resolve_nodes(nodes)
     if not at and not lasts_s:
-        raise SettingError(f"a fault before the work needs a duration, as in '{fault} at 0 for 5s'")
+        raise SettingError(f"a fault at 0 requires a duration, such as '{fault} at 0 for 5s'")
     return PlacedFault(fault, at, lasts_s)
 
 

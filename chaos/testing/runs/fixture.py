@@ -19,8 +19,8 @@ Order = Callable[..., Wait | None]
 """A method of `FaultInjector`, which the fixture asks the run's injector to call."""
 
 _USAGE: Final = (
-    "under_faults takes coroutines, as in `await under_faults(shop())`, or plain functions, as in"
-    " `under_faults(shop)`"
+    "under_faults accepts either coroutines, as in `await under_faults(shop())`, or synchronous"
+    " functions, as in `under_faults(shop)`"
 )
 
 
@@ -108,7 +108,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
         if not work or len(functions) < len(work):
             self._calls.append(self._await_under_faults(work))
             return self._calls[-1]
-        self.require_blocking("a plain function as work")
+        self.require_blocking("a synchronous function in under_faults")
         self.send_order(FaultInjector.begin_under_faults)
         try:
             results = self._call_functions(functions)
@@ -144,7 +144,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
         for call in self._calls:
             if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
                 call.close()
-                raise SettingError(f"the work never ran; write `await` before it: {_USAGE}")
+                raise SettingError(f"under_faults was never awaited; {_USAGE}")
 
     def fault(self, words: Fault | str) -> SimulatedFault:
         """Inject the fault described by a string, such as "split n1,n2 n3,n4,n5"."""
@@ -193,7 +193,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     def _parse_node(self, node: str) -> str:
         first, *more = self._parse_nodes(node)
         if more:
-            raise SettingError(f"name one node here, not {node}")
+            raise SettingError(f"expected exactly one node, got {node!r}")
         return first
 
 

@@ -122,7 +122,9 @@ class FaultInjector:
     async def begin_under_faults(self) -> None:
         """Begin `under_faults`, whose requests are counted and trigger the case's faults."""
         if self._is_working:
-            raise SettingError("under_faults runs already; give all the work to one call of it")
+            raise SettingError(
+                "under_faults is already running; pass all concurrent code to a single call"
+            )
         self._is_working = True
         early = self._take_due_faults()
         for each in early:

@@ -118,7 +118,7 @@ class RealCallers:
         __tracebackhide__ = True
         loop, death, outside = asyncio.get_running_loop(), threading.Event(), copy_context()
         if self._are_mortal and not isinstance(loop, KillableLoop):
-            raise SettingError("kill-caller needs plain functions, or an `async def` test function")
+            raise SettingError("kill-caller requires synchronous functions or an `async def` test")
         token = _death.set(death)
         tasks, died = [*map(asyncio.ensure_future, work)], loop.create_future()
         _death.reset(token)

@@ -91,7 +91,9 @@ class RealPortsFixture(SimulationFixture):
                 self._orders.send((order, arguments))
                 result, error = self._orders.recv()
             except (EOFError, OSError):
-                raise ClusterError("the process of the simulated nodes has ended") from None
+                raise ClusterError(
+                    "the process that runs the simulated nodes exited unexpectedly"
+                ) from None
             self._is_broken = False
         if error is not None:
             raise error

@@ -32,7 +32,7 @@ class RunEnvironment(ABC):
 
     def run_blocking(self, test: Callable[[], object]) -> None:
         """Call the test, and raise what it raises. Raises `NeedsRealPorts` on virtual time."""
-        raise NeedsRealPorts("it is a plain function")
+        raise NeedsRealPorts("it is a synchronous function")
 
     @abstractmethod
     def run_async(self, test: AsyncTest) -> None:
@@ -95,7 +95,7 @@ class TaskErrorCollector:
         unretrieved = [task.exception() for task in self.tasks if task._log_traceback]
         for error in (*self._errors, *unretrieved):
             if error is not None and failure_signature(error)[1:]:
-                error.add_note("This ended a task, callback or thread, and nobody retrieved it.")
+                error.add_note("This exception was unhandled in a task, callback or thread.")
                 raise error
 
 

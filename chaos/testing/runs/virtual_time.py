@@ -201,8 +201,8 @@ class VirtualTimeEnvironment(RunEnvironment):
             error = self._cluster.run(self._run_test(test), limit_s=limit_s)
         except (RealIoError, SimulationStuck):
             error = Hang(
-                "the test neither ends nor lets itself be cancelled; does it loop without waiting,"
-                " or catch CancelledError?"
+                "the test did not finish and could not be cancelled; check for a loop that never"
+                " waits, or code that suppresses CancelledError"
             )
             self._record_run()
         if escapes := loop.seal.escapes if self._escapes is None else self._escapes:
@@ -231,7 +231,7 @@ class VirtualTimeEnvironment(RunEnvironment):
                 error = raised
                 if limit.expired():
                     waited = f"{self._timeout_s:.0f} s of virtual time"
-                    error = Hang(f"the test still waits here after {waited}")
+                    error = Hang(f"the test was still waiting here after {waited}")
                     error.__traceback__ = (raised.__context__ or raised).__traceback__
             self._record_run()
             self._escapes = [*world.loop.seal.escapes]
@@ -249,4 +249,4 @@ class VirtualTimeEnvironment(RunEnvironment):
 def _explain_escape(escape: RealIoError) -> str:
     own = [frame for frame in escape.stack if is_application_file(frame.filename)]
     who = f"{Path(own[-1].filename).name}:{own[-1].lineno}" if own else "it"
-    return f"{who} needs {_UNSIMULATED_CALLS.get(escape.what, escape.what)}"
+    return f"{who} uses {_UNSIMULATED_CALLS.get(escape.what, escape.what)}"

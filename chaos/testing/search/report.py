@@ -35,7 +35,7 @@ def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
     else:
         parts = [f"{_count(singles, 'single fault')} at {len(coverage.reached)} of {requests}"]
     if follow_ups.planned:
-        parts.append(f"{_count(follow_ups, 'fault')} at requests that only a fault brings about")
+        parts.append(f"{_count(follow_ups, 'fault')} at requests caused by another fault")
     if coverage.interleavings.planned:
         parts.append(_count(coverage.interleavings, "caller interleaving"))
     parts.append(_count(coverage.pairs, "pair") if coverage.pairs.planned else "no pairs")
@@ -43,18 +43,18 @@ def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
     phases = (singles, follow_ups, coverage.interleavings, coverage.pairs)
     if missed := sum(phase.missed for phase in phases):
         text += (
-            f" In {pluralize(missed, 'run')} the fault could not begin, since the work sent fewer"
-            " requests, or the request had no caller to kill."
+            f" In {pluralize(missed, 'run')} the fault was not injected, because the code under"
+            " test sent fewer requests or the request had no caller to kill."
         )
     if coverage.is_cut_short:
-        text += f" The budget of {budget_s:g} s cut the search short."
+        text += f" The {budget_s:g} s time budget cut the search short."
     return text
 
 
 def format_progress(coverage: SearchCoverage) -> str:
     """Format a one-line progress report for a search."""
     if coverage.failed:
-        return f"run {coverage.runs} has failed; shrinking and replaying it"
+        return f"run {coverage.runs} failed; shrinking and replaying it"
     steps = {
         "seeds": coverage.seeds,
         "pairs": coverage.pairs,
@@ -63,7 +63,7 @@ def format_progress(coverage: SearchCoverage) -> str:
         "single faults": coverage.singles,
     }
     begun = (f"{one.done} of {one.planned} {name}" for name, one in steps.items() if one.planned)
-    return f"{next(begun, 'the run without faults')} passed"
+    return f"{next(begun, 'the fault-free run')} passed"
 
 
 def _count(progress: PhaseProgress, noun: str) -> str:
@@ -91,10 +91,10 @@ def format_failure(
 def describe_replay(run: RunResult, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
-        return "Its trace is the recorded one." if digest else ""
+        return "The trace matches the original run." if digest else ""
     return wrap_text(
-        "Its trace is not the recorded one. That is expected if the code, a library or the marker"
-        f" has changed. If not: {WHY_RUNS_DIFFER}"
+        "The trace differs from the original run. This is expected if the code, a library or the"
+        f" marker has changed. {WHY_RUNS_DIFFER}"
     )
 
 
@@ -113,11 +113,13 @@ def _headline(finding: ShrunkFailure, coverage: SearchCoverage, is_known: bool) 
     count, original = len(finding.run.case.faults), len(finding.original.faults)
     if not count:
         passed = coverage.runs - coverage.failed
-        others = f" Before it, {pluralize(passed, 'run')} passed." if passed else ""
-        return f"The test fails without any {'further ' if finding.run.spans else ''}fault.{others}"
+        others = f" {pluralize(passed, 'earlier run')} passed." if passed else ""
+        return (
+            f"The test fails without any {'additional ' if finding.run.spans else ''}fault.{others}"
+        )
     text = f"The test fails under {'this fault' if count == 1 else f'these {count} faults'}"
     if not coverage.failed:
-        return f"{text}{', as in the last session' if is_known else ''}:"
+        return f"{text}{', as in the previous pytest session' if is_known else ''}:"
     shrunk = f"shrunk from {original}; " if original > count else ""
     return f"{text} ({shrunk}{coverage.failed} of {pluralize(coverage.runs, 'run')} failed):"
 
@@ -127,13 +129,13 @@ def _describe_repeatability(finding: ShrunkFailure) -> str:
         return "To replay this run:"
     if not finding.run.is_deterministic:
         return (
-            "The application ran on real time, so a replay has the same faults, but may differ in"
-            f" timing. {finding.equal_replays} of {pluralize(finding.replays, 'replay')} failed in"
-            " the same way:"
+            "The application ran in real time, so a replay injects the same faults but its timing"
+            f" may differ. {finding.equal_replays} of {pluralize(finding.replays, 'replay')} failed"
+            " in the same way:"
         )
     if finding.equal_replays:
         return "This run replays exactly:"
-    return f"Two runs with the same faults differed. {WHY_RUNS_DIFFER} So this replay may differ:"
+    return f"Two runs with the same faults differed. {WHY_RUNS_DIFFER} A replay may also differ:"
 
 
 def _fault_lines(run: RunResult) -> Iterator[str]:
@@ -142,16 +144,16 @@ def _fault_lines(run: RunResult) -> Iterator[str]:
         span = spans.get(each)
         sentence = each.fault.sentence
         yield f"    {sentence.capitalize() if isinstance(each.fault, CallerFault) else sentence}."
-        place = f"at request {each.at_request}" if each.at_request else "before the work"
-        place += f", which {span.line} sends" if span and span.line else ""
+        place = f"at request {each.at_request}" if each.at_request else "before the code under test"
+        place += f" (sent by {span.line})" if span and span.line else ""
         if not each.lasts_s:
             yield f"    This happens {place}."
             continue
         ends = f"lasts {_seconds(each.lasts_s)}"
         if span and any(end_s <= span.until_s for _, end_s in run.work_intervals_s[-1:]):
-            ends = "lasts until the work ends"
+            ends = "lasts until the code under test finishes"
         elif not each.at_request:
-            ends = f"ends {_seconds(each.lasts_s)} into it"
+            ends = f"ends {_seconds(each.lasts_s)} after that code starts"
         effect = _describe_effect(span, run) if span and isinstance(span.fault, Fault) else ""
         yield from textwrap.wrap(
             f"    This begins {place}, and {ends}.{effect}", _WIDTH, subsequent_indent="    "
@@ -161,7 +163,7 @@ def _fault_lines(run: RunResult) -> Iterator[str]:
 def _describe_effect(span: FaultInterval, run: RunResult) -> str:
     affected = [*filter(span.affects_request, run.requests)]
     failed = sum(not request.is_answered for request in affected)
-    how = f"of which {failed or 'none'} failed"
+    how = f"{failed or 'none'} of which failed"
     how = how if len(affected) > 1 else f"which {'failed' if failed else 'succeeded'}"
     count = pluralize(len(affected), "request")
     return f" It affected {count}, {how}." if affected else f" It affected {count}."
@@ -230,13 +232,15 @@ def _event_rows(run: RunResult) -> Iterator[_Row]:
         if span.until_s < run.ended_s:
             yield _Row(span.until_s, 0, f"ENDS  {span.fault}{which}")
     if any(each.at_request == 0 for each in run.case.faults) and run.work_intervals_s:
-        yield _Row(run.work_intervals_s[0][0], 0, "WORK  begins, once the nodes have noticed")
+        yield _Row(
+            run.work_intervals_s[0][0], 0, "START the code under test, after fault detection"
+        )
     if run.spans:
         for at_s, hints in run.recoveries:
             delivered = ""
             if hints:
                 delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and "
-            yield _Row(at_s, 0, f"EQUAL {delivered}all replicas are equal")
+            yield _Row(at_s, 0, f"EQUAL {delivered}all replicas have converged")
     summary = str(run.error).partition("\n")[0]
     yield _Row(run.ended_s, 2, f"FAILS {run.outcome.signature[0]}: {summary:.70}".rstrip(": "))
 
@@ -279,12 +283,13 @@ def _left_out(requests: Sequence[SeenRequest]) -> str:
 def _advice(run: RunResult) -> str:
     if not run.requests and run.outcome.signature[0] == Hang.__name__:
         return (
-            "Each run is a fork, so it cannot wait for a thread that was started before the test."
+            "If the test is waiting for a thread that was started earlier, note that a forked run"
+            " does not inherit threads. Start the thread in the test or in a fixture."
         )
     if not run.requests and not run.is_deterministic:
         return (
-            "No request reached a simulated node. If the application has addresses of its own, fix"
-            " the ports: a base port of 8098 gives those of `dynamo up`."
+            "No request reached a simulated node. If the application uses hard-coded addresses, set"
+            " a base port; 8098 selects the same ports as `dynamo up`."
         )
     has_worked = (
         len(run.work_intervals_s) > len(run.recoveries)
@@ -292,17 +297,17 @@ def _advice(run: RunResult) -> str:
     )
     if has_worked and run.outcome.signature[0] in (Hang.__name__, ClusterError.__name__):
         return (
-            "The work had ended, and the nodes had not recovered. Unless a task of the application"
-            " goes on writing or timeout_s is too short, that is a bug of the store."
+            "The code under test finished, but the cluster did not recover. Unless an application"
+            " task is still writing or timeout_s is too short, this is a bug in the store."
         )
     is_in_work = len(run.work_intervals_s) > len(run.recoveries)
     has_failed = any(not request.is_answered for request in run.affected_requests[-3:])
     is_assertion_or_hang = run.outcome.signature[0] in ("AssertionError", "Failed", Hang.__name__)
     if is_in_work and has_failed and not is_assertion_or_hang:
         return (
-            "The error of a request ended the work. Under faults some requests must fail. If the"
-            " application may pass that on, catch it in the work, and assert on what was"
-            " acknowledged."
+            "A failed request raised an exception in the code under test. Some requests are"
+            " expected to fail under faults. If the application is allowed to propagate this error,"
+            " catch it inside under_faults and assert only on acknowledged writes."
         )
     return ""
 
@@ -321,13 +326,13 @@ def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str
     numbers = [at for at, one in enumerate(run.work, 1) if run.is_affected(one)] or [1]
     which = f"requests {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"request {numbers[0]}"
     what = (
-        "the work that under_faults got"
+        "the code that you passed to under_faults"
         if finding.fails_throughout
-        else f"only {which} of the timeline"
+        else f"only {which} in the timeline"
     )
-    plugin = ", with a plugin such as pytest-asyncio" if is_async else ""
+    plugin = " (requires a plugin such as pytest-asyncio)" if is_async else ""
     return (
-        f"Try it on real nodes{plugin}:\n\n"
+        f"To reproduce this on real nodes{plugin}:\n\n"
         f"    {'async ' if is_async else ''}with {calls}:\n"
         f"        ...  # {what}\n"
         f"    {'await ' if is_async else ''}dynamo_cluster.recover()"

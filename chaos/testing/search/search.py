@@ -231,9 +231,9 @@ class Search:
             yield run
         if progress.done < progress.planned and not self.coverage.failed:
             raise SettingError(
-                f"the faults of {progress.missed} of {progress.missed + progress.done} seeds"
-                " affected no request, so they prove nothing; give under_faults more requests, or"
-                " allow more kinds of faults"
+                f"{progress.missed} of {progress.missed + progress.done} seeds did not affect any"
+                " request, so the search is inconclusive; send more requests inside under_faults,"
+                " or enable more kinds of fault"
             )
 
     def shrink_failure(self, failed: RunResult, *, shrinks: bool = True) -> ShrunkFailure:
@@ -292,18 +292,19 @@ def _is_same_failure(run: RunResult, failed: RunResult) -> bool:
 def _require_requests_under_faults(baseline: RunResult) -> None:
     if not baseline.work_intervals_s:
         raise SettingError(
-            "the test never runs dynamo_simulation.under_faults(...), so no fault can be tried;"
-            " pass it the work that should meet faults"
+            "cannot inject faults because the test never calls dynamo_simulation.under_faults();"
+            " pass the code under test to that method"
         )
     if not baseline.work:
         raise SettingError(
-            "the work sent no request to a simulated node, so no fault can be tried; move the"
-            " requests into it, and give the application the nodes' addresses, or fix their ports"
+            "cannot inject faults because the code under test did not send any requests to a"
+            " simulated node; move the requests into that code, and either configure the"
+            " application with the nodes' addresses or set a base port"
         )
     are_refused = (not one.is_answered or one.answer[:4] == "400 " for one in baseline.work)
     if not baseline.spans and all(are_refused):
         first = baseline.work[0]
         raise SettingError(
-            "every request of the work fails even without a fault, so a search would prove nothing;"
-            f" the first is {first.text} -> {first.answer}"
+            "every request from the code under test fails even without a fault; fix the requests"
+            f" before searching. The first is {first.text} -> {first.answer}"
         )

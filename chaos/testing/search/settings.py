@@ -41,17 +41,20 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
             and bool(value)
             and all(kind in POSSIBLE_KINDS for kind in value)
         ),
-        f"a list with some of {', '.join(map(repr, POSSIBLE_KINDS))}; the other faults need the"
-        " real nodes of dynamo_cluster, and callers are killed with kill_caller=True",
+        f"a list of one or more of {', '.join(map(repr, POSSIBLE_KINDS))} (other faults require"
+        " the dynamo_cluster fixture; to kill callers, set kill_caller=True)",
     ),
     "kill_caller": (lambda value: type(value) is bool, "True or False"),
     "isolate": (lambda value: type(value) is bool, "True or False"),
-    "nodes": (_is_whole_in(3, NODES_MAX), f"a whole number from 3 to {NODES_MAX}"),
-    "base_port": (_is_whole_in(BASE_PORTS[0], BASE_PORTS[-1]), f"a port up to {BASE_PORTS[-1]}"),
-    "pairs": (_is_whole_in(0), "a whole number from 0"),
-    "seeds": (_is_whole_in(0), "a whole number from 0"),
-    "budget_s": (_is_duration, "a number of seconds above 0"),
-    "timeout_s": (_is_duration, "a number of seconds above 0"),
+    "nodes": (_is_whole_in(3, NODES_MAX), f"an integer from 3 to {NODES_MAX}"),
+    "base_port": (
+        _is_whole_in(BASE_PORTS[0], BASE_PORTS[-1]),
+        f"a port from 1 to {BASE_PORTS[-1]}",
+    ),
+    "pairs": (_is_whole_in(0), "a non-negative integer"),
+    "seeds": (_is_whole_in(0), "a non-negative integer"),
+    "budget_s": (_is_duration, "a positive number of seconds"),
+    "timeout_s": (_is_duration, "a positive number of seconds"),
 }
 """For each argument of the marker `dynamo_faults`: its validator, and the valid values in words."""
 
@@ -92,11 +95,11 @@ class SearchSettings:
         for name, value in given.items():
             if name not in _RULES:
                 meant = probably_meant_name(name, _RULES)
-                hint = f"did you mean {meant}?" if meant else f"it has {', '.join(_RULES)}"
-                raise SettingError(f"the marker dynamo_faults has no argument {name}; {hint}")
+                hint = f"did you mean {meant}?" if meant else f"expected one of {', '.join(_RULES)}"
+                raise SettingError(f"unknown dynamo_faults argument {name}; {hint}")
             is_valid, valid = _RULES[name]
             if not is_valid(value):
-                raise SettingError(f"{name} of dynamo_faults is {valid}, not {value!r:.60}")
+                raise SettingError(f"dynamo_faults: {name} must be {valid}, got {value!r:.60}")
         # `isolate` configures the plugin rather than the search.
         return cls(**{name: value for name, value in given.items() if name != "isolate"})
 

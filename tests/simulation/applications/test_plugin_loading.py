@@ -101,7 +101,7 @@ def test_an_old_pytest_runs_and_only_the_fixture_says_that_it_is_too_old(run_pyt
     files = {"old_pluggy.py": OLD_PLUGGY, "test_it.py": PLAIN_TEST + SIMULATED_TEST}
     said = run_pytest(files, "-p", "old_pluggy")
     assert "1 passed, 1 error" in said, said
-    assert "too old for the fixture dynamo_simulation" in said
+    assert "too old for the dynamo_simulation fixture" in said
 
 
 @pytest.mark.parametrize("mode", ["prepend", "importlib"])
@@ -132,7 +132,7 @@ def test_a_package_that_hides_ours_is_named_and_the_remedy_works(run_pytest, mod
     files = {f"{folder}/__init__.py": "", f"tests/{module}": ""}
     said = run_pytest(files | {f"{folder}/test_it.py": PLAIN_TEST + SIMULATED_TEST})
     assert "1 passed, 1 error" in said, said
-    assert f"{folder} hides it; rename that, or add an __init__.py" in said
+    assert f"{folder}; rename it, or add an __init__.py" in said
     assert "2 passed" in (said := run_pytest({"tests/__init__.py": ""})), said
 
 
@@ -166,4 +166,4 @@ def test_it_can_be_turned_off(run_pytest):
 def test_the_marker_without_the_fixture_fails(run_pytest):
     said = run_pytest({"test_it.py": f"import pytest\n@pytest.mark.dynamo_faults\n{PLAIN_TEST}"})
     assert "1 failed" in said, said
-    assert "needs the fixture dynamo_simulation" in said
+    assert "requires the dynamo_simulation fixture" in said

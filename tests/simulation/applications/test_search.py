@@ -156,7 +156,7 @@ def test_a_blocking_client_is_sent_to_real_ports_even_if_its_error_is_swallowed(
         with suppress(Exception), SyncClient([cluster.url("n1")]) as client:
             client.bucket("b").get("k")
 
-    with pytest.raises(NeedsRealPorts, match=r"test_search.py:\d+ needs a thread"):
+    with pytest.raises(NeedsRealPorts, match=r"test_search.py:\d+ uses a thread"):
         run(test)
 
 
@@ -226,7 +226,7 @@ def test_work_without_a_request_is_no_pass():
     async def test(cluster):
         await cluster.under_faults(asyncio.sleep(1))
 
-    with pytest.raises(SettingError, match="no request"):
+    with pytest.raises(SettingError, match="did not send any requests"):
         search_of(test).find_failure()
 
 
@@ -244,7 +244,7 @@ def test_work_that_is_not_awaited_is_no_pass():
     async def test(cluster):
         cluster.under_faults(asyncio.Future())
 
-    assert "write `await`" in str(run(test).error)
+    assert "never awaited" in str(run(test).error)
 
 
 @pytest.mark.parametrize("where", ["task", "callback", "awaited task"])
@@ -280,7 +280,7 @@ def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch
 
     search = search_of(test, timeout_s=1)
     finding = search.shrink_failure(search.find_failure())
-    assert "a bug of the store" in " ".join(
+    assert "a bug in the store" in " ".join(
         format_failure(finding, search.coverage, "test").split()
     )
 
@@ -295,7 +295,7 @@ def test_seeds_whose_faults_meet_no_request_are_no_pass():
                 client.bucket("b").get("k") if is_first else asyncio.sleep(0)
             )
 
-    with pytest.raises(SettingError, match="seeds affected no request"):
+    with pytest.raises(SettingError, match="seeds did not affect any request"):
         search_of(test, seeds=1, faults=["kill"]).find_failure()
 
 
