@@ -22,7 +22,7 @@ both_ways = pytest.mark.parametrize("real_ports", [False, True], ids=["virtual",
 
 
 @both_ways
-def test_a_lost_request_has_no_effect_and_the_next_one_works(real_ports):
+def test_lost_request_has_no_effect_and_retry_succeeds(real_ports):
     async def test(cluster):
         async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
 
@@ -37,7 +37,7 @@ def test_a_lost_request_has_no_effect_and_the_next_one_works(real_ports):
 
 
 @both_ways
-def test_a_lock_expires_while_its_holder_is_paused_and_no_timeout_of_the_holder_does(real_ports):
+def test_pause_caller_expires_lock_without_firing_callers_timeout(real_ports):
     async def test(cluster):
         url, events = cluster.redis_url("n1"), []
         # On real time, the pause must not take as long as the timeout, however slow the machine.
@@ -115,7 +115,7 @@ def test_timeline_lists_a_held_request_when_it_takes_effect(real_ports, fault, s
 
 
 @both_ways
-def test_a_killed_coroutine_runs_no_finally_and_its_last_request_counts(real_ports):
+def test_kill_caller_skips_finally_and_keeps_last_write(real_ports):
     async def test(cluster):
         events = []
         async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
@@ -134,7 +134,7 @@ def test_a_killed_coroutine_runs_no_finally_and_its_last_request_counts(real_por
     passes(test, "kill-caller at 1", real_ports=real_ports)
 
 
-def test_on_virtual_time_the_other_callers_outlive_a_kill():
+def test_kill_caller_spares_other_coroutines_in_virtual_time():
     async def test(cluster):
         async def count():
             async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
@@ -147,7 +147,7 @@ def test_on_virtual_time_the_other_callers_outlive_a_kill():
 
 
 @pytest.mark.parametrize("where", ["itself", "pool", "process"])
-def test_a_killed_function_runs_no_finally_and_neither_does_what_it_started(where):
+def test_kill_caller_skips_finally_in_threads_and_subprocesses(where):
     def test(cluster):
         url = cluster.redis_url("n1")
         store = redis.from_url(url)
@@ -172,7 +172,7 @@ def test_a_killed_function_runs_no_finally_and_neither_does_what_it_started(wher
 
 
 @both_ways
-def test_a_fault_names_the_line_that_sent_its_request(real_ports):
+def test_fault_records_sending_line(real_ports):
     async def count(store):
         await store.get("n")
         with suppress(redis.RedisError):

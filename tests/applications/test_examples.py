@@ -26,13 +26,13 @@ def search_example(directory, *arguments, faults, plugins=()):
     return pytest_in(directory, *arguments, *options, plugins=plugins, SEARCHED_FAULTS=faults)
 
 
-def test_the_shop_has_three_mistakes_that_replay_in_another_process(tmp_path):
+def test_shop_example_bugs_replay_in_another_process(tmp_path):
     options = ["-o", f"cache_dir={tmp_path}", AMPLE]
-    said = pytest_in(ROOT, "docs/examples", "-k", "mistaken", *options, PYTHONHASHSEED="1")
-    assert "3 failed" in said, said
-    assert said.count("This run replays exactly") == 3
+    output = pytest_in(ROOT, "docs/examples", "-k", "mistaken", *options, PYTHONHASHSEED="1")
+    assert "3 failed" in output, output
+    assert output.count("This run replays exactly") == 3
 
-    command = shlex.split(re.findall(r"^    pytest (.*)", said, re.M)[0])
+    command = shlex.split(re.findall(r"^    pytest (.*)", output, re.M)[0])
     replayed = pytest_in(ROOT, *command, *options, PYTHONHASHSEED="2")
     assert "1 failed" in replayed
     assert "The trace matches the original run." in replayed
@@ -44,43 +44,43 @@ def test_the_shop_has_three_mistakes_that_replay_in_another_process(tmp_path):
     assert "as in the previous pytest session" in again
 
 
-def test_the_fixed_shop_passes():
+def test_fixed_shop_example_passes():
     seeds = sized(2, thorough=100)
     options = ["-k", "fixed", f"--dynamo-seeds={seeds}"]
-    said = search_example(ROOT, "docs/examples", *options, faults="split lose-replies")
-    assert said.count("every single fault") == said.count(f"{seeds} seeds passed") == 3, said
+    output = search_example(ROOT, "docs/examples", *options, faults="split lose-replies")
+    assert output.count("every single fault") == output.count(f"{seeds} seeds passed") == 3, output
 
 
-def test_the_first_test_of_the_manual_fails_and_its_fix_passes(tmp_path):
+def test_manual_example_fails_and_its_fix_passes(tmp_path):
     test, fix, *_ = re.findall(r"```python\n(.*?)```", MANUAL, re.S)
     (tmp_path / "test_cart.py").write_text(test)
     fixed = re.sub(r" *carts = .*\n", textwrap.indent(fix, " " * 8), test)
     (tmp_path / "test_fixed.py").write_text(fixed)
-    said = search_example(tmp_path, f"--dynamo-seeds={SEEDS}", faults="split")
-    assert "1 failed, 1 passed" in said, said
-    assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in said
+    output = search_example(tmp_path, f"--dynamo-seeds={SEEDS}", faults="split")
+    assert "1 failed, 1 passed" in output, output
+    assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in output
 
 
-def test_the_test_of_the_readme_finds_a_split(tmp_path):
+def test_readme_example_finds_partition(tmp_path):
     [test] = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
     (tmp_path / "test_cart.py").write_text(test)
-    said = pytest_in(tmp_path, AMPLE)
-    assert re.search(r"--dynamo-replay='0: split", said), said
+    output = pytest_in(tmp_path, AMPLE)
+    assert re.search(r"--dynamo-replay='0: split", output), output
 
 
 @pytest.mark.parametrize(
     ("folder", "fault"), [("flask_coupons", "split"), ("django_prices", "lose-request")]
 )
-def test_a_framework_example_fails_until_it_is_fixed(folder, fault):
+def test_framework_example_fails_until_fixed(folder, fault):
     arguments = [f"docs/examples/{folder}", f"--dynamo-seeds={SEEDS}", "-rA"]
-    said = search_example(ROOT, *arguments, faults=fault, plugins=["pytest_django.plugin"])
-    assert re.search(r"FAILED .*\[mistaken\]", said), said
-    assert re.search(r"\[fixed\]: every single fault", said), said
-    assert f"--dynamo-replay='0: {fault}" in said
+    output = search_example(ROOT, *arguments, faults=fault, plugins=["pytest_django.plugin"])
+    assert re.search(r"FAILED .*\[mistaken\]", output), output
+    assert re.search(r"\[fixed\]: every single fault", output), output
+    assert f"--dynamo-replay='0: {fault}" in output
 
 
 @pytest.mark.parametrize(("variant", "status"), [("mistaken", 1), ("fixed", 0)])
-def test_the_javascript_example_fails_until_it_is_fixed(variant, status):
+def test_javascript_example_fails_until_fixed(variant, status):
     [line] = re.findall(r"^dynamo chaos search .*", MANUAL, re.M)
     words = shlex.split(line.replace("mistaken", variant))
     options = [f"--pairs={sized(1, thorough=5)}", f"--seeds={SEEDS}", "--budget=9000"]

@@ -100,28 +100,28 @@ def test_collector():
         "--asyncio-mode=auto -n1",
     ],
 )
-def test_it_works_beside_other_plugins(tmp_path, options):
+def test_plugin_works_with_pytest_asyncio_and_xdist(tmp_path, options):
     (tmp_path / "test_project.py").write_text(PROJECT)
     plugins = ["pytest_asyncio.plugin", "xdist.plugin"]
-    said = pytest_in(
+    output = pytest_in(
         tmp_path, *options.split(), "--tb=short", "--junitxml=out.xml", plugins=plugins
     )
-    assert "5 failed, 2 passed, 1 skipped, 1 xfailed" in said, said
-    assert "2 seeds passed" in said
-    assert 'async with dynamo_cluster.lose_replies("n1"):' in said
-    assert said.count("printed once") == 1
-    assert "unknown dynamo_faults argument seed; did you mean seeds?" in said
-    assert "faults must be a list" in said
-    assert "needs 4 nodes or more, not 3" in said
-    assert "QuorumError" in said
-    assert "UserWarning: shown in the summary" in said
+    assert "5 failed, 2 passed, 1 skipped, 1 xfailed" in output, output
+    assert "2 seeds passed" in output
+    assert 'async with dynamo_cluster.lose_replies("n1"):' in output
+    assert output.count("printed once") == 1
+    assert "unknown dynamo_faults argument seed; did you mean seeds?" in output
+    assert "faults must be a list" in output
+    assert "needs 4 nodes or more, not 3" in output
+    assert "QuorumError" in output
+    assert "UserWarning: shown in the summary" in output
     assert 'name="colour" value="green"' in (tmp_path / "out.xml").read_text()
-    assert "chaos/" not in said
+    assert "chaos/" not in output
 
 
-def test_later_tests_have_the_real_functions_and_a_working_collector(tmp_path):
+def test_simulation_restores_stdlib_and_gc_for_later_tests(tmp_path):
     (tmp_path / "test_it.py").write_text(LATER_TESTS)
-    assert "3 passed" in (said := pytest_in(tmp_path)), said
+    assert "3 passed" in (output := pytest_in(tmp_path)), output
 
 
 BRIEF = """
@@ -249,18 +249,18 @@ async def test_it(dynamo_simulation, is_strict):
 
 
 @pytest.mark.parametrize("name", NEIGHBOURS)
-def test_a_search_passes_and_finds_beside(tmp_path, name):
+def test_search_reports_pass_and_failure_with_other_libraries(tmp_path, name):
     (tmp_path / "test_it.py").write_text(BRIEF + NEIGHBOURS[name])
-    said = pytest_in(tmp_path, plugins=["anyio.pytest_plugin", "_hypothesis_pytestplugin"])
-    assert "1 failed, 1 passed" in said, said
-    assert "every single fault at 1 request" in said
-    assert "--dynamo-replay='0: lose-replies n1 at 1" in said
-    assert "NeedsRealPorts" not in said
+    output = pytest_in(tmp_path, plugins=["anyio.pytest_plugin", "_hypothesis_pytestplugin"])
+    assert "1 failed, 1 passed" in output, output
+    assert "every single fault at 1 request" in output
+    assert "--dynamo-replay='0: lose-replies n1 at 1" in output
+    assert "NeedsRealPorts" not in output
     is_on_real_time = name not in ("anyio", "hypothesis", "proxy")
-    assert ("3 of 3 replays failed" in " ".join(said.split())) == is_on_real_time, said
+    assert ("3 of 3 replays failed" in " ".join(output.split())) == is_on_real_time, output
 
 
-def test_coverage_has_the_lines_that_run_only_under_a_fault(tmp_path):
+def test_coverage_includes_lines_executed_only_under_faults(tmp_path):
     test = """
 @brief
 def test_it(dynamo_simulation):
@@ -268,15 +268,15 @@ def test_it(dynamo_simulation):
         print("only under a fault")
 """
     (tmp_path / "test_it.py").write_text(BRIEF + test)
-    said = pytest_in(tmp_path, python_options=["-m", "coverage", "run", "--include=test_it.py"])
-    assert "1 passed" in said, said
+    output = pytest_in(tmp_path, python_options=["-m", "coverage", "run", "--include=test_it.py"])
+    assert "1 passed" in output, output
     measured = coverage.CoverageData(tmp_path / ".coverage")
     measured.read()
     assert (BRIEF + test).count("\n") in measured.lines(str(tmp_path / "test_it.py"))
 
 
 @pytest.mark.parametrize("prefix", ["", "async "])
-def test_the_debugger_opens_in_the_failing_run(tmp_path, prefix):
+def test_pdb_opens_in_failing_run(tmp_path, prefix):
     work = (
         "await run(put_async(dynamo_simulation))"
         if prefix
@@ -290,6 +290,6 @@ def test_the_debugger_opens_in_the_failing_run(tmp_path, prefix):
     assert is_stored
 """
     (tmp_path / "test_it.py").write_text(BRIEF + test)
-    said = pytest_in(tmp_path, "--pdb", typed="p ['local', is_stored]\nc\n")
-    assert "['local', False]" in said, said
-    assert "1 failed" in said
+    output = pytest_in(tmp_path, "--pdb", typed="p ['local', is_stored]\nc\n")
+    assert "['local', False]" in output, output
+    assert "1 failed" in output

@@ -28,7 +28,7 @@ def port_of(url):
     return int(url.rpartition(":")[2])
 
 
-def test_faults_begin_and_end_with_a_block():
+def test_with_block_starts_and_ends_fault():
     def test(cluster):
         with cluster.sync_client("n1") as client:
             with cluster.split("n1"), pytest.raises(QuorumError):
@@ -40,7 +40,7 @@ def test_faults_begin_and_end_with_a_block():
     passes(test)
 
 
-def test_a_dead_node_refuses_connections_until_it_starts():
+def test_killed_node_refuses_connections_until_restarted():
     def test(cluster):
         address = ("127.0.0.1", port_of(cluster.url("n2")))
         with cluster.kill("n2"), pytest.raises(ConnectionRefusedError):
@@ -50,7 +50,7 @@ def test_a_dead_node_refuses_connections_until_it_starts():
     passes(test)
 
 
-def test_a_client_beside_a_node_cannot_fail_over_to_the_other_side():
+def test_beside_prevents_failover_across_partition():
     def test(cluster):
         cluster.split("n1")
         with cluster.sync_client() as anywhere:
@@ -65,7 +65,7 @@ def test_a_client_beside_a_node_cannot_fail_over_to_the_other_side():
     passes(test)
 
 
-def test_sentinel_names_real_ports():
+def test_sentinel_advertises_real_ports():
     def test(cluster):
         sentinel = Sentinel([("127.0.0.1", port_of(cluster.redis_url("n1")))])
         assert sentinel.master_for("dynamo").incr("n") == 1
@@ -73,7 +73,7 @@ def test_sentinel_names_real_ports():
     passes(test)
 
 
-def test_large_values_and_pipelines_pass_whole():
+def test_gateway_relays_large_values_and_pipelines():
     def test(cluster):
         store, value = redis.from_url(cluster.redis_url("n1")), os.urandom(900_000)
 
@@ -88,7 +88,7 @@ def test_large_values_and_pipelines_pass_whole():
     assert len(passes(test).work) == 13
 
 
-def test_the_nodes_have_the_date_and_their_time_follows_a_sleep():
+def test_node_clocks_use_real_date_and_advance_during_sleep():
     def test(cluster):
         store = redis.from_url(cluster.redis_url("n1"))
         store.set("at", 1, exat=int(time.time()) + 3600)
@@ -100,7 +100,7 @@ def test_the_nodes_have_the_date_and_their_time_follows_a_sleep():
     passes(test)
 
 
-def test_the_date_of_the_application_keeps_up_with_the_nodes():
+def test_application_wall_clock_follows_node_clocks():
     def test(cluster):
         store, began_s = redis.from_url(cluster.redis_url("n1"), socket_timeout=None), time.time()
         cluster.under_faults(lambda: store.get("k"))
@@ -111,7 +111,7 @@ def test_the_date_of_the_application_keeps_up_with_the_nodes():
     passes(test, "pause-caller at 1 for 60s")
 
 
-def test_an_error_that_ends_a_thread_fails_the_run():
+def test_unhandled_thread_exception_fails_run():
     def test(cluster):
         (thread := threading.Thread(target=lambda: 1 / 0)).start()
         thread.join()
@@ -119,13 +119,13 @@ def test_an_error_that_ends_a_thread_fails_the_run():
     assert isinstance(running.run(test, real_ports=True).error, ZeroDivisionError)
 
 
-def test_a_thread_pool_that_was_used_before_the_search_works_in_it():
+def test_thread_pool_started_before_search_works_in_fork():
     with ThreadPoolExecutor(1) as pool:
         pool.submit(int).result()
         passes(lambda _: pool.submit(int).result())
 
 
-def test_time_does_not_race_past_a_pop_that_waits_for_a_sleeping_caller():
+def test_blpop_does_not_fast_forward_past_sleeping_caller():
     def test(cluster):
         store = redis.from_url(cluster.redis_url("n1"), socket_timeout=None)
 
@@ -139,7 +139,7 @@ def test_time_does_not_race_past_a_pop_that_waits_for_a_sleeping_caller():
     passes(test)
 
 
-def test_a_timeout_of_the_application_fires_while_a_node_is_paused():
+def test_client_timeout_fires_while_node_is_paused():
     def test(cluster):
         address = ("127.0.0.1", port_of(cluster.redis_url("n1")))
         with socket.create_connection(address, 0.3) as raw, pytest.raises(TimeoutError):
@@ -148,7 +148,7 @@ def test_a_timeout_of_the_application_fires_while_a_node_is_paused():
     passes(test, "pause n1 at 1 for 100s")
 
 
-def test_concurrent_callers_arrive_in_one_order_however_long_they_compute():
+def test_request_order_is_independent_of_cpu_time():
     def make_test(rounds):
         def test(cluster):
             def count(name):
@@ -170,7 +170,7 @@ def test_concurrent_callers_arrive_in_one_order_however_long_they_compute():
     assert first == second
 
 
-def test_a_fault_names_the_line_of_a_blocking_client():
+def test_fault_records_sending_line_for_sync_client():
     def put(client):
         with suppress(DynamoError):
             client.bucket("b").put("k", b"v")
@@ -183,7 +183,7 @@ def test_a_fault_names_the_line_of_a_blocking_client():
     assert line == f"test_real_ports.py:{put.__code__.co_firstlineno + 2}"
 
 
-def test_a_test_that_hangs_fails_where_it_waits():
+def test_hang_reports_blocked_line():
     def test(cluster):
         while True:
             with suppress(Exception):
@@ -194,7 +194,7 @@ def test_a_test_that_hangs_fails_where_it_waits():
     assert done.outcome.signature[-1] == f"test_real_ports.py:{test.__code__.co_firstlineno + 3}"
 
 
-def test_a_crash_is_a_failure_with_the_requests_before_it():
+def test_crash_fails_run_and_keeps_request_log():
     def test(cluster):
         redis.from_url(cluster.redis_url("n1")).set("k", 1)
         os.kill(os.getpid(), signal.SIGKILL)
@@ -204,13 +204,13 @@ def test_a_crash_is_a_failure_with_the_requests_before_it():
     assert [one.text for one in done.requests] == ["SET k 1"]
 
 
-def test_nodes_that_fail_are_not_blamed_on_the_application_which_waits_for_them(monkeypatch):
+def test_gateway_failure_raises_cluster_error(monkeypatch):
     monkeypatch.setattr(RealConnectionBridge, "send_to_node", lambda *_: 1 / 0)
     with pytest.raises(ClusterError, match="ZeroDivisionError"):
         passes(lambda cluster: redis.from_url(cluster.redis_url("n1"), socket_timeout=None).ping())
 
 
-def test_fixed_ports_that_are_in_use_are_refused_and_else_served():
+def test_base_port_is_rejected_only_while_in_use():
     def test(cluster):
         assert redis.Redis(port=base_port + 2001).ping()
 

@@ -37,34 +37,34 @@ def search(tmp_path):
     return run
 
 
-def test_the_check_is_the_verdict_and_the_printed_command_replays_it(search):
+def test_check_status_decides_result_and_printed_command_replays(search):
     steps = ["--setup", f"{SEND} SET n 5", "--check", f"n=$({SEND} GET n); echo $n; [ $n = 6 ]"]
-    status, said = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} INCR n || {SEND} INCR n")
-    assert status == 1, said
-    assert "\n    7\n" in said
-    command = shlex.split(said.partition("    dynamo chaos search ")[2].splitlines()[0])
+    status, output = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} INCR n || {SEND} INCR n")
+    assert status == 1, output
+    assert "\n    7\n" in output
+    command = shlex.split(output.partition("    dynamo chaos search ")[2].splitlines()[0])
     assert "0: lose-replies n1 at 1" in command
     assert search(*command)[0] == 1
 
-    status, said = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} SET n 6; exit 3")
-    assert status == 0, said
-    assert "every single fault at 1 request" in said
+    status, output = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} SET n 6; exit 3")
+    assert status == 0, output
+    assert "every single fault at 1 request" in output
 
 
-def test_without_a_check_the_work_is_the_verdict_and_can_end_the_faults_itself(search):
+def test_command_status_decides_result_without_check_and_recover_url_ends_faults(search):
     assert search(*BRIEF, "--", *shlex.split(SEND), "INCR", "n")[0] == 1
     recover = "import os, urllib.request as u; u.urlopen(os.environ['DYNAMO_RECOVER_URL'])"
     work = f"{SEND} INCR n; {shlex.join([sys.executable, '-c', recover])} && {SEND} GET n"
-    status, said = search("--replay", "0: kill n1 at 1 for 900s", "--", "sh", "-c", work)
-    assert status == 0, said
+    status, output = search("--replay", "0: kill n1 at 1 for 900s", "--", "sh", "-c", work)
+    assert status == 0, output
 
 
-def test_a_killed_command_sends_nothing_more(search):
+def test_killed_command_sends_no_further_requests(search):
     work = f"trap '{SEND} DEL lock' EXIT; {SEND} SET lock 1"
     check = f"{SEND} EXISTS lock | grep -x :0"
-    status, said = search(*BRIEF, "--kill-caller", "--check", check, "--", "sh", "-c", work)
-    assert status == 1, said
-    assert "kill-caller at 1" in said
+    status, output = search(*BRIEF, "--kill-caller", "--check", check, "--", "sh", "-c", work)
+    assert status == 1, output
+    assert "kill-caller at 1" in output
 
 
 @pytest.mark.parametrize(
@@ -78,10 +78,10 @@ def test_a_killed_command_sends_nothing_more(search):
         (["--replay", "kill n1", "--", "true"], 2, "invalid replay string"),
     ],
 )
-def test_what_proves_nothing_gives_no_verdict(search, words, status, message):
-    said = search(*words)
-    assert said[0] == status, said
-    assert message in " ".join(said[1].split())
+def test_invalid_or_inconclusive_search_exits_with_error(search, words, status, message):
+    actual_status, output = search(*words)
+    assert actual_status == status, output
+    assert message in " ".join(output.split())
 
 
 def find_processes(mark):
@@ -100,7 +100,7 @@ def wait_until(holds):
 
 
 @pytest.mark.parametrize("end", ["SIGINT", "SIGTERM", "SIGKILL", "hang", "crash"])
-def test_no_process_and_no_port_stays_behind(tmp_path, end):
+def test_search_does_not_leak_processes_or_ports(tmp_path, end):
     base_port, mark = free_base_port(3), f"search-{os.getpid()}-{end}"
     daemon = "" if end in ("SIGKILL", "crash") else "setsid sleep 900 &"
     last = "kill -9 $PPID; sleep 900" if end == "crash" else "sleep 900"

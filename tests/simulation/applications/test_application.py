@@ -50,7 +50,7 @@ async def status(node, method="GET", path="/ping"):
             return type(error)
 
 
-def test_four_libraries_reach_the_nodes():
+def test_client_libraries_reach_simulated_nodes():
     large = b"a" * 300_000  # compressed in a thread, outside the simulation
 
     async def program(world, app):
@@ -70,7 +70,7 @@ def test_four_libraries_reach_the_nodes():
     in_application(program)
 
 
-def test_an_application_serves_its_own_clients():
+def test_application_server_accepts_application_clients():
     async def hello(request):
         return web.Response(text=str(await status("n1")))
 
@@ -94,7 +94,7 @@ def test_an_application_serves_its_own_clients():
     in_application(program)
 
 
-def test_each_redirected_method_of_the_loop_takes_all_that_asyncios_does():
+def test_loop_overrides_accept_all_asyncio_arguments():
     async def program(world, app):
         names = [name for name in vars(world.loop) if hasattr(asyncio.BaseEventLoop, name)]
         assert "create_connection" in names
@@ -105,7 +105,7 @@ def test_each_redirected_method_of_the_loop_takes_all_that_asyncios_does():
     in_application(program)
 
 
-def test_the_options_of_servers_and_connections_are_honoured():
+def test_server_and_connection_options_are_honoured():
     async def program(world, app):
         loop = world.loop
         server = await loop.create_server(asyncio.Protocol, port=8080, start_serving=False)
@@ -122,7 +122,7 @@ def test_the_options_of_servers_and_connections_are_honoured():
 
 
 @pytest.mark.parametrize("option", ["local_addr", "reuse_port"])
-def test_an_option_that_is_not_simulated_is_refused_by_name(option):
+def test_unsupported_option_is_rejected_by_name(option):
     async def program(world, app):
         await world.loop.create_server(asyncio.Protocol, port=8080, reuse_port=True)
         if option == "reuse_port":
@@ -133,7 +133,7 @@ def test_an_option_that_is_not_simulated_is_refused_by_name(option):
         in_application(program)
 
 
-def test_a_task_factory_makes_the_tasks_of_the_applications_servers_and_not_of_nodes():
+def test_task_factory_applies_to_application_servers_but_not_nodes():
     made = []
 
     def factory(loop, coroutine, **options):
@@ -155,7 +155,7 @@ def test_a_task_factory_makes_the_tasks_of_the_applications_servers_and_not_of_n
     in_application(program)
 
 
-def test_clocks_and_randomness_follow_from_the_seed():
+def test_seed_determines_clocks_and_randomness():
     async def program(world, app):
         began_s = monotonic()
         await asyncio.sleep(5)
@@ -184,7 +184,7 @@ async def blocking_socket():
         blocking_socket,
     ],
 )
-def test_threads_and_other_sockets_are_refused(escape):
+def test_threads_and_real_sockets_are_rejected(escape):
     async def program(world, app):
         await escape()
 
@@ -200,7 +200,7 @@ async def injected(cluster, words):
 
 
 @pytest.mark.parametrize("kind", list(CutKind))
-def test_a_client_beside_a_node_is_on_its_side(kind):
+def test_beside_places_client_on_nodes_side_of_fault(kind):
     async def program(world, app):
         async with injected(SimulatedCluster(world, [CLIENT]), f"split n1 --how {kind}"):
             assert await status("n2") == 200
@@ -221,7 +221,7 @@ def test_a_client_beside_a_node_is_on_its_side(kind):
         ("lose-replies n1", aiohttp.ClientOSError),
     ],
 )
-def test_a_write_whose_reply_is_lost_is_stored(fault, error):
+def test_write_is_stored_when_reply_is_lost(fault, error):
     async def program(world, app):
         async with injected(SimulatedCluster(world, [CLIENT]), fault):
             assert await status("n1", "PUT", "/buckets/b/keys/k") is error

@@ -58,7 +58,7 @@ def answering(answer):
 
 
 @pytest.mark.parametrize("inside", [in_seal, in_application])
-def test_each_replacement_that_is_kept_calls_its_original(sites, inside):
+def test_retained_patch_calls_original_after_simulation(sites, inside):
     with pytest.MonkeyPatch.context() as patch:
         for owner, name in sites:
             patch.setattr(owner, name, answering(name))
@@ -68,7 +68,7 @@ def test_each_replacement_that_is_kept_calls_its_original(sites, inside):
 
 
 @pytest.mark.parametrize("inside", [in_seal, in_application])
-def test_a_patch_that_is_undone_after_the_simulation_leaves_the_real_world(sites, inside):
+def test_patch_undone_after_simulation_restores_real_behaviour(sites, inside):
     def patch_all():
         for owner, name in sites:
             patch.setattr(owner, name, getattr(owner, name))
@@ -89,7 +89,7 @@ def test_a_patch_that_is_undone_after_the_simulation_leaves_the_real_world(sites
 
 
 @pytest.mark.parametrize("inside", [in_seal, in_application])
-def test_a_patch_that_is_undone_inside_the_simulation_stays_undone(sites, inside):
+def test_patch_undone_inside_simulation_stays_undone(sites, inside):
     for owner, name in [(time, "sleep"), (time, "time"), (random, "random"), (os, "urandom")]:
         real, patch = getattr(owner, name), mock.patch.object(owner, name, autospec=True)
         patch.start()
@@ -97,7 +97,7 @@ def test_a_patch_that_is_undone_inside_the_simulation_stays_undone(sites, inside
         assert getattr(owner, name) is real
 
 
-def test_a_patch_of_one_run_does_not_reach_the_next(sites):
+def test_patch_does_not_leak_into_next_run(sites):
     def read_then_patch():
         values = time.time(), time.monotonic(), random.random()
         for owner, name in [(time, "time"), (time, "monotonic"), (random, "random")]:
@@ -108,7 +108,7 @@ def test_a_patch_of_one_run_does_not_reach_the_next(sites):
         assert in_application(read_then_patch) == in_application(read_then_patch)
 
 
-def test_a_kept_function_follows_the_simulation_that_runs():
+def test_retained_function_uses_current_simulation():
     sleep, urandom = in_seal(lambda: (time.sleep, os.urandom))
     sleep(0)
     with pytest.raises(RealIoError, match=r"time\.sleep"):
@@ -126,7 +126,7 @@ def test_a_module_imported_in_a_simulation_works_after_it(monkeypatch):
     copy.deepcopy(module.sleep)(0)
 
 
-def test_a_clock_that_is_frozen_already_is_named_and_nothing_stays_replaced():
+def test_frozen_clock_is_reported_and_patches_are_undone():
     refusal = RuntimeError("time-machine cannot start when freezegun is active.")
     real = time.monotonic
     with (

@@ -75,7 +75,7 @@ def write(folder, files):
         (folder / name).write_text(text)
 
 
-def test_it_imports_nothing_of_the_package_until_it_is_used(run_pytest):
+def test_plugin_defers_package_imports_until_used(run_pytest):
     test = """
 import sys
 
@@ -83,7 +83,7 @@ def test_other(pytestconfig):
     assert pytestconfig.pluginmanager.has_plugin("dynamo")
     assert not {name for name in sys.modules if name.startswith(("chaos", "dynamo", "aiohttp"))}
 """
-    assert "1 passed" in (said := run_pytest({"test_it.py": test})), said
+    assert "1 passed" in (output := run_pytest({"test_it.py": test})), output
 
 
 def test_pytest_does_not_rewrite_the_package(run_pytest):
@@ -94,18 +94,18 @@ def test_loaders():
     for module in (chaos.errors, dynamo.errors):
         assert type(module.__spec__.loader).__name__ == "SourceFileLoader"
 """
-    assert "1 passed" in (said := run_pytest({"test_it.py": test})), said
+    assert "1 passed" in (output := run_pytest({"test_it.py": test})), output
 
 
-def test_an_old_pytest_runs_and_only_the_fixture_says_that_it_is_too_old(run_pytest):
+def test_old_pytest_fails_only_tests_that_use_fixture(run_pytest):
     files = {"old_pluggy.py": OLD_PLUGGY, "test_it.py": PLAIN_TEST + SIMULATED_TEST}
-    said = run_pytest(files, "-p", "old_pluggy")
-    assert "1 passed, 1 error" in said, said
-    assert "too old for the dynamo_simulation fixture" in said
+    output = run_pytest(files, "-p", "old_pluggy")
+    assert "1 passed, 1 error" in output, output
+    assert "too old for the dynamo_simulation fixture" in output
 
 
 @pytest.mark.parametrize("mode", ["prepend", "importlib"])
-def test_the_fixture_works_in_a_projects_own_package_chaos(run_pytest, mode):
+def test_fixture_works_when_project_has_own_chaos_package(run_pytest, mode):
     test = """
 import pytest
 from . import helpers
@@ -122,18 +122,18 @@ async def test_each_run_has_new_fixtures(dynamo_simulation, seen):
 """
     files = {"__init__.py": "", "helpers.py": "", "test_it.py": test + PLAIN_TEST}
     files = {f"tests/chaos/{name}": text for name, text in files.items()}
-    said = run_pytest(files, f"--import-mode={mode}", PYTHONSAFEPATH="1")
-    assert "2 passed" in said, said
+    output = run_pytest(files, f"--import-mode={mode}", PYTHONSAFEPATH="1")
+    assert "2 passed" in output, output
 
 
 @pytest.mark.parametrize("module", ["chaos/errors.py", "dynamo/tables.py"])
-def test_a_package_that_hides_ours_is_named_and_the_remedy_works(run_pytest, module):
+def test_shadowing_package_is_reported_and_remedy_works(run_pytest, module):
     folder = f"tests/{Path(module).parent}"
     files = {f"{folder}/__init__.py": "", f"tests/{module}": ""}
-    said = run_pytest(files | {f"{folder}/test_it.py": PLAIN_TEST + SIMULATED_TEST})
-    assert "1 passed, 1 error" in said, said
-    assert f"{folder}; rename it, or add an __init__.py" in said
-    assert "2 passed" in (said := run_pytest({"tests/__init__.py": ""})), said
+    output = run_pytest(files | {f"{folder}/test_it.py": PLAIN_TEST + SIMULATED_TEST})
+    assert "1 passed, 1 error" in output, output
+    assert f"{folder}; rename it, or add an __init__.py" in output
+    assert "2 passed" in (output := run_pytest({"tests/__init__.py": ""})), output
 
 
 @pytest.mark.parametrize(
@@ -146,24 +146,24 @@ def test_a_package_that_hides_ours_is_named_and_the_remedy_works(run_pytest, mod
         ("pytest_plugins = ['chaos.pytest_plugin']", "-p no:dynamo", {}),
     ],
 )
-def test_it_can_be_loaded_by_name(run_pytest, conftest, options, variables):
+def test_plugin_can_be_loaded_by_name(run_pytest, conftest, options, variables):
     files = {"conftest.py": conftest, "test_it.py": SIMULATED_TEST}
-    said = run_pytest(files, *options.split(), "--dynamo-seeds=1", **variables)
-    assert "1 passed" in said, said
+    output = run_pytest(files, *options.split(), "--dynamo-seeds=1", **variables)
+    assert "1 passed" in output, output
 
 
-def test_pytest_starts_in_a_program_that_has_imported_the_packages(run_pytest):
+def test_pytest_starts_when_packages_are_already_imported(run_pytest):
     files = {"test_plain.py": PLAIN_TEST, "early/sitecustomize.py": "import chaos, dynamo"}
     path = os.pathsep.join(["early", str(ROOT), str(ROOT / "chaos/testing/plugin")])
     assert "1 passed" in run_pytest(files, "-Werror", PYTHONPATH=path)
 
 
-def test_it_can_be_turned_off(run_pytest):
-    said = run_pytest({"test_it.py": "def test_it(dynamo_cluster): ..."}, "-p", "no:dynamo")
-    assert "fixture 'dynamo_cluster' not found" in said
+def test_plugin_can_be_disabled(run_pytest):
+    output = run_pytest({"test_it.py": "def test_it(dynamo_cluster): ..."}, "-p", "no:dynamo")
+    assert "fixture 'dynamo_cluster' not found" in output
 
 
 def test_the_marker_without_the_fixture_fails(run_pytest):
-    said = run_pytest({"test_it.py": f"import pytest\n@pytest.mark.dynamo_faults\n{PLAIN_TEST}"})
-    assert "1 failed" in said, said
-    assert "requires the dynamo_simulation fixture" in said
+    output = run_pytest({"test_it.py": f"import pytest\n@pytest.mark.dynamo_faults\n{PLAIN_TEST}"})
+    assert "1 failed" in output, output
+    assert "requires the dynamo_simulation fixture" in output

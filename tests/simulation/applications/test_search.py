@@ -19,7 +19,7 @@ from tests.applications.running import case_of, passes, run, search_of
 pytestmark = pytest.mark.slow
 
 
-def test_verbs_begin_and_end_faults():
+def test_fault_methods_start_and_end_faults():
     async def test(cluster):
         async with cluster.client("n1") as client:
             notes = client.bucket("notes", codec=TEXT)
@@ -41,7 +41,7 @@ def test_verbs_begin_and_end_faults():
     passes(test)
 
 
-def test_under_faults_returns_when_all_replicas_have_every_write():
+def test_under_faults_waits_for_replicas_to_converge():
     async def test(cluster):
         async with cluster.client("n1") as client:
             writes = (client.bucket("b").put(f"k{number}", b"v") for number in range(10))
@@ -52,7 +52,7 @@ def test_under_faults_returns_when_all_replicas_have_every_write():
     assert done.recoveries[0][1] > 0
 
 
-def test_under_faults_returns_when_a_node_whose_clock_was_wrong_knows_the_time():
+def test_under_faults_waits_for_clock_resynchronization():
     async def test(cluster):
         async with cluster.client("n5") as client:
 
@@ -66,7 +66,7 @@ def test_under_faults_returns_when_a_node_whose_clock_was_wrong_knows_the_time()
     passes(test, "clock n5 -30 at 1 for 15s")
 
 
-def test_a_client_beside_a_node_cannot_fail_over_to_the_other_side():
+def test_beside_prevents_failover_across_partition():
     async def test(cluster):
         await cluster.split("n1")
         async with cluster.client() as anywhere:
@@ -78,7 +78,7 @@ def test_a_client_beside_a_node_cannot_fail_over_to_the_other_side():
     passes(test)
 
 
-def test_requests_are_read_from_the_wire_and_a_fault_begins_at_one():
+def test_request_log_parses_http_and_redis_and_triggers_fault():
     async def test(cluster):
         async with (
             aiohttp.ClientSession() as http,
@@ -123,7 +123,7 @@ def test_request_log_shows_http_conditions_and_ttl():
     assert passes(test).work[0].text.endswith(" v (If-None-Match, TTL 9 s)")
 
 
-def test_a_read_of_a_set_shows_its_members_and_not_its_context():
+def test_request_log_shows_set_members_without_context():
     async def test(cluster):
         async with cluster.client("n1") as client, aiohttp.ClientSession() as http:
             await client.create_bucket_type("sets", {"datatype": "set"})
@@ -139,7 +139,7 @@ def test_a_read_of_a_set_shows_its_members_and_not_its_context():
     assert [one.answer for one in passes(test).work] == ['200 ["milk","pen"]']
 
 
-def test_a_test_that_hangs_fails_where_it_waits():
+def test_hang_reports_blocked_line():
     async def wait():
         await asyncio.Event().wait()
 
@@ -151,7 +151,7 @@ def test_a_test_that_hangs_fails_where_it_waits():
     assert done.outcome.signature[-1] == f"test_search.py:{wait.__code__.co_firstlineno + 1}"
 
 
-def test_a_blocking_client_is_sent_to_real_ports_even_if_its_error_is_swallowed():
+def test_sync_client_requires_real_ports_even_if_error_is_suppressed():
     async def test(cluster):
         with suppress(Exception), SyncClient([cluster.url("n1")]) as client:
             client.bucket("b").get("k")
@@ -160,7 +160,7 @@ def test_a_blocking_client_is_sent_to_real_ports_even_if_its_error_is_swallowed(
         run(test)
 
 
-def test_an_error_of_one_coroutine_ends_the_others():
+def test_coroutine_error_cancels_other_callers():
     ended = []
 
     async def wait():
@@ -180,7 +180,7 @@ def test_an_error_of_one_coroutine_ends_the_others():
     passes(test)
 
 
-def test_a_task_that_is_left_running_ends_while_the_nodes_still_answer():
+def test_leftover_task_is_cancelled_before_nodes_stop():
     kept, answers = [], []
 
     async def test(cluster):
@@ -198,7 +198,7 @@ def test_a_task_that_is_left_running_ends_while_the_nodes_still_answer():
     assert answers == [True]
 
 
-def test_a_connection_that_is_reset_before_a_paused_node_accepts_it_is_no_error(caplog):
+def test_reset_before_paused_node_accepts_is_not_logged(caplog):
     async def test(cluster):
         await cluster.pause("n1")
         _, writer = await asyncio.open_connection("n1", 8098)
@@ -211,7 +211,7 @@ def test_a_connection_that_is_reset_before_a_paused_node_accepts_it_is_no_error(
     assert not caplog.records
 
 
-def test_fixed_ports_lead_to_the_nodes_on_virtual_time():
+def test_base_port_routes_to_nodes_in_virtual_time():
     async def test(cluster):
         assert cluster.redis_url("n2") == "redis://127.0.0.1:10099"
         async with redis.from_url("redis://localhost:10099") as store:
@@ -222,7 +222,7 @@ def test_fixed_ports_lead_to_the_nodes_on_virtual_time():
     assert [one.node for one in done.work] == ["n2"]
 
 
-def test_work_without_a_request_is_no_pass():
+def test_search_rejects_code_without_requests():
     async def test(cluster):
         await cluster.under_faults(asyncio.sleep(1))
 
@@ -230,7 +230,7 @@ def test_work_without_a_request_is_no_pass():
         search_of(test).find_failure()
 
 
-def test_work_whose_requests_are_all_invalid_is_no_pass():
+def test_search_rejects_code_with_only_invalid_requests():
     async def test(cluster):
         async with cluster.client("n1") as client:
             with suppress(DynamoError):
@@ -240,7 +240,7 @@ def test_work_whose_requests_are_all_invalid_is_no_pass():
         search_of(test, seeds=1).find_failure()
 
 
-def test_work_that_is_not_awaited_is_no_pass():
+def test_unawaited_under_faults_fails_run():
     async def test(cluster):
         cluster.under_faults(asyncio.Future())
 
@@ -248,7 +248,7 @@ def test_work_that_is_not_awaited_is_no_pass():
 
 
 @pytest.mark.parametrize("where", ["task", "callback", "awaited task"])
-def test_an_error_that_nobody_retrieves_fails_the_run(where):
+def test_unretrieved_exception_fails_run(where):
     kept = []
 
     async def divide():
@@ -268,7 +268,7 @@ def test_an_error_that_nobody_retrieves_fails_the_run(where):
     )
 
 
-def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch):
+def test_recovery_timeout_is_reported_as_store_bug(monkeypatch):
     async def hold_hints(*_):
         return ["n2"]
 
@@ -285,7 +285,7 @@ def test_nodes_that_do_not_recover_are_not_blamed_on_the_application(monkeypatch
     )
 
 
-def test_seeds_whose_faults_meet_no_request_are_no_pass():
+def test_search_rejects_seeds_that_affect_no_requests():
     runs = itertools.count()
 
     async def test(cluster):
@@ -299,7 +299,7 @@ def test_seeds_whose_faults_meet_no_request_are_no_pass():
         search_of(test, seeds=1, faults=["kill"]).find_failure()
 
 
-def test_a_shrunk_run_fails_at_the_same_place():
+def test_shrinking_preserves_failure_signature():
     async def test(cluster):
         async def work():
             failures = 0
@@ -324,7 +324,7 @@ def test_a_shrunk_run_fails_at_the_same_place():
     assert finding.equal_replays == finding.replays == 1
 
 
-def test_state_that_a_test_keeps_between_runs_is_not_blamed_on_a_fault():
+def test_leaked_state_is_not_attributed_to_fault():
     runs = itertools.count()
 
     async def test(cluster):
@@ -347,7 +347,7 @@ def test_full_disks_make_a_write_fail():
     assert search_of(test, faults=["fill-disk"], seeds=0).find_failure()
 
 
-def test_disks_become_full_slow_and_empty():
+def test_disk_faults_take_effect_and_recover():
     everywhere = "n1,n2,n3,n4,n5"
 
     async def test(cluster):
@@ -371,7 +371,7 @@ def test_disks_become_full_slow_and_empty():
     passes(test)
 
 
-def test_the_first_nodes_found_no_second_cluster_after_a_wipe():
+def test_wiped_seed_nodes_do_not_form_second_cluster():
     async def test(cluster):
         async with cluster.client("n1") as client:
             notes = client.bucket("notes", codec=TEXT)
@@ -384,7 +384,7 @@ def test_the_first_nodes_found_no_second_cluster_after_a_wipe():
 
 
 @pytest.mark.parametrize("words", ["wipe n2", "old-disk n2"])
-def test_a_node_that_loses_its_disk_in_a_split_joins_after_the_heal(words):
+def test_node_wiped_during_partition_rejoins_after_heal(words):
     async def test(cluster):
         async with cluster.split("n2"), cluster.fault(words):
             pass
@@ -395,7 +395,7 @@ def test_a_node_that_loses_its_disk_in_a_split_joins_after_the_heal(words):
 
 
 @pytest.mark.parametrize("kind", ["fill-disk", "slow-disk", "wipe", "old-disk", "power-cut"])
-def test_a_search_tries_the_faults_of_disks_that_it_is_asked_for(kind):
+def test_search_tries_requested_disk_faults(kind):
     async def test(cluster):
         async with cluster.client("n1") as client:
 

@@ -27,7 +27,7 @@ def case(text):
 
 
 @pytest.mark.parametrize("nodes", [NODES[:4], NODES])
-def test_every_drawn_case_can_be_made_and_replayed(nodes):
+def test_generated_cases_are_valid_and_replayable(nodes):
     cases = [draw_case(seed, WORK, nodes, KINDS) for seed in range(200)]
     assert {fault.fault.kind for one in cases for fault in one.faults} == {*KINDS}
     for one in cases:
@@ -45,12 +45,12 @@ def test_faults_are_aimed_at_the_requests():
     assert any(fault.at_request == 0 for fault in faults)
 
 
-def test_only_the_allowed_verbs_are_drawn():
+def test_only_enabled_fault_kinds_are_generated():
     cases = [draw_case(seed, WORK, NODES, ["kill"]) for seed in range(20)]
     assert {fault.fault.kind for one in cases for fault in one.faults} == {"kill"}
 
 
-def test_shrinking_keeps_only_what_the_failure_needs():
+def test_shrinking_removes_unnecessary_faults():
     def fails(one):
         return any("n2" in fault.fault.nodes and fault.lasts_s >= 0.3 for fault in one)
 
@@ -84,7 +84,7 @@ def test_shrinking_keeps_two_faults_that_only_fail_together():
         ("split n4,n5 n1,n2,n3", 1.5, False),
     ],
 )
-def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets):
+def test_fault_affects_requests_that_overlap_in_time_and_nodes(fault, sent_s, meets):
     assert (
         FaultInterval(Fault.parse(fault), 1.0, 2.0).affects_request(request(sent_s=sent_s)) is meets
     )
@@ -97,7 +97,7 @@ def test_a_request_meets_a_fault_of_its_time_and_its_nodes(fault, sent_s, meets)
         *("3: kill n9 at 1", "3: kill n1 at 0", "3: kill-caller at 0", "3: pause-caller at 1"),
     ],
 )
-def test_a_wrong_replay_is_refused(text):
+def test_invalid_replay_string_is_rejected(text):
     with pytest.raises(SettingError):
         parse_replay(text, NODES)
 

@@ -71,17 +71,17 @@ def test_splits_follow_the_primaries_and_the_next_reader():
     assert any(one.at_request == 0 for one in splits)
 
 
-def test_placements_that_cannot_differ_are_left_out():
+def test_equivalent_placements_are_omitted():
     assert "lose-replies" not in {each[0].fault.kind for each in singles(["n1 GET a"])}
     assert singles(["n1 PUT a"] * 5, sent_s=0) == singles(["n1 PUT a"])
 
 
-def test_a_pause_outlasts_the_locks_that_were_taken():
+def test_pause_outlasts_lock_ttl():
     [[pause]] = singles(["n1 PUT lock"], ["pause-caller"], lease_s=30)
     assert pause.lasts_s > 30
 
 
-def test_each_different_request_is_tried_before_the_repetitions_of_a_loop():
+def test_distinct_requests_are_tried_before_repeated_ones():
     loop = [f"n1 PUT item{number}" for number in range(50)]
     first = singles([*loop, "n1 PUT total"])[:25]
     assert {each[0].at_request for each in first} == {0, 1, 51}
@@ -94,7 +94,7 @@ def search(model, **settings):
     return found, found.find_failure()
 
 
-def test_a_request_that_only_a_fault_brings_about_gets_every_fault():
+def test_fallback_request_is_tried_with_every_fault():
     def model(case):
         faults = [str(one.fault) for one in case.faults]
         texts = ["n1 PUT a", "n2 PUT a"] if "kill n1" in faults else ["n1 PUT a"]
@@ -129,7 +129,7 @@ def test_interleavings_are_reported_and_do_not_displace_other_pairs():
     assert " caller interleavings, 3 of " in format_coverage(done.coverage, 9999)
 
 
-def test_a_pass_says_what_it_covered():
+def test_passing_search_reports_coverage():
     cases = []
     done, failed = search(
         lambda case: cases.append(case) or make_run(["n1 PUT a"] * 2, case), budget_s=999
@@ -143,7 +143,7 @@ def test_a_pass_says_what_it_covered():
     assert text.endswith(f"40 of {coverage.pairs.planned} pairs, and 20 seeds passed.")
 
 
-def test_a_search_that_its_budget_cuts_short_says_what_it_left_out():
+def test_exhausted_budget_reports_skipped_runs():
     done, _ = search(lambda case: make_run(["n1 PUT a"] * 100, case), budget_s=30)
     text = format_coverage(done.coverage, 30)
     assert done.coverage.runs == 30
@@ -154,12 +154,12 @@ def test_a_search_that_its_budget_cuts_short_says_what_it_left_out():
     assert "cut the search short" in text
 
 
-def test_seeds_that_were_asked_for_run_whatever_the_budget():
+def test_explicit_seeds_ignore_budget():
     done, _ = search(lambda case: make_run(["n1 PUT a"] * 9, case), budget_s=1, seeds=50)
     assert done.coverage.seeds.done == 50
 
 
-def test_a_fault_whose_request_never_came_is_not_claimed():
+def test_coverage_excludes_faults_that_never_started():
     def model(case):
         return make_run(["n1 PUT a"] * (1 if case.faults else 2), case)
 
