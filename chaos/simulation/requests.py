@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count, pairwise
 from typing import Final
-from urllib.parse import unquote, unquote_to_bytes
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
 import httptools
 
@@ -231,14 +231,11 @@ class _HttpTap(RequestTap):
         request = self._seen(f"{method} {target} {_shown(body)}".rstrip(), self._log.now_s())
         request.is_write = method not in ("GET", "HEAD")
         headers = self._request.headers
-        ttl_s = _parse_amount(headers.get(b"x-dynamo-ttl", b""))
-        notes = [one for one in ("If-Match", "If-None-Match") if one.lower().encode() in headers]
-        if ttl_s:
-            notes.append(f"TTL {ttl_s:g} s")
-        if notes:
-            request.text += f" ({', '.join(notes)})"
+        for condition in ("If-Match", "If-None-Match"):
+            if condition.lower().encode() in headers:
+                request.text += f" ({condition})"
         if b"if-none-match" in headers:
-            request.lease_s = ttl_s
+            request.lease_s = _parse_amount(dict(parse_qsl(query)).get("ttl_s", "").encode())
         self._asked(request, key, name)
 
     def _on_answer(self, _url: bytes, body: bytes) -> None:

@@ -120,7 +120,8 @@ def test_request_log_shows_http_conditions_and_ttl():
                 client.bucket("b").put("k", b"v", if_none_match=True, ttl_s=9)
             )
 
-    assert passes(test).work[0].text.endswith(" v (If-None-Match, TTL 9 s)")
+    [request] = passes(test).work
+    assert (request.text, request.lease_s) == ("PUT b/k?ttl_s=9 v (If-None-Match)", 9)
 
 
 def test_request_log_shows_set_members_without_context():
