@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -18,7 +19,7 @@ RECENT_MIN = 5
 """How many minutes a failure stays in the report."""
 
 CURRENT_S: Final = 10
-"""For how many seconds a failure affects the health verdict."""
+"""For how many seconds a failure affects the health verdict, unless the node recovers sooner."""
 
 FREE_BYTES_MIN: Final = 16 * 2**20
 """The free space below which a disk counts as full.
@@ -57,6 +58,15 @@ class EventCounts(Struct, frozen=True, kw_only=True):
         return self.reads_unmet + self.writes_unmet + self.http_shed
 
     @property
+    def outage_failures(self) -> int:
+        """The number of failures of the kinds that unreachable peers cause."""
+        return self.reads_unmet + self.writes_unmet + self.hints_refused
+
+    def without_outage_failures(self) -> "EventCounts":
+        """These counts, excluding `outage_failures`."""
+        return replace(self, reads_unmet=0, writes_unmet=0, hints_refused=0)
+
+    @property
     def requests(self) -> int:
         """The number of all requests.
 
@@ -82,6 +92,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         unreached: The members that the node cannot reach.
         recent: Event counts for the last five minutes, or since startup if that is more recent.
         current: Event counts for the last ten seconds. Null before version 0.6.0.
+        has_recovered: Whether the unmet quorums and rejected hints in `current` have ended: the
+            node has since reconnected to all of its peers, and they have not recurred.
         requests_s: Requests per second over the last minute.
         cpu_cores: The process's CPU usage over the last minute, in cores. Null before version
             0.3.0.
@@ -127,6 +139,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     unreached: Sequence[NodeId] = ()
     recent: EventCounts = EventCounts()
     current: EventCounts | None = None
+    has_recovered: bool = False
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
     cpu_cores: Amount | None = None
@@ -160,11 +173,13 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
 
     @property
     def current_counts(self) -> EventCounts:
-        """The event counts of the last ten seconds.
+        """The event counts of the last ten seconds, excluding failures that have ended.
 
         Releases before 0.6.0 do not report them, so those of the last five minutes are returned.
         """
-        return self.recent if self.current is None else self.current
+        if self.current is None:
+            return self.recent
+        return self.current.without_outage_failures() if self.has_recovered else self.current
 
     @property
     def is_full(self) -> bool:

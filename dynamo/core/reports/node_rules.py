@@ -318,8 +318,21 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
+def past_request_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report recent request failures that have ended."""
+    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
+    if failed and not seen.failing_fraction:
+        yield Finding(
+            Severity.OK,
+            "Requests failed earlier",
+            f"{pluralize(failed, 'request')} failed {LATELY}, but the failures have stopped.",
+            "Yes. The failures have stopped.",
+            "If you do not know the cause, see Traffic in the console.",
+        )
+
+
 def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Disks that have refused writes lately, but do not now."""
+    """Report recent disk write failures that have ended."""
     if nodes := seen.nodes_where(
         lambda v: v.recent.commits_failed and not v.current_counts.commits_failed
     ):
@@ -327,7 +340,8 @@ def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
         yield Finding(
             Severity.OK,
             "Writes were not stored earlier",
-            f"{list_nodes(nodes)} could not store {writes} {LATELY}, but none fails now.",
+            f"{list_nodes(nodes)} could not store {writes} {LATELY}, but the failures have"
+            " stopped.",
             "Yes. Replicas that have missed writes are repaired.",
             f"If you do not know the cause, read the log of {list_nodes(nodes)}.",
         )

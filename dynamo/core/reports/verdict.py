@@ -98,6 +98,8 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
     # Refused commands are a client's mistake, so they are listed but never worsen the verdict.
     # Otherwise they would block a rolling restart, which waits for a good verdict.
     also += node_rules.refused_command_findings(seen)
+    if not outlook.now:  # otherwise the next request would fail again
+        also += node_rules.past_request_failure_findings(seen)
     also += node_rules.past_disk_failure_findings(seen)
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.failure_detector import PeerStatus
 from dynamo.core.ids import NodeId, decode_key, type_prefix
 from dynamo.core.reports.key_copies import CopyExcerpt, summarize_copy
 from dynamo.core.reports.local_copies import Hints, KeptHints
@@ -62,6 +63,11 @@ class LocalReports:
         self._cluster_ms = time.now_ms
         self._is_serving = is_serving
         self._regions = regions
+        links.heartbeats.on_opinion.append(self._on_peer_status)
+
+    def _on_peer_status(self, _peer: NodeId, status: PeerStatus) -> None:
+        if status is PeerStatus.UP and self._view.peers() <= self._view.reachable:
+            self.recorder.record_recovery()
 
     def health_report(self) -> LocalHealthReport:
         """This node's input to the cluster's health verdict."""
@@ -75,6 +81,7 @@ class LocalReports:
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counts_within(60 * RECENT_MIN)[0],
             current=recorder.counts_of_last_seconds(),
+            has_recovered=recorder.has_recovered(),
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
             cpu_cores=recorder.cpu_cores(60),

@@ -48,6 +48,7 @@ class MetricsRecorder(Part):
         self._samples = deque([_Sample(clock_s(), {}, Latencies())], maxlen=STEPS + 1)
         self._marks = deque(self._samples, maxlen=CURRENT_S // _MARK_S)
         self._latencies = -math.inf, Latencies()
+        self._recovery: _Sample | None = None
 
     def register_metrics(self, metrics: Iterable[Metric]) -> None:
         """Register metrics, so that `read` finds them by name."""
@@ -71,6 +72,8 @@ class MetricsRecorder(Part):
         for _ in range(marks := max(round(left_s / _MARK_S), 1)):
             await asyncio.sleep(left_s / marks)
             self._marks.append(self._mark())
+            if not self._marks[-1].since(self._marks[0]).outage_failures:
+                self._recovery = None
         self._samples.append(self._sample())
 
     def _mark(self) -> _Sample:
@@ -85,6 +88,19 @@ class MetricsRecorder(Part):
     def counts_of_last_seconds(self) -> EventCounts:
         """The event counts, such as of requests and failures, in about the last `CURRENT_S`."""
         return self._mark().since(self._marks[0])
+
+    def record_recovery(self) -> None:
+        """Record that the node has reconnected to all of its peers.
+
+        Only the first recovery counts, until there has been no failure for `CURRENT_S`. Otherwise
+        a flapping link would clear the health status, and reset its alerts, on every reconnection.
+        """
+        if self._recovery is None and self.counts_of_last_seconds().outage_failures:
+            self._recovery = self._mark()
+
+    def has_recovered(self) -> bool:
+        """Whether a recovery followed the current outage failures, and they have not recurred."""
+        return self._recovery is not None and not self._mark().since(self._recovery).outage_failures
 
     def latencies(self) -> Latencies:
         """The latencies of the last minute."""

@@ -136,3 +136,19 @@ def test_past_failures_do_not_affect_verdict(name):
         judge_health(situation()).can_wait,
     )
     assert healed.clients.startswith("No")
+
+
+@pytest.mark.parametrize(
+    ("name", "is_current"),
+    [
+        ("reads_unmet", False),
+        ("writes_unmet", False),
+        ("hints_refused", False),
+        ("http_shed", True),
+        ("commits_failed", True),
+    ],
+)
+def test_recovery_ends_only_failures_that_unreachable_peers_cause(name, is_current):
+    counts = EventCounts(node_puts=1000, **{name: 900})
+    report = {"recent": counts, "current": counts, "has_recovered": True}
+    assert judge_health(situation(n2=report)).presses is is_current
