@@ -261,7 +261,9 @@ async def test_downloaded_release_is_used(toxiproxy_bin, tmp_path, monkeypatch):
 
     async with listening(free_ports(1)[0], send_release) as address:
         monkeypatch.setattr(installers, "RELEASE_URL", f"http://{address}/")
-        assert "Toxiproxy 2.12.0, got just now" in (await start(tmp_path, elsewhere(tmp_path)))[-1]
+        assert (
+            "Toxiproxy 2.12.0, newly installed" in (await start(tmp_path, elsewhere(tmp_path)))[-1]
+        )
 
 
 @pytest.mark.parametrize(
@@ -284,8 +286,13 @@ async def test_failed_download_falls_back_to_relay_without_building(trouble, tmp
         if trouble.endswith("proxy"):
             monkeypatch.setenv("http_proxy", proxies[trouble.split()[0]])
         async with asyncio.timeout(15):
-            *_, reason, last = await start(tmp_path, elsewhere(tmp_path))
-    assert "cannot download" in reason
+            skipped, last = await start(tmp_path, elsewhere(tmp_path))
+            with pytest.raises(ServerMissing, match="cannot download http"):  # what `doctor` shows
+                await find_or_install(
+                    print, elsewhere(tmp_path), [installers.download_installer(0.2)]
+                )
+    assert "$TOXIPROXY_URL" in skipped
+    assert "could not download" in last
     assert "built-in relay" in last
     assert "dynamo chaos doctor" in last
     assert not (tmp_path / "built").exists()
@@ -297,6 +304,8 @@ async def test_failed_download_falls_back_to_relay_without_building(trouble, tmp
 async def test_unusable_cache_falls_back_to_relay(cache, reason, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "file").touch()
-    *earlier, last = await start(tmp_path, elsewhere(tmp_path, XDG_CACHE_HOME=cache))
-    assert reason in heard(earlier)
+    environment = elsewhere(tmp_path, XDG_CACHE_HOME=cache)
+    *_, last = await start(tmp_path, environment)
     assert "built-in relay" in last
+    with pytest.raises(ServerMissing, match=reason):  # what `doctor` shows
+        await find_or_install(print, environment, [])

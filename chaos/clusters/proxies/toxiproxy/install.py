@@ -98,7 +98,7 @@ def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[To
             yield ToxiproxyLocation(how="found in PATH", binary=Path(program).absolute())
     try:
         if os.path.lexists(cached := cached_binary_path(environment)):
-            yield ToxiproxyLocation(how="kept in the cache", binary=cached.absolute())
+            yield ToxiproxyLocation(how="found in the cache", binary=cached.absolute())
     except SettingError as error:
         say(f"skipping the cache: {error}")
     url = environment.get("TOXIPROXY_URL") or DEFAULT_URL
@@ -142,14 +142,34 @@ async def find_or_install(
         ServerMissing: every location and installer failed. The message gives the reasons and a
             remedy.
     """
-    failures: list[str] = []
+    skipped: list[str] = []
+
+    def note_skipped(line: str) -> None:
+        skipped.append(line)
+        say(line)
+
+    found = await find_toxiproxy(note_skipped, environment)
+    return found or await install_toxiproxy(say, environment, installers, earlier_failures=skipped)
+
+
+async def install_toxiproxy(
+    say: LinePrinter,
+    environment: Mapping[str, str],
+    installers: Sequence[Installer] | None,
+    *,
+    earlier_failures: Sequence[str] = (),
+) -> ToxiproxyLocation:
+    """Install a server in the cache, with the first of `installers` that succeeds.
+
+    Raises:
+        ServerMissing: every installer failed. The message gives the reasons and a remedy.
+    """
+    failures = list(earlier_failures)
 
     def note_failure(line: str) -> None:
         failures.append(line)
         say(line)
 
-    if found := await find_toxiproxy(note_failure, environment):
-        return found
     say(f"no usable Toxiproxy in PATH or in the cache: getting {VERSION}")
     try:
         cached = cached_binary_path(environment)
@@ -164,7 +184,7 @@ async def find_or_install(
             except (InstallFailed, MeshError, OSError) as error:
                 note_failure(f"{installer.name}: {error}")
             else:
-                return ToxiproxyLocation(how="got just now, kept in the cache", binary=cached)
+                return ToxiproxyLocation(how="newly installed in the cache", binary=cached)
     raise ServerMissing(
         f"Toxiproxy {VERSION} is needed and cannot be had: {INSTALL_ADVICE}."
         f" Tried: {'; '.join(failures) or 'nothing'}."
