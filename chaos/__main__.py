@@ -14,19 +14,20 @@ from dynamo.terminal.text import unescaped_stream
 _HELP = """\
 Usage: {name} COMMAND [ARGS]...
 
-  Break a real cluster on this machine, and see what it costs. The lab runs
-  experiments with splits, crashes and slow links, and judges what clients saw.
+  Inject network partitions, crashes and slow links into a local test cluster,
+  and check the responses that clients receive.
 
-  It {lack}.
-  Install them, and this help lists all commands:
+  The lab {lack}.
+  Install them to see all commands:
     {remedy}
 
-  Then begin with:
+  Then run:
     {name} doctor
     {name} run half-split
 
-  These work without them; the first prints the CAP map as a table:
+  These commands work without them. The first prints the CAP map as a table:
     {name} matrix --simulated --fault split
+    {name} run quick --simulated
     {name} new
     {name} search -- COMMAND
     {name} exec -- COMMAND
@@ -65,7 +66,7 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def chaos(arguments: tuple[str, ...]) -> None:
-    """Break a test cluster on this machine, and check its promises."""
+    """Inject faults into a test cluster and check its guarantees."""
     # The lab needs unfiltered streams for its colours, and sanitises quoted text itself.
     sys.stdout, sys.stderr = unescaped_stream(sys.stdout), unescaped_stream(sys.stderr)
     run(arguments, prog_name="dynamo chaos")

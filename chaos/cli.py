@@ -54,26 +54,26 @@ class _Group(click.Group):
         except LabError as error:
             raise _CannotWork(str(error)) from error
         except (KeyboardInterrupt, asyncio.CancelledError) as error:
-            raise _CannotWork("interrupted: there is no verdict") from error
+            raise _CannotWork("interrupted before a result was available") from error
         except (click.ClickException, click.exceptions.Exit, click.Abort):
             raise
         except Exception as error:
             traceback.print_exc()
-            raise _CannotWork("this is a bug in the lab: there is no verdict") from error
+            raise _CannotWork("internal error in the lab; please report it") from error
 
 
 @click.group(cls=_Group, context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
-    """Break a real cluster on this machine, and see what it costs.
+    """Inject faults into a local test cluster and measure their effects.
 
-    Nodes are real processes, links are real connections through Toxiproxy. Every run ends with a
-    verdict on the store's promises and leaves a page to read.
-
-    \b
-    Exit status: 0 PASS, 1 FAIL, 2 the lab could not do its work, 3 INVALID.
+    Nodes run as real processes connected through Toxiproxy, or in a simulation with --simulated.
+    Each run checks the store's guarantees and writes an HTML report.
 
     \b
-    Begin with:
+    Exit status: 0 PASS, 1 FAIL, 2 usage or lab error, 3 INVALID.
+
+    \b
+    To get started:
       dynamo chaos doctor
       dynamo chaos run half-split
       dynamo chaos run quick
@@ -89,39 +89,39 @@ _out = click.option(
     type=click.Path(file_okay=False, path_type=Path),
     default=Path("chaos-runs"),
     show_default=True,
-    help="Where runs are kept.",
+    help="Directory in which to save runs.",
 )
 _seed = click.option(
     "--seed",
     type=click.IntRange(0, SEED_MAX),
-    help="Seeds everything that the lab draws. Random if not given; the report shows it.",
+    help="Random seed. By default, a new seed is generated and shown in the report.",
 )
 _cut = click.option(
     "--cut",
     "cuts",
     type=click.Choice([str(kind) for kind in CutKind]),
     multiple=True,
-    help="How to cut links, in experiments that allow a choice. May be repeated.",
+    help="Method of cutting links, for experiments that support several. Can be repeated.",
 )
 _node_command = click.option(
     "--node-command",
     default="",
-    help="Start nodes with this instead of `python -m dynamo`, such as another release.",
+    help="Command that starts a node, such as a different release. [default: python -m dynamo]",
 )
 _secure = click.option(
-    "--secure", is_flag=True, help="With TLS between nodes and to clients, and with logins."
+    "--secure", is_flag=True, help="Enable authentication, and TLS for all connections."
 )
 _simulated_option = click.option(
     "--simulated",
     is_flag=True,
-    help="Run the nodes on virtual time, without Toxiproxy. A seed always gives the same result.",
+    help="Run in a deterministic simulation, with virtual time and without Toxiproxy.",
 )
 _bypass = click.option(
     "--bypass",
     "bypassed",
     multiple=True,
     metavar="LINK",
-    help="Leave a link, such as n1>n2, out of the mesh: to see that the lab notices.",
+    help="Bypass the proxy for a link, such as n1>n2, to verify that the lab detects the leak.",
 )
 
 
@@ -142,12 +142,18 @@ def _cluster_options(command: Callable[..., None]) -> Callable[..., None]:
 
 @main.command("list")
 def list_() -> None:
-    """Show all experiments."""
-    table = Table("", "name", "what", box=None, pad_edge=False)
+    """List the built-in experiments."""
+    from chaos.experiments.runner.simulated_run import find_real_requirement  # imports the store
+
+    table = Table(
+        "ID", Column("name", no_wrap=True), "simulated", "description", box=None, pad_edge=False
+    )
     for experiment in EXPERIMENTS:
-        table.add_row(experiment.id, experiment.name, experiment.title)
+        can_simulate = "no" if find_real_requirement(experiment) else "yes"
+        table.add_row(experiment.id, experiment.name, can_simulate, experiment.title)
     console = Console()
     console.print(table)
+    console.print('\nExperiments marked "yes" can also run with --simulated.', highlight=False)
     for name, those in SETS.items():
         console.print(f"\n{name}: {' '.join(those.ids)}", highlight=False)
 
@@ -158,9 +164,10 @@ def list_() -> None:
 @_simulated_option
 @_cluster_options
 def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
-    """Run the experiment, or set of experiments, called NAME.
+    """Run an experiment or a set of experiments.
 
-    NAME may be an experiment's number too, such as E1, or a file that `new` has written.
+    NAME is an experiment's name or ID (such as E1), a set (such as quick), or the path of an
+    experiment file. With --simulated, a set skips the experiments that need real nodes.
     """
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
     experiments = files.resolve_experiments(name)
@@ -175,24 +182,25 @@ def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
     "faults",
     type=click.Choice(FAULTS),
     multiple=True,
-    help="Measure under this fault; under all if not given. May be repeated.",
+    help="Fault to inject. Can be repeated. [default: all]",
 )
 @click.option(
-    "--light", is_flag=True, help="For a busy machine: half the load, and no trial without a fault."
+    "--light", is_flag=True, help="Halve the load and skip the fault-free trial, for busy machines."
 )
 @click.option(
     "--rounds",
     type=click.IntRange(1, 50),
     default=1,
     show_default=True,
-    help="Measure so many times, with other keys and requests. Four times as many halve the bars.",
+    help="Number of rounds, each with different keys. Quadrupling it halves the confidence"
+    " intervals.",
 )
 @_simulated_option
 @_cluster_options
 def matrix(
     faults: tuple[str, ...], light: bool, rounds: int, simulated: bool, **options: Unpack[_Options]
 ) -> None:
-    """Measure every mode under every fault, and draw the CAP map."""
+    """Compare quorum settings under faults and draw the CAP map."""
     chosen = Matrix(faults or FAULTS, light=light, calm=not (light or simulated), rounds=rounds)
     _perform("matrix", [chosen], options, simulated=simulated)
 
@@ -204,14 +212,14 @@ def matrix(
     type=click.FloatRange(10, _SOAK_S_MAX),
     default=60.0,
     show_default=True,
-    help="How long faults are drawn, in rounds of a minute.",
+    help="Test duration in seconds. Faults are generated in one-minute rounds.",
 )
 @_cluster_options
 def soak(duration_s: float, **options: Unpack[_Options]) -> None:
-    """Run random faults, drawn from a seed.
+    """Run a soak test with random faults.
 
-    It is judged at the end, from what it recorded of all rounds. For more than an hour, take
-    another seed.
+    The seed determines the faults, and the recording is checked after the last round. To test for
+    more than an hour, run the command again with a different seed.
     """
     _perform("soak", [Soak(duration_s)], options)
 
@@ -219,16 +227,19 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def report(directory: Path) -> None:
-    """Recheck the run or set in DIRECTORY and rewrite its report."""
+    """Recheck a saved run and regenerate its report.
+
+    DIRECTORY contains a single run or a set of experiments.
+    """
     raise SystemExit(EXIT_STATUS[batch.rebuild_reports(directory, Console())])
 
 
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def replay(directory: Path) -> None:
-    """Run again what was run in DIRECTORY, with the same seed.
+    """Repeat the run saved in DIRECTORY with the same seed.
 
-    Load and faults are the same, but the timing of processes differs.
+    The load and faults are identical, but timing varies on real nodes.
     """
     main(batch.replay_arguments(directory))
 
@@ -241,13 +252,14 @@ def replay(directory: Path) -> None:
     type=click.Choice(list(LEVELS)),
     default="eventual",
     show_default=True,
-    help="What the store promises. These rules decide the exit status.",
+    help="Consistency model that the history must satisfy. Determines the exit status.",
 )
 def check(file: str, level: str) -> None:
-    """Judge what clients of any store did, from the JSON lines in FILE.
+    """Check an operation history against a consistency model.
 
-    docs/reference/histories.md says what to log. FILE may be - for standard input. Exit status 3:
-    the file does not tell.
+    FILE contains operations from any store as JSON lines, in the format described in
+    docs/reference/histories.md. Use - to read from standard input. The exit status is 3 if the
+    history is inconclusive.
     """
     with click.open_file(file, "rb") as opened:
         content = opened.read(BYTES_MAX + 1)
@@ -263,9 +275,10 @@ def check(file: str, level: str) -> None:
 @main.command()
 @_out
 def ring(out: Path) -> None:
-    """Compare how much data hash mod N and the ring move on a resize.
+    """Compare data movement under hash mod N and the ring.
 
-    It starts no cluster, and writes the picture ring.png.
+    Computes the percentage of replicas that move when a node is added or lost, and writes the chart
+    ring.png. Does not start a cluster.
     """
     # Imported late, so that --simulated works without matplotlib.
     from chaos.report.rebalancing import draw_rebalancing
@@ -278,12 +291,12 @@ def ring(out: Path) -> None:
         for row in found.rows:
             table.add_row(*row)
         Console().print(found.title, table, "")
-    click.echo(f"picture  {path}")
+    click.echo(f"chart  {path}")
 
 
 @main.command()
 def doctor() -> None:
-    """Check that experiments can run here, and install what is missing."""
+    """Check prerequisites and install Toxiproxy if necessary."""
     console = Console(highlight=False)
     probes = asyncio.run(check_machine(lambda line: console.print(line, markup=False)))
     failed = [probe for probe in probes if not probe.passed]
@@ -350,11 +363,11 @@ def _program(text: str) -> tuple[str, ...]:
     try:
         return tuple(shlex.split(text))
     except ValueError as error:
-        raise SettingError(f"{text!r} is no command: {error}") from error
+        raise SettingError(f"cannot parse --node-command {text!r}: {error}") from error
 
 
 def _link(text: str) -> Link:
     source, arrow, target = text.partition(">")
     if not (source and arrow and target):
-        raise SettingError(f"{text!r} is no link; write it as n1>n2")
+        raise SettingError(f"{text!r} is not a valid link; use the form n1>n2")
     return Link(source, target)

@@ -20,6 +20,8 @@ QUIET: Final = "none"
 
 LWW: Final = " lww"
 
+GUARANTEE_NOTE: Final = "A 0% without an interval is a guarantee that the run verifies."
+
 
 class CostColumn(NamedTuple):
     """A column of the CAP map, such as stale reads. `percent_of` is None where unmeasured."""
@@ -36,7 +38,7 @@ COLUMNS: Final = (
     CostColumn(
         lambda dot: dot.unavailable,
         lambda dot: dot.unavailable_interval,
-        "unanswered",
+        "failed",
         "Failed requests",
         "from the start of the fault",
         "had the most failed requests",
@@ -46,7 +48,7 @@ COLUMNS: Final = (
         lambda dot: dot.stale_interval,
         "stale reads",
         "Stale reads",
-        "an acknowledged write was missing",
+        "missed an acknowledged write",
         "had the most stale reads",
     ),
     CostColumn(
@@ -54,7 +56,7 @@ COLUMNS: Final = (
         lambda dot: dot.lost_interval,
         "lost",
         "Acknowledged additions lost",
-        "missing from a set in the end",
+        "missing from the final set",
         "lost the most acknowledged additions",
     ),
 )
@@ -101,7 +103,7 @@ def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
             )
     with_siblings = (d for d in dots if not d.mode.endswith(LWW) and d.mode != LINEARIZABLE_NAME)
     if not any(dot.lost for dot in with_siblings):
-        text.append("Choices that keep siblings lost nothing.")
+        text.append("No additions were lost with siblings.")
     return " ".join(text)
 
 
@@ -110,8 +112,8 @@ def describe_sample(dots: Sequence[CapMapPoint]) -> str:
     asked = [dot for dot in dots if dot.requests] or dots
     keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
     return (
-        f"All rows got the same load: about {requests:,.0f} reads and writes of {keys:.0f} keys,"
-        " and additions to sets."
+        f"Every row received the same load: about {requests:,.0f} reads and writes on {keys:.0f}"
+        " keys, plus set additions."
     )
 
 
@@ -122,7 +124,7 @@ def format_cost(dot: CapMapPoint, column: CostColumn) -> str:
 
 
 def format_cells(dot: CapMapPoint) -> dict[str, str]:
-    """The table cells of one result: each percentage with its interval, such as `45 % (36-54)`."""
+    """The table cells of one result: each percentage with its interval, such as `45% (36-54)`."""
     return {column.name: _cell(dot, column) for column in COLUMNS}
 
 
@@ -149,12 +151,12 @@ def _table(dots: Sequence[CapMapPoint], rows: Sequence[str]) -> TextTable:
     def row(quorum: str) -> dict[str, str]:
         own, last = by_mode.get(quorum), by_mode.get(quorum + LWW)
         cells = {column.name: _cell(own, column) for column in COLUMNS}
-        return {"R/W": quorum, **cells, "with lww": _cell(last, COLUMNS[-1])}
+        return {"R/W": quorum, **cells, "lost with lww": _cell(last, COLUMNS[-1])}
 
     return format_table(
-        f"The CAP map: {dots[0].fault}",
-        "Lost are acknowledged additions to sets: with siblings, and if the last write wins (lww)."
-        f" In brackets is the {CONFIDENCE_PERCENT} % interval, for other keys and requests. A 0"
-        f" without one is a promise, which the run checks. {describe_sample(dots)}",
+        f"CAP map: {dots[0].fault}",
+        "The last two columns count acknowledged set additions that were lost, with siblings and"
+        f" with last write wins (lww). Parentheses show {CONFIDENCE_PERCENT}% confidence intervals."
+        f" {GUARANTEE_NOTE} {describe_sample(dots)}",
         map(row, rows),
     )

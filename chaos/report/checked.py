@@ -30,7 +30,10 @@ def show_history_verdict(
     console.print(title, soft_wrap=True)
     decisive = [outcome for outcome in judged.rules if outcome.rule in LEVELS[level]]
     others = [outcome for outcome in judged.rules if outcome.rule not in LEVELS[level]]
-    for heading, outcomes in ((f"Expected: {level}", decisive), ("Not asked for", others)):
+    for heading, outcomes in (
+        (f"Expected: {level}", decisive),
+        ("Other checks (not required)", others),
+    ):
         console.print()
         console.print(Text(heading, style="bold"))
         for outcome in outcomes:
@@ -44,7 +47,7 @@ def _size(history: History) -> str:
     clients = {operation.client for operation in history.operations}
     keys = {operation.key for operation in history.operations}
     return (
-        f"{pluralize(len(history.operations), 'operation')} of {pluralize(len(clients), 'client')}"
+        f"{pluralize(len(history.operations), 'operation')} by {pluralize(len(clients), 'client')}"
         f" on {pluralize(len(keys), 'key')}"
     )
 

@@ -30,8 +30,8 @@ _TOGETHER_S: Final = 0.25
 """Faults that begin or end within this time are reported as one event."""
 
 _MARKS: Final = {
-    "ordered": "the members change, and partitions begin to move",
-    "moved": "all partitions have moved",
+    "ordered": "membership changes and rebalancing begins",
+    "moved": "rebalancing completes",
 }
 _WORK: Final = {
     "hints stored": counters.HINTS_STORED,
@@ -103,10 +103,11 @@ class _Case:
     def told(self, outcome: RuleOutcome) -> Counterexample:
         facts = {
             "key": self._key(),
-            "node": self.breach.node or (f"{self.last.node} was asked" if self.last else ""),
+            "node": self.breach.node
+            or (f"{self.last.node} received the request" if self.last else ""),
             **self._around(),
-            "held in the end": self._held(),
-            "all cases": self._all_cases(),
+            "final state": self._held(),
+            "all violations": self._all_cases(),
         }
         return Counterexample(
             rule=outcome.rule,
@@ -119,7 +120,7 @@ class _Case:
     def _key(self) -> str:
         head = self.trial.head
         text = [key_path(self.place), *dict.fromkeys(f"mode {one.mode}" for one in self.history)]
-        when = "" if head.event_time_s("ordered") is None else " after the move"
+        when = "" if head.event_time_s("ordered") is None else " after rebalancing"
         text += [
             f"primaries{when} {' '.join(one.primaries)}"
             for one in head.placements
@@ -130,20 +131,18 @@ class _Case:
     def _around(self) -> dict[str, str]:
         last, found_s, end_s = self.last, self.breach.at_s, self.trial.head.duration_s
         then = Window(found_s or end_s, found_s or end_s) if last is None else _span(last)
-        facts = {"request": last.label, "answer": self._answer(last)} if last else {}
+        facts = {"request": last.label, "response": self._answer(last)} if last else {}
         before = [one for one in self.acked if one.returned_s < then.from_s]
         write = next(reversed([one for one in before if one in self.named] or before), None)
         facts["earlier write"] = "no write of this key had been acknowledged yet"
         if write:
             earlier = _duration(then.from_s - write.returned_s)
-            when = "this request" if last else "the breach" if found_s else "the trial ended"
+            when = "this request" if last else "the violation" if found_s else "the trial ended"
             facts["earlier write"] = f"{write.label}, acknowledged {earlier} before {when}"
         if write and (write in self.named or last is None):
-            facts["the cluster at the earlier write"] = self._cluster(_span(write))
+            facts["faults at the earlier write"] = self._cluster(_span(write))
         if last or found_s:
-            facts[f"the cluster at {'this request' if last else 'the breach'}"] = self._cluster(
-                then
-            )
+            facts[f"faults at {'this request' if last else 'the violation'}"] = self._cluster(then)
         # A write's effects show only at the end of the trial, so count the work up to there.
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
@@ -158,7 +157,7 @@ class _Case:
     def _answer(self, one: Operation) -> str:
         status = f"{one.status or 'no response'} after {_duration(one.returned_s - one.invoked_s)}"
         if one.outcome is not Outcome.OK:
-            effect = "refused" if one.outcome is Outcome.FAIL else "outcome unknown"
+            effect = "rejected" if one.outcome is Outcome.FAIL else "outcome unknown"
             return f"{status}, {effect}: {one.error}"
         if one.is_write:
             return f"{status}, acknowledged"
@@ -183,14 +182,14 @@ class _Case:
             for one in self.trial.head.faults
             if possible_fault_span(one).contains(then.from_s)
         ]
-        text = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
+        text = [f"Active: {'; '.join(active)}." if active else "No fault was active."]
         changes = self._changes()
         if earlier := [one for one in changes if one.at_s < then.from_s]:
             ago, what = _duration(then.from_s - earlier[-1].at_s), earlier[-1].description
             is_told = set(what.split("; ")) == set(active)
-            text.append(f"That began {ago} earlier." if is_told else f"{ago} earlier: {what}.")
+            text.append(f"Started {ago} earlier." if is_told else f"{ago} earlier: {what}.")
         if self._is_moving(then.until_s):
-            text.append("Partitions were moving.")
+            text.append("Rebalancing was in progress.")
         text += [
             f"During the request: {one.description}." for one in changes if then.contains(one.at_s)
         ]
@@ -255,7 +254,7 @@ class _Case:
                 f"through {' '.join(sorted({one.node for one in last}))}",
             ]
             if moving := sum(self._is_moving(one.returned_s) for one in last):
-                text.append(f"{moving} of them while partitions were moving")
+                text.append(f"{moving} of them during rebalancing")
             text += self._until_fault(last)
         if nodes := sorted({one.node for one in self.breaches if one.node}):
             text.append(f"found on {' '.join(nodes)}")
@@ -272,7 +271,7 @@ class _Case:
         if len(gaps_s) < len(writes):
             return []
         least, most = _duration(min(gaps_s)), _duration(max(gaps_s))
-        return [f"each answered between {least} and {most} before the next fault began"]
+        return [f"each completed between {least} and {most} before the next fault began"]
 
     def _events(self) -> Iterator[TimelineEntry]:
         anchors = self.named or self.acked[-1:]

@@ -9,7 +9,7 @@ from chaos.report.sentences import describe_outcome
 from dynamo.core.reports.wording import pluralize
 
 _ORDER: Final = (Verdict.FAIL, Verdict.INVALID, Verdict.PASS)
-_PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PASS: "Held"}
+_PAST: Final = {Verdict.INVALID: "Inconclusive", Verdict.FAIL: "Violated", Verdict.PASS: "Held"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

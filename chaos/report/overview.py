@@ -1,6 +1,6 @@
 """The overview of several runs: one page with the verdict of each, and a link to its page."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -14,8 +14,12 @@ from chaos.report.words import explain_verdict
 OVERVIEW: Final = "index.html"
 
 
-def build_overview(title: str, judgements: Sequence[RunJudgement], directory: Path) -> Path:
+def build_overview(
+    title: str, judgements: Sequence[RunJudgement], directory: Path, skipped: Mapping[str, str] = {}
+) -> Path:
     """Write the overview into the directory with the experiments' folders, and return its path.
+
+    `skipped` maps the experiments that were not run to the reason.
 
     Raises:
         RecordingError: the directory cannot be written to.
@@ -26,6 +30,8 @@ def build_overview(title: str, judgements: Sequence[RunJudgement], directory: Pa
         verdict, [one for _, all_ in entries for one in all_ if one.verdict is verdict]
     )
     template = make_jinja_environment().get_template("overview.html.j2")
-    page = template.render(title=title, verdict=verdict, meaning=meaning, entries=entries, to=PAGE)
+    page = template.render(
+        title=title, verdict=verdict, meaning=meaning, entries=entries, skipped=skipped, to=PAGE
+    )
     write_file(directory / OVERVIEW, page.encode())
     return directory / OVERVIEW

@@ -35,10 +35,10 @@ from dynamo.core.reports.wording import pluralize
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
 _LABELS = {
-    "arrivals": "steps of the load",
+    "arrivals": "load steps",
     "arrivals never sent": "steps dropped because the lab was overloaded",
-    "arrivals whose turn never came": "steps never begun: their client was still busy",
-    "hints left while their holder was not the one that was dead": "hints left on living nodes",
+    "arrivals whose turn never came": "steps skipped because their client was busy",
+    "hints left while their holder was not the one that was dead": "hints left on running nodes",
     "times that a node had known of the removal, and did no more": "times a removal was forgotten",
     "keys that replicas held unlike before they were read": "keys that differed before the reads",
     "keys that they hold unlike afterwards": "keys that differed after the reads",
@@ -169,12 +169,12 @@ def _facts_of(trial: Trial) -> dict[str, str]:
     facts = {
         "nodes": " ".join(head.nodes),
         "modes": ", ".join(mode.name for mode in head.modes),
-        "lasted": format_number(head.duration_s, "s"),
+        "duration": format_number(head.duration_s, "s"),
         "requests": f"{len(trial.operations):,}",
     }
     if others := len(trial.operations) - len(requests_under_load(trial)):
         facts["requests"] += (
-            f", of which {others:,} come before or after the load and are not drawn"
+            f", including {others:,} setup and verification requests that are not charted"
         )
     if head.cut:
         facts["cut links"] = PAST[CutKind(head.cut)]

@@ -91,12 +91,11 @@ def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
         axes.yaxis.set_major_formatter(PercentFormatter())
         axes.grid(axis="y")
         rows = (
-            {"nodes": size}
-            | {curve[0]: f"{n:.1f} %" for curve, n in zip(_CURVES, one, strict=True)}
+            {"nodes": size} | {curve[0]: f"{n:.1f}%" for curve, n in zip(_CURVES, one, strict=True)}
             for size, one in zip(SIZES, shares, strict=True)
         )
         tables.append(format_table(title, "", rows))
     style.add_legend(axes, [LegendLine(*curve) for curve in _CURVES])
     return Chart(
-        name="ring", heading="Modulo against the ring", description="", figure=figure
+        name="ring", heading="Modulo hashing compared with the ring", description="", figure=figure
     ), tables

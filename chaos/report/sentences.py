@@ -20,7 +20,7 @@ _SIDES_MAX: Final = 3
 def describe_outcome(outcome: RuleOutcome) -> str:
     """Describe a rule's outcome in one line.
 
-    Such as `2 breaches in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`.
+    Such as `2 violations in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`.
     """
     named = ((*split_unit(name), value) for name, value in outcome.numbers.items())
     numbers = ", ".join(f"{label}: {format_number(value, unit)}" for label, unit, value in named)
@@ -29,7 +29,7 @@ def describe_outcome(outcome: RuleOutcome) -> str:
         f"{cases} checked" if outcome.subject and (outcome.checked or not outcome.unknown) else ""
     )
     if count:
-        head = f"{count:,} {'breach' if count == 1 else 'breaches'}{head and f' in {cases}'}"
+        head = f"{pluralize(count, 'violation')}{head and f' in {cases}'}"
     head = f"{head} ({numbers})" if head and numbers else head or numbers
     if count:
         head += f": {_join_few([breach.description for breach in outcome.breaches])}"
@@ -50,7 +50,7 @@ def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
         unit, sample = "%", f" of {one.requests:,}"
     return name, (
         f"measured {format_number(one.measured, unit)}{sample}, predicted"
-        f" {format_number(one.predicted, unit)}, may differ by {format_number(one.tolerance)}"
+        f" {format_number(one.predicted, unit)}, tolerance {format_number(one.tolerance)}"
     )
 
 
@@ -61,7 +61,7 @@ def describe_findings(found: Findings) -> str:
 
     * `{took_s}`: a number, with the unit that ends its name.
     * `{reads:read}`: a count, with the noun after the colon.
-    * `{lost_percent:with}`, if the value is a mapping: `3 % with KEY and 5 % with OTHER`.
+    * `{lost_percent:with}`, if the value is a mapping: `3% with KEY and 5% with OTHER`.
     * `{availability}`, `{cap}`, `{costs}`, `{staleness}`: a summary of that field of the findings.
     """
     sums = {
@@ -92,7 +92,7 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
 def describe_availability(rows: Sequence[Availability]) -> str:
     """The modes that were always answered, the worst of the others, and the prediction's error."""
     if not rows:
-        return "No request was sent while a fault was known."
+        return "No requests were sent after the fault was detected."
     places = dict.fromkeys((row.trial, row.side) for row in rows)
     if len(places) > _SIDES_MAX:
         text = [_describe_side(rows, "")]
@@ -122,14 +122,14 @@ def _describe_side(rows: Sequence[Availability], where: str) -> str:
     }
     whole = [mode for mode, row in worst.items() if row.headline_percent == 100]
     partly = [  # never round a failure up to 100%
-        f"{min(row.headline_percent, 99):.0f} % of {row.action}s with {mode}"
+        f"{min(row.headline_percent, 99):.0f}% of {row.action}s with {mode}"
         + ("" if where else f" ({row.trial}, side {row.side})")
         for mode, row in worst.items()
         if row.headline_percent < 100
     ]
-    text = [f"all requests were answered with {join_words(whole)}"] if whole else []
-    text += [f"the lowest share answered was {join_words(partly)}"] if partly else []
-    return f"{where or 'Over all sides'}, {'; '.join(text)}."
+    text = [f"all requests succeeded with {join_words(whole)}"] if whole else []
+    text += [f"the lowest success rate was {join_words(partly)}"] if partly else []
+    return f"{where or 'Across all sides'}, {'; '.join(text)}."
 
 
 def _describe_costs(costs: Sequence[FaultCost]) -> str:
@@ -150,15 +150,15 @@ def _describe_costs(costs: Sequence[FaultCost]) -> str:
 
 def _describe_staleness(curves: Sequence[StalenessCurve]) -> str:
     if not (points := [point for curve in curves for point in curve.points]):
-        return "No read came at its time."
+        return "No reads were sent on schedule."
     spans = [
         " to ".join(dict.fromkeys(f"{curve.points[end].measured:.0f}" for end in (0, -1)))
-        + f" % with {curve.mode}"
+        + f"% with {curve.mode}"
         for curve in curves
         if curve.points
     ]
     return (
-        f"From {points[0].after_ms:g} to {points[-1].after_ms:g} ms after the acknowledgement the"
-        f" share of reads that saw the write was {join_words(spans)}; at most"
-        f" {max(point.error for point in points):.1f} points from what the delays predict."
+        f"From {points[0].after_ms:g} to {points[-1].after_ms:g} ms after the acknowledgement, the"
+        f" percentage of reads that saw the write was {join_words(spans)}. This is within"
+        f" {max(point.error for point in points):.1f} percentage points of the prediction."
     )

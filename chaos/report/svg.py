@@ -21,8 +21,8 @@ _NO_METADATA: Final[dict[str, None]] = dict.fromkeys(("Creator", "Date", "Format
 
 _MARKS: Final = {
     Verdict.PASS: ("PASS", INK),
-    Verdict.FAIL: ("FAIL: a rule broke in this run", "firebrick"),
-    Verdict.INVALID: ("INVALID: this run did not go as planned, and proves nothing", "firebrick"),
+    Verdict.FAIL: ("FAIL: an invariant was violated in this run", "firebrick"),
+    Verdict.INVALID: ("INVALID: this run did not go as planned and is inconclusive", "firebrick"),
 }
 
 _NAMED = re.compile(r'(\bid="|url\(#|href="#)')
@@ -56,6 +56,8 @@ def render_png(chart: Chart, verdict: Verdict | None = None, *, simulated: bool 
         if simulated:
             note = SIMULATED_RUN_NOTE if width_in >= WIDTH_IN else "Simulated"
             text = f"{text.partition(':')[0]} · {note}"
+        elif verdict is Verdict.PASS:
+            text += " · Measured on real nodes"
         mark = figure.text(
             0.1,
             height_in + 0.08,

@@ -1,4 +1,4 @@
-"""The verdict on the terminal, in 80 columns. In a log it is plain text without control codes."""
+"""Prints a run's result in 80 columns. Redirected output is plain text without control codes."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -54,24 +54,31 @@ def show_judgement(
         console.print(title)
         console.print(body)
     if page is not None:
-        console.print(_line("page   ", str(page)), soft_wrap=True)
-    console.print(_line("again  ", judgement.command), soft_wrap=True)
+        console.print(_line("report  ", str(page)), soft_wrap=True)
+    console.print(_line("rerun   ", judgement.command), soft_wrap=True)
 
 
 def show_overview(
-    console: Console, title: str, judgements: Sequence[RunJudgement], overview: Path
+    console: Console,
+    title: str,
+    judgements: Sequence[RunJudgement],
+    overview: Path | None,
+    skipped: Mapping[str, str] = {},
 ) -> None:
-    """Print a line for each of several runs."""
+    """Print a line for each of several runs, and for each skipped experiment with its reason."""
     table = _plain_table()
     for judgement in judgements:
         table.add_row(_verdict(judgement))
         if judgement.verdict is not Verdict.PASS:
             reason = explain_verdict(judgement.verdict, judgement.findings.rules)
             table.add_row(Text(f"  {make_printable(reason)}"))
+    for name, reason in skipped.items():
+        table.add_row(Text(f"- SKIPPED {name} {reason}"))
     console.print()
-    console.print(Text(f"{title}, all together", style="bold"))
+    console.print(Text(f"Summary of {title}", style="bold"))
     console.print(table)
-    console.print(_line("page   ", str(overview)), soft_wrap=True)
+    if overview is not None:
+        console.print(_line("report  ", str(overview)), soft_wrap=True)
 
 
 def _verdict(judgement: RunJudgement) -> Text:
@@ -95,25 +102,25 @@ def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableT
     }
     yield _facts(story)
     for one in find_counterexamples(recording, judgement)[:1]:
-        yield _heading(f"Counterexample, from trial {make_printable(one.trial)}")
-        yield _facts({"rule": one.rule, "breach": one.description, **one.facts})
-    yield _heading("Rules")
+        yield _heading(f"Counterexample from trial {make_printable(one.trial)}")
+        yield _facts({"invariant": one.rule, "violation": one.description, **one.facts})
+    yield _heading("Invariants")
     yield _rules(judgement)
     figures = [figure for figure in found.measurements if figure.measured is not None]
     if figures:
-        yield _heading("Figures")
+        yield _heading("Measurements")
         yield _figures(figures, several=len(recording.trials) > 1)
     if found.availability:
-        yield _heading("Answered from the start of the fault, %")
+        yield _heading("Successful requests from the start of the fault (%)")
         yield from _availability(found.availability, _whole_fault_cell)
-        yield _heading("Answered once the fault was detected, % (predicted)")
+        yield _heading("Successful requests after fault detection (%, prediction in parentheses)")
         yield from _availability(found.availability, _prediction_cell)
     trials = [trial for trial in recording.trials if times.requests_under_load(trial)]
     for trial in trials[:_TRIALS_MAX]:
-        yield _heading(f"Answered over time, {make_printable(trial.name)}")
+        yield _heading(f"Successful requests over time, {make_printable(trial.name)}")
         yield _sparklines(trial)
     if len(trials) > _TRIALS_MAX:
-        yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
+        yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the HTML report", style="dim")
     yield from _cap_map(judgement)
 
 
@@ -147,7 +154,7 @@ def _facts(facts: Mapping[str, str]) -> Table:
 def _rules(judgement: RunJudgement) -> RenderableType:
     rules = summarize_rules(judgement.findings.rules)
     if not rules:
-        return Text("no rule was checked", style="dim")
+        return Text("no invariants were checked", style="dim")
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
@@ -197,7 +204,7 @@ def _availability(
             yield Text(make_printable(trial), style="dim")
         yield _cells(cells, format_cell)
     if len(trials) > _TRIALS_MAX:
-        yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the page", style="dim")
+        yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the HTML report", style="dim")
 
 
 def _cells(cells: Sequence[Availability], format_cell: _CellFormat) -> Table:

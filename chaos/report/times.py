@@ -83,7 +83,7 @@ def choose_availability_windows(trial: Trial) -> AvailabilityWindows:
     if not spans:
         return AvailabilityWindows("under load", (Window(0, trial_end_s(trial)),))
     return AvailabilityWindows(
-        "during the fault" if len(spans) == 1 else "while a fault was in force", spans
+        "during the fault" if len(spans) == 1 else "while a fault was active", spans
     )
 
 

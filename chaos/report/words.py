@@ -12,16 +12,14 @@ NOTHING = "-"
 
 _UNITS: Final = {"percent": "%", "s": "s", "ms": "ms", "hz": "/s", "kb": "kB"}
 
-SIMULATED_RUN_NOTE: Final = (
-    "Simulated: the nodes' real code, with simulated time, network and disks"
-)
+SIMULATED_RUN_NOTE: Final = "Simulated: real node code with simulated time, network and disks"
 
 SIGNS: Final[dict[Verdict, str]] = {Verdict.PASS: "✔", Verdict.FAIL: "✘", Verdict.INVALID: "⚠"}
 
 MEANINGS: Final[dict[Verdict, str]] = {
-    Verdict.PASS: "Every rule held, and faults and load were as planned.",
-    Verdict.FAIL: "A rule was broken.",
-    Verdict.INVALID: "Faults or load were not as planned, so this run proves nothing.",
+    Verdict.PASS: "All invariants held, and the faults and load ran as planned.",
+    Verdict.FAIL: "An invariant was violated.",
+    Verdict.INVALID: "The faults or load did not run as planned, so this run is inconclusive.",
 }
 
 
@@ -32,8 +30,8 @@ def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     if not names:
         return MEANINGS[verdict]
     if verdict is Verdict.FAIL:
-        return f"Broken: {names}."
-    return f"{MEANINGS[verdict]} Not confirmed: {names}."
+        return f"Violated: {names}."
+    return f"{MEANINGS[verdict]} Not verified: {names}."
 
 
 def make_printable(text: str) -> str:
@@ -52,7 +50,8 @@ def format_number(value: float | None, unit: str = "") -> str:
     if value is None or not isfinite(value):
         return NOTHING
     digits = 0 if value == int(value) or abs(value) >= 1000 else 1 if abs(value) >= 1 else 2
-    return f"{value:,.{digits}f} {unit}".rstrip()
+    separator = "" if unit in ("", "%") else " "
+    return f"{value:,.{digits}f}{separator}{unit}"
 
 
 def percent(part: int, whole: int) -> float | None:

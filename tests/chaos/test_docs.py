@@ -86,7 +86,7 @@ def test_experiment_set_prints_overview_and_can_be_rechecked(tmp_path, toxiproxy
     two = "SETS['quick'] = SETS['quick']._replace(ids=('E12', 'E19'))"
     command = f'python -c "from chaos.cli import SETS, main; {two}; main()" run quick'
     output = output_of(command, tmp_path, toxiproxy_bin)
-    assert "quick, all together" in output
+    assert "Summary of quick" in output
     first, _ = runs_in(tmp_path)
     assert "PASS" in output_of(f"python -m chaos report {first}", tmp_path, toxiproxy_bin)
 

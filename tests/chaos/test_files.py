@@ -35,8 +35,10 @@ def typed(line, status):
 def test_unmet_expectation_fails_and_run_replays_without_file(monkeypatch):
     Path("quick.toml").write_text(STALE_IN_A_SPLIT)
     output = typed("run quick.toml --simulated --seed 1", status=1)
-    assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0 %"]
-    assert "Broken: “with sloppy 2/2, at most 0 % of reads are stale”." in output
+    assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0%"]
+    assert "Violated: “with sloppy 2/2, at most 0% of reads are stale”." in output
+    assert re.search(r"Counterexample .* read #\d+ .* missed write #\d+", output)
+    assert "stale (0% without faults)" in output
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")

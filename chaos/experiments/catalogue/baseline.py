@@ -61,7 +61,7 @@ class Baseline(Experiment):
     faults = "None. The same load once through the lab's proxies, once without them."
     must_hold = "Every request is answered, and every rule holds."
     predicted = (
-        "100 % are answered. The proxies add two hops to each message; what that costs depends on"
+        "100% are answered. The proxies add two hops to each message; what that costs depends on"
         " how busy the machine is, so it is measured and not predicted."
     )
     calm_trials = frozenset({MESH, DIRECT})

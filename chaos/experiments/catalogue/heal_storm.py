@@ -123,7 +123,7 @@ class HealStorm(Experiment):
         " keys, and healed; the load goes on."
     )
     must_hold = (
-        f"In the {STORM_S:g} s after the split, {ANSWERED_MIN:g} % of requests are answered. Hints"
+        f"In the {STORM_S:g} s after the split, {ANSWERED_MIN:g}% of requests are answered. Hints"
         f" are delivered within {DRAINED_S_MAX:g} s under load, and nothing is lost."
     )
     predicted = (

@@ -120,7 +120,7 @@ class LostDisk(Experiment):
         " differs, and where few differ, little is sent."
     )
     predicted = (
-        "With an empty disk the node lacks about 60 % of all keys, otherwise only those that it"
+        "With an empty disk the node lacks about 60% of all keys, otherwise only those that it"
         " missed. Each is copied one to three times, because several nodes may send it."
     )
     expect = (check_repair_traffic,)

@@ -9,6 +9,7 @@ import dataclasses
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import groupby
+from math import ceil
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -81,13 +82,13 @@ class FaultScenario(NamedTuple):
 
 SCENARIOS: Final[Mapping[str, FaultScenario]] = {
     CALM: FaultScenario(NO_FAULT, {"all": NODES}),
-    "split": FaultScenario("split 2 | 3", SIDES, split_in_halves("")),
+    "split": FaultScenario("network partition 2 | 3", SIDES, split_in_halves("")),
     "isolation": FaultScenario(
         "isolation 1 | 4", {"alone": NODES[:1], "rest": NODES[1:]}, Fault.of("split", NODES[0])
     ),
     "ring": FaultScenario("ring of majorities", {"all": NODES}, Fault.of("ring", NODES)),
     "kill": FaultScenario("one node killed", _OTHERS, Fault.of("kill", _DOWN)),
-    "pause": FaultScenario("one node stands still", _OTHERS, Fault.of("pause", _DOWN)),
+    "pause": FaultScenario("one node paused", _OTHERS, Fault.of("pause", _DOWN)),
 }
 
 FAULTS: Final = tuple(name for name in SCENARIOS if name != CALM)
@@ -108,6 +109,9 @@ _FULL, _LIGHT = _Size(registers=32, sets=16), _Size(registers=16, sets=8)
 _KEY_RATE_HZ: Final = 0.25
 _FAULT_FREE_S: Final = 1.5
 _FAULT_S: Final = 15.0
+
+_ROUNDS_PER_CALM: Final = 4
+"""One fault-free trial runs for this many rounds. Its results are near 0%, so they vary less."""
 
 _SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
 """Node settings with longer heartbeat and gossip intervals. The nodes then use less CPU, and are
@@ -217,18 +221,18 @@ def check_set_additions(trial: Trial) -> RuleOutcome:
 
 
 class Matrix(Experiment):
-    """What every choice costs under every fault."""
+    """The cost of each quorum setting under each fault."""
 
     id = "M"
     name = "matrix"
     hypothesis = (
-        "In a network split, every mode either leaves requests unanswered or allows stale reads and"
-        " conflicting writes. R, W, strict or sloppy, and the handling of conflicts decide which,"
-        " and how much."
+        "During a network partition, every mode either fails requests or allows stale reads and"
+        " conflicting writes. The trade-off depends on R, W, whether the quorum is strict or"
+        " sloppy, and how conflicts are resolved."
     )
     faults = (
-        "A trial for each chosen of these: n1 n2 | n3 n4 n5; n1 | the rest; each node reaches only"
-        f" its two neighbours; {_DOWN} killed; {_DOWN} paused. Each node that runs has a client."
+        "Each selected fault has its own trials: n1 n2 | n3 n4 n5; n1 | the rest; each node reaches"
+        f" only its two neighbours; {_DOWN} killed; {_DOWN} paused. Each running node has a client."
     )
     must_hold = (
         "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
@@ -236,8 +240,8 @@ class Matrix(Experiment):
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
-        "From the ring, for the keys that were asked for: a request is answered if its coordinator"
-        " reaches R or W of the key's primaries (strict), or as many nodes (sloppy)."
+        "A request succeeds if its coordinator can reach R or W of the key's primaries (strict), or"
+        " that many nodes of any kind (sloppy)."
     )
     calm_trials = frozenset({CALM})
     safety = (check_set_additions,)
@@ -272,10 +276,11 @@ class Matrix(Experiment):
         kind = CutKind(preferred_cut(cuts))  # all three kinds of cut would triple the run
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         size = _LIGHT if self._is_light else _FULL
+        rounds = dict.fromkeys(names, self._rounds) | {CALM: ceil(self._rounds / _ROUNDS_PER_CALM)}
         return tuple(
             _plan(name + suffix, SCENARIOS[name], kind, _load(size, f"{seed}{suffix}"))
             for name in names
-            for suffix in ("", *(f"-{number + 1}" for number in range(1, self._rounds)))
+            for suffix in ("", *(f"-{number + 1}" for number in range(1, rounds[name])))
         )
 
     def conclude(self, recording: Recording) -> Findings:

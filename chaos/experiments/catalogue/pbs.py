@@ -237,8 +237,8 @@ def _as_predicted(
 ) -> RuleOutcome:
     breaches = [
         Breach(
-            f"{p.mode.name}, {p.point.after_ms:g} ms after: {p.point.measured:.1f} % of"
-            f" {p.point.reads} reads saw the write, predicted {p.point.predicted:.1f} %"
+            f"{p.mode.name}, {p.point.after_ms:g} ms after: {p.point.measured:.1f}% of"
+            f" {p.point.reads} reads saw the write, predicted {p.point.predicted:.1f}%"
         )
         for p in points
         if p.point.error > APART_MAX

@@ -87,7 +87,7 @@ class SickNode(Experiment):
         " HTTP and Redis clients ask the other nodes."
     )
     must_hold = (
-        f"From {NOTICED_S:g} s on, {ANSWERED_PERCENT_MIN:g} % of the requests are answered,"
+        f"From {NOTICED_S:g} s on, {ANSWERED_PERCENT_MIN:g}% of the requests are answered,"
         f" and their p99 is at most {P99_FACTOR_MAX} times that beside the dead node."
     )
     expect = (compare_with_dead_node,)

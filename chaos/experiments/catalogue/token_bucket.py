@@ -27,7 +27,7 @@ KILLED_S: Final = 2.0
 ANSWERED_PERCENT_MIN: Final = 99.0
 OUTAGE_S_MAX: Final = 1.0
 
-ANSWERED: Final = Rule("each node answers 99 % of the calls once the fault is detected", "call")
+ANSWERED: Final = Rule("each node answers 99% of the calls once the fault is detected", "call")
 SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill")
 
 
@@ -73,7 +73,7 @@ class TokenBucketCalls(Experiment):
     )
     faults = "The link between the key's first two primaries is cut, or the first is killed."
     must_hold = (
-        "Each node that runs answers 99 % of the calls once the fault is detected. A kill stops"
+        "Each node that runs answers 99% of the calls once the fault is detected. A kill stops"
         " them for less than a second. No token is handed out twice."
     )
     safety = (check_scripts_linearizable,)

@@ -92,7 +92,7 @@ def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -
             {"mode": mode} | {f"side {s} ({t})": shares.get((t, mode, s)) for t, s in sides}
             for mode in dict.fromkeys(mode.name for trial in trials for mode in trial.head.modes)
         ],
-        "{} % of {}",
+        "{}% of {}",
     )
 
 

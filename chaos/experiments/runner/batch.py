@@ -1,10 +1,10 @@
 """Runs, checks and reports several experiments in turn, for the `dynamo chaos` commands."""
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from rich.console import Console
 
@@ -25,6 +25,8 @@ from chaos.faults.links import all_links
 from chaos.report import terminal
 from chaos.report.build import build_report, export_judgement
 from dynamo.process.installation import install_command_for_extra
+
+_CHECKING: Final = "checking the results and writing the report"
 
 
 class ExperimentBatch(NamedTuple):
@@ -56,37 +58,58 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
             recording = await real_run.run(
                 order, api, version, bar, spoiled=partial(reason_to_repeat_trial, order.experiment)
             )
-            bar.print_line("judging, and drawing the report")
+            bar.print_line(_CHECKING)
             judgements.append(_report(order.experiment, recording, order.directory, console))
-    return _conclude(batch.title, judgements, batch.directory, console)
+    return _conclude(batch.title, judgements, batch.directory, console, {})
 
 
 def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
-    """Like `run_batch`, but in the simulation. Must not be called inside an event loop."""
+    """Like `run_batch`, but in the simulation. Must not be called inside an event loop.
+
+    In a set of experiments, those that need real nodes are skipped and listed.
+    """
     from chaos.experiments.runner import simulated_run  # a real run need not import the store
 
-    for order in batch.runs:
+    skipped = _find_unsimulable(batch.title) if len(batch.runs) > 1 else {}
+    runs = [order for order in batch.runs if order.experiment.name not in skipped]
+    for order in runs or batch.runs:
         simulated_run.require_simulable(order)
     _make(batch.directory)
     judgements, bar = [], ProgressBar(console)
     with bar.show():
-        for order in batch.runs:
+        for order in runs:
             bar.begin_experiment(order.experiment)
             recording = simulated_run.run(order, bar)
-            bar.print_line("judging, and drawing the report")
+            bar.print_line(_CHECKING)
             judgements.append(_report(order.experiment, recording, order.directory, console))
-    return _conclude(batch.title, judgements, batch.directory, console)
+    return _conclude(batch.title, judgements, batch.directory, console, skipped)
+
+
+def _find_unsimulable(set_name: str) -> dict[str, str]:
+    """Map each experiment of a set that cannot be simulated to the reason."""
+    from chaos.experiments.runner.simulated_run import find_real_requirement
+
+    return {
+        experiment.name: f"cannot be simulated, because it needs {requirement}"
+        for experiment in find_experiments(set_name)
+        if (requirement := find_real_requirement(experiment))
+    }
 
 
 def _conclude(
-    title: str, judgements: Sequence[RunJudgement], directory: Path, console: Console
+    title: str,
+    judgements: Sequence[RunJudgement],
+    directory: Path,
+    console: Console,
+    skipped: Mapping[str, str],
 ) -> Verdict:
-    if len(judgements) > 1:
-        from chaos.report.overview import build_overview  # needs the optional packages
+    if len(judgements) + len(skipped) > 1:
+        overview = None
+        if not missing_packages():
+            from chaos.report.overview import build_overview  # needs the optional packages
 
-        terminal.show_overview(
-            console, title, judgements, build_overview(title, judgements, directory)
-        )
+            overview = build_overview(title, judgements, directory, skipped)
+        terminal.show_overview(console, title, judgements, overview, skipped)
     return worst_verdict(judgement.verdict for judgement in judgements)
 
 
@@ -149,12 +172,11 @@ def rebuild_reports(directory: Path, console: Console) -> Verdict:
     """
     name, runs = _runs_in(directory)
     judgements = [_report_again(run, console) for run in runs]
-    if name and len(runs) < len(find_experiments(name)):
-        console.print(
-            f"\n{name} is incomplete: {len(runs)} of {len(find_experiments(name))} experiments ran"
-        )
+    skipped = _find_unsimulable(name) if name and judgements[0].simulated else {}
+    if name and len(runs) < (expected := len(find_experiments(name)) - len(skipped)):
+        console.print(f"\n{name} is incomplete: {len(runs)} of {expected} experiments ran")
         return worst_verdict([Verdict.INVALID, *(judgement.verdict for judgement in judgements)])
-    return _conclude(name, judgements, directory, console)
+    return _conclude(name, judgements, directory, console, skipped)
 
 
 def _report_again(directory: Path, console: Console) -> RunJudgement:
@@ -178,7 +200,7 @@ def _report(
         export_judgement(judgement, directory)
         terminal.show_judgement(console, recording, judgement, None)
         again = f"dynamo chaos report {shlex.quote(str(directory))}"
-        remedy = f"For the pictures: {install_command_for_extra('chaos')} && {again}"
+        remedy = f"To draw the charts: {install_command_for_extra('chaos')} && {again}"
         console.print(remedy, markup=False, highlight=False, soft_wrap=True)
     else:
         path = build_report(recording, judgement, directory, find_anomalies(recording))

@@ -1,6 +1,6 @@
 """Runs an experiment in the simulation, on virtual time. The seed determines the result."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -9,6 +9,7 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Recording, save_trial
 from chaos.clusters.local.packages import has_redis
 from chaos.errors import SettingError
+from chaos.experiments.catalogue.index import ALL_CUTS
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.real_run import (
     OpenedStore,
@@ -29,18 +30,25 @@ def require_simulable(order: RunRequest) -> None:
     """Raise `SettingError` if the run needs something that the simulation does not have."""
     if order.wiring != ClusterOverrides():
         raise SettingError(
-            "--secure, --node-command and --bypass need real nodes; leave them out, or --simulated"
+            "--secure, --node-command and --bypass cannot be combined with --simulated"
         )
     modes = (mode for plan in order.plans() for mode in plan.modes)
     if not has_redis() and any(mode.conflicts is Conflicts.REDIS for mode in modes):
         raise SettingError(f"Redis clients need redis-py: {install_command_for_extra('chaos')}")
-    has_script = type(order.experiment).run_trial is not Experiment.run_trial
-    lacking = "real nodes for its script" if has_script else ""
-    if lacking := next(filter(None, [lacking, *map(find_missing_feature, order.plans())]), ""):
+    if requirement := find_real_requirement(order.experiment, order.cuts, order.seed):
         raise SettingError(
-            f"{order.experiment.name} cannot be simulated, because it needs {lacking};"
+            f"{order.experiment.name} cannot be simulated, because it needs {requirement};"
             " run it without --simulated"
         )
+
+
+def find_real_requirement(
+    experiment: Experiment, cuts: Sequence[str] = ALL_CUTS, seed: int = 0
+) -> str:
+    """Name something that the experiment needs and the simulation lacks; "" if there is nothing."""
+    if type(experiment).run_trial is not Experiment.run_trial:
+        return "real nodes for its script"
+    return next(filter(None, map(find_missing_feature, experiment.plan_trials(cuts, seed))), "")
 
 
 def run(order: RunRequest, progress: Progress) -> Recording:

@@ -45,9 +45,9 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
             left_in += width_in
     return Chart(
         name="availability",
-        heading="Requests answered during the fault: measured and predicted",
-        description=f"{_in_words(found)} Each cell is the percentage of requests that were"
-        " answered from the start of the fault; darker cells had more failures. The second line"
+        heading="Successful requests during the fault: measured and predicted",
+        description=f"{_in_words(found)} Each cell is the percentage of requests that"
+        " succeeded from the start of the fault; darker cells had more failures. The second line"
         " covers only the time after detection, with the prediction in parentheses.",
         figure=figure,
         tips=tips,
@@ -58,13 +58,15 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
 def _in_words(found: Sequence[Availability]) -> str:
     predicted = [one for one in found if one.predicted is not None]
     if not predicted:
-        return "Nothing was predicted."
+        return "This experiment makes no prediction."
     off = [one for one in predicted if not one.is_as_predicted]
     widest = max(abs(one.measured - (one.predicted or 0)) for one in predicted)
     if off:
-        return f"{len(off)} of {len(predicted)} cells miss their prediction (framed, ✘)."
-    furthest = f", within {format_number(widest)} points" if widest >= _SEEN else ""
-    return f"All {len(predicted)} cells are as predicted{furthest}."
+        return (
+            f"{len(off)} of {len(predicted)} cells miss their prediction (outlined and marked ✘)."
+        )
+    furthest = f", within {format_number(widest)} percentage points" if widest >= _SEEN else ""
+    return f"All {len(predicted)} cells match the prediction{furthest}."
 
 
 def _columns(cells: Sequence[Availability]) -> tuple[tuple[str, str], ...]:
@@ -148,7 +150,7 @@ def _row(one: Availability) -> dict[str, str]:
         "whole fault %": f"{one.headline_percent:.1f}",
         "after detection %": f"{one.measured:.1f}{'' if one.is_as_predicted else ' ✘'}",
         "predicted %": format_number(one.predicted),
-        "may differ by": NOTHING if one.predicted is None else format_number(one.tolerance),
+        "tolerance": NOTHING if one.predicted is None else format_number(one.tolerance),
         "requests": f"{one.requests:,}",
         "before detection %": format_number(one.measured_before),
     }

@@ -16,6 +16,7 @@ from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report import style
 from chaos.report.cap_table import (
     COLUMNS,
+    GUARANTEE_NOTE,
     LWW,
     QUIET,
     CostColumn,
@@ -58,9 +59,9 @@ class _Mark(NamedTuple):
     shift: float
 
 
-_SIBLINGS: Final = _Mark("keeps both writes (siblings)", "o", style.OK, -0.21)
-_LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", style.LOST, 0.21)
-_ORDERED: Final = _Mark("lets one win (consistent)", "s", style.INK, 0)
+_SIBLINGS: Final = _Mark("siblings", "o", style.OK, -0.21)
+_LAST_WRITE: Final = _Mark("last write wins", "D", style.LOST, 0.21)
+_ORDERED: Final = _Mark("consistent bucket", "s", style.INK, 0)
 
 
 def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
@@ -88,12 +89,12 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
     )
     return Chart(
         name="cap-map",
-        heading="The CAP map: what each choice of R and W costs under a fault",
-        description=f"{describe_cap_map(dots)} In each column, less is better. Rows are sorted by"
+        heading="CAP map: the cost of each quorum setting during a fault",
+        description=f"{describe_cap_map(dots)} Lower is better. Rows are sorted by"
         " failed requests.",
         figure=figure,
         tips=tips,
-        data=format_table("The CAP map", "", map(_row, dots)),
+        data=format_table("CAP map", "", map(_row, dots)),
     )
 
 
@@ -104,12 +105,11 @@ def _mark(dot: CapMapPoint) -> _Mark:
 
 
 def _note(dots: Sequence[CapMapPoint], *, has_calm: bool) -> str:
-    calm = " Without the fault, a cost is 0 unless a hollow mark shows it." if has_calm else ""
+    calm = " Results without faults are 0% unless a hollow marker is shown." if has_calm else ""
     return (
-        "Less is better. Each key is on three of five nodes, its primaries. A strict quorum counts"
-        " only those, and a sloppy one any nodes, of which PR or PW are primaries.\n"
-        f"A bar is the {CONFIDENCE_PERCENT} % interval: where the mark may be with other keys and"
-        " requests. A 0 without a bar is a promise of the store, which the run checks.\n"
+        "Each key has three primaries among five nodes. A strict quorum counts only primaries. A"
+        " sloppy quorum counts any node, but must include PR or PW primaries.\n"
+        f"Lower is better. Bars are {CONFIDENCE_PERCENT}% confidence intervals. {GUARANTEE_NOTE}\n"
         f"{describe_sample(dots)}{calm}"
     )
 
@@ -127,7 +127,7 @@ def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
         axes.set_title(column.heading, pad=17)
         style.write_text(axes, column.subtitle, (0, 1), (0, 5), "xy", size=8.6, color=style.MUTED)
         axes.set_xlim(-2, _PERCENT_MAX)
-        axes.set_xticks([0, 50, 100], ["0", "50", "100 %"])
+        axes.set_xticks([0, 50, 100], ["0", "50", "100%"])
         axes.set_ylim(len(rows), 0)
         axes.set_yticks([row + 0.5 for row in range(len(rows))], [] if place else names)
         axes.tick_params(axis="y", length=0, labelcolor=style.INK, labelsize=9)
@@ -148,7 +148,7 @@ def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -
         for one in (_SIBLINGS, _LAST_WRITE, _ORDERED)
         if one in used
     ]
-    marks += [("without the fault", "D", style.MUTED, style.PAPER)] if has_calm else []
+    marks += [("without faults", "D", style.MUTED, style.PAPER)] if has_calm else []
     axes.legend(
         handles=[
             Line2D([], [], ls="none", marker=shape, ms=5, color=edge, mfc=face, label=text)

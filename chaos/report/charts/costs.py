@@ -18,9 +18,9 @@ _GAP_IN: Final = 0.12
 _NOTE_IN: Final = 0.2
 
 _TERMS: Final = {
-    "the node in use": "the one that all clients talk to: Redis's primary, or any node of dynamo",
-    "near / far": "half of the clients, beside that node (dark bar) / the other half",
-    "jobs": "pushed to a list and popped once; a pop whose answer never arrives loses its job",
+    "the node in use": "the node that all clients use: the Redis primary, or any dynamo node",
+    "near / far": "the half of the clients on that node's side (dark bar) / the other half",
+    "jobs": "pushed to a list and popped once; a job is lost if the reply to its pop never arrives",
 }
 
 
@@ -109,8 +109,8 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
     return Chart(
         name="costs",
         heading="What each fault cost the clients",
-        description="Shorter is better. The first column has the longest time in which no SET of"
-        " those clients was answered, and the last the median latency.",
+        description="Shorter is better. The first column shows the longest period without a"
+        " successful SET, and the last column shows the median latency.",
         figure=figure,
         data=format_table("Costs", "", rows_said),
     )

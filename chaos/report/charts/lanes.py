@@ -73,8 +73,8 @@ def draw_request_diagram(trial: Trial, shown: RequestDiagram, number: int) -> Ch
         name=f"{trial.name}-lanes-{number}",
         heading=shown.title,
         description=f"{shown.description} Each bar is a request, from when it was sent until its"
-        " outcome was known. Framed bars are the proof. Time runs to the right; pauses are"
-        " shortened.",
+        " outcome was known. Outlined bars are the evidence. Time runs from left to right, and"
+        " idle periods are compressed.",
         figure=figure,
         tips=tips,
     )
@@ -220,7 +220,7 @@ def _in_full(operation: Operation) -> str:
     if operation.written is not None:
         text += f"; wrote {operation.written}"
     if operation.shown is not None:
-        text += f"; showed {', '.join(operation.shown) or 'nothing'}"
+        text += f"; returned {', '.join(operation.shown) or 'nothing'}"
     return text
 
 
@@ -269,4 +269,4 @@ def _tell_times(axes: Axes, clock: _Clock) -> None:
             last = place
     axes.set_xticks([place for place, _ in ticks], [text for _, text in ticks])
     axes.tick_params(axis="x", length=3)
-    axes.set_xlabel("seconds since the trial began; pauses are shortened", loc="left")
+    axes.set_xlabel("seconds since the trial began (idle periods are compressed)", loc="left")

@@ -14,8 +14,8 @@ from dynamo.core.reports.wording import pluralize
 
 _SHOWN_MARKS: Final[dict[str, str]] = {
     "settled": "detected",
-    "healed": "fault over",
-    "converged": "all equal",
+    "healed": "healed",
+    "converged": "converged",
 }
 """The recorded events of a trial that get a vertical line, and their labels."""
 
@@ -115,7 +115,7 @@ def _lasting(fault: RecordedFault) -> str:
 
 def _instant(span: TimeBounds) -> str:
     width_ms = 1000 * (span.until_s - span.from_s)
-    return f"{span.until_s:.2f} s (the lab took {format_number(width_ms, 'ms')} for that step)"
+    return f"{span.until_s:.2f} s (this step took {format_number(width_ms, 'ms')})"
 
 
 def _name_moments(axes: Axes, trial: Trial) -> None:

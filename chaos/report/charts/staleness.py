@@ -36,9 +36,9 @@ def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
     return Chart(
         name="staleness",
         heading="How soon reads see a write: measured and predicted",
-        description=f"{_in_words(curves)} Dots are measured, with their 95 % confidence"
+        description=f"{_in_words(curves)} Dots are measured, with their 95% confidence"
         " interval; lines are predicted from the delays measured between the nodes (PBS)."
-        " A strict mode with R + W > N starts at 100 %.",
+        " A strict mode with R + W > N starts at 100%.",
         figure=figure,
         tips=tips,
         data=format_table("Staleness", "", (_row(one, at) for one in curves for at in one.points)),
@@ -55,8 +55,8 @@ def _in_words(curves: Sequence[StalenessCurve]) -> str:
     points = [point for curve in curves for point in curve.points]
     widest = max(points, key=lambda point: point.error)
     return (
-        f"Measured and predicted differ by at most {format_number(widest.error)} points,"
-        f" {format_number(widest.after_ms, 'ms')} after the acknowledgement."
+        f"The largest difference from the prediction is {format_number(widest.error)} percentage"
+        f" points, {format_number(widest.after_ms, 'ms')} after the acknowledgement."
     )
 
 
@@ -82,7 +82,7 @@ def _axes(axes: Axes, curves: Sequence[StalenessCurve]) -> None:
     axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
     lowest = min(min(point.measured, point.predicted) for point in points)
     axes.set_ylim(max(0.0, 10 * (lowest // 10)), 101)
-    axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g} %"))
+    axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}%"))
     axes.grid(axis="y")
     axes.set_xlabel("milliseconds from the acknowledgement to the read", loc="left")
     axes.set_ylabel("reads that saw the write", loc="top")

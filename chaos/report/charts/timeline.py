@@ -21,7 +21,7 @@ from chaos.report.words import format_number
 _MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
 _SIGNS = {Outcome.OK: "●", Outcome.INFO: "▲", Outcome.FAIL: "✕"}
 _SIZES = {Outcome.OK: 2.6, Outcome.INFO: 3.6, Outcome.FAIL: 3.6}
-_MEANINGS = {Outcome.OK: "answered", Outcome.INFO: "unknown", Outcome.FAIL: "refused"}
+_MEANINGS = {Outcome.OK: "succeeded", Outcome.INFO: "unknown", Outcome.FAIL: "rejected"}
 _LATENCY_S_MIN = 0.0002
 _WHOLE_MS_S = 0.01
 """Latencies above this are rounded to whole milliseconds."""
@@ -47,7 +47,7 @@ def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
     rows = [*([lanes] if lanes else []), *measured]
     return Chart(
         name=f"{trial.name}-timeline",
-        heading="What happened, second by second",
+        heading="Timeline",
         description=f"{_in_words(trial)}{_repair_in_words(trial)}{_how_to_read(trial)}",
         figure=style.stack_panels(
             rows,
@@ -63,11 +63,11 @@ def _how_to_read(trial: Trial) -> str:
     text = ""
     if times.requests_under_load(trial):
         text = (
-            " Each dot is a request: when it was sent, and its latency, counted from when it was"
-            " due. Below is the share of requests that were answered, mode by mode."
+            " Each dot shows when a request was sent, and its latency from its scheduled time."
+            " The strips below show the success rate of each mode."
         )
     if trial.head.faults:
-        text += " Faults are tinted, and darker while the lab was starting or ending them."
+        text += " Faults are shaded, more darkly while they were being injected or healed."
     return text
 
 
@@ -77,7 +77,7 @@ def _in_words(trial: Trial) -> str:
         times.choose_availability_windows(trial),
     )
     if not operations:
-        return "Clients sent no request; the curves are what the nodes reported."
+        return "Clients sent no requests; the curves show the nodes' metrics."
     shares = [
         f"{times.side_name(trial, side)} {format_number(answered, '%')}"
         for side in times.sides_of(trial)
@@ -87,20 +87,22 @@ def _in_words(trial: Trial) -> str:
         is not None
     ]
     if not shares:
-        return f"Clients sent no request {counted_in.description}."
+        return f"Clients sent no requests {counted_in.description}."
     when = f" ({counted_in.spans[0].description})" if len(times.fault_spans(trial)) == 1 else ""
-    return f"Requests answered {counted_in.description}{when}, in all modes: {', '.join(shares)}."
+    return f"Success rate {counted_in.description}{when}, across all modes: {', '.join(shares)}."
 
 
 def _repair_in_words(trial: Trial) -> str:
     over_s, equal_s = trial.head.event_time_s("healed"), trial.head.event_time_s("converged")
     if over_s is None:
         return ""
-    when = "never" if equal_s is None else f"{format_number(equal_s - over_s, 's')} after the fault"
+    if equal_s is None:
+        result = "did not converge"
+    else:
+        result = f"converged {format_number(equal_s - over_s, 's')} after the fault ended"
     return (
-        f" The lab found all replicas equal and all hints gone: {when}. It compares them once"
-        " faults and load have ended, and then allows"
-        f" {format_number(trial.head.convergence_s_max, 's')}."
+        f" The replicas {result}. Convergence requires identical replicas and no remaining hints,"
+        f" within {format_number(trial.head.convergence_s_max, 's')} after the faults and load end."
     )
 
 
@@ -191,7 +193,9 @@ def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
             axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=style.MUTED
         )
 
-    return TimeAxisPanel(f"Answered, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw)
+    return TimeAxisPanel(
+        f"Success rate, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw
+    )
 
 
 def _silence_row(trial: Trial) -> TimeAxisPanel | None:
@@ -220,7 +224,9 @@ def _silence_row(trial: Trial) -> TimeAxisPanel | None:
         )
 
     return TimeAxisPanel(
-        "Links that fell silent (n1>n2: n1 asks n2)", _LINK_IN * max(len(silent), 2), draw
+        "Links without replies (n1>n2: requests from n1 to n2)",
+        _LINK_IN * max(len(silent), 2),
+        draw,
     )
 
 
@@ -242,11 +248,9 @@ def _strips(
 
 def _curve_rows(trial: Trial, notes: Anomalies) -> list[TimeAxisPanel]:
     rows = [
-        _rate_row(trial, "Stale reads a second", notes.stale, style.STALE),
-        _rate_row(
-            trial, "Writes a second that were acknowledged and lost", notes.lost or None, style.LOST
-        ),
-        _sampled_row(trial, "Hints held, all nodes together", _hints, style.OK),
+        _rate_row(trial, "Stale reads per second", notes.stale, style.STALE),
+        _rate_row(trial, "Acknowledged writes lost per second", notes.lost or None, style.LOST),
+        _sampled_row(trial, "Hints stored on all nodes", _hints, style.OK),
         _sampled_row(trial, _divergent_title(trial), attrgetter("divergent"), style.LOST),
         _siblings_row(trial),
     ]
@@ -255,7 +259,7 @@ def _curve_rows(trial: Trial, notes: Anomalies) -> list[TimeAxisPanel]:
 
 def _divergent_title(trial: Trial) -> str:
     watched = max((sample.watched for sample in trial.samples), default=0)
-    return f"Keys whose replicas differ, of {watched:,} watched"
+    return f"Keys with divergent replicas, of {watched:,} sampled"
 
 
 def _hints(sample: ClusterSample) -> float | None:
@@ -297,7 +301,7 @@ def _siblings_row(trial: Trial) -> TimeAxisPanel | None:
         most[index] = max(most[index], len(operation.shown or ()))
     if max(most) < 2:
         return None
-    return _binned_row(trial, "Siblings: most values in one answer", bins, most, style.INK)
+    return _binned_row(trial, "Maximum siblings per response", bins, most, style.INK)
 
 
 def _binned_row(
@@ -318,7 +322,7 @@ def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colo
     axes.step(at_s, values, where="post", color=colour)
     axes.axhline(0, color=style.LINE, linewidth=0.8)
     words = (
-        (f"at most {format_number(highest)}", f"last {format_number(values[-1])}")
+        (f"max {format_number(highest)}", f"last {format_number(values[-1])}")
         if highest
         else ("none",)
     )

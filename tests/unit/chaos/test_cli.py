@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -169,6 +170,9 @@ def test_all_experiments_are_listed() -> None:
     output = typed("list").output
     assert all(one.name in output and one.id in output for one in EXPERIMENTS)
     assert "quick: E0 E1" in output
+    marks = dict(re.findall(r"^\w+ +([\w-]+) +(yes|no) ", output, re.M))
+    assert len(marks) == len(EXPERIMENTS)
+    assert (marks["half-split"], marks["hinted-handoff"]) == ("yes", "no")
 
 
 # What repeats it
@@ -236,13 +240,16 @@ def test_unknown_experiment_error_lists_choices(
 
 @pytest.mark.parametrize("link", ["n1", "n1>", ">n2", ">", ""])
 def test_malformed_link_is_rejected(asked: list[ExperimentBatch], link: str) -> None:
-    assert refused("run", "E0", "--bypass", link) == f"{link!r} is no link; write it as n1>n2"
+    assert (
+        refused("run", "E0", "--bypass", link)
+        == f"{link!r} is not a valid link; use the form n1>n2"
+    )
     assert asked == []
 
 
 def test_node_command_with_unclosed_quote_is_rejected(asked: list[ExperimentBatch]) -> None:
     message = refused("run", "E0", "--node-command", "python 'a b.py")
-    assert message == '"python \'a b.py" is no command: No closing quotation'
+    assert message == 'cannot parse --node-command "python \'a b.py": No closing quotation'
     assert asked == []
 
 
@@ -304,9 +311,9 @@ def test_missing_toxiproxy_gives_one_line_error(
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (KeyboardInterrupt(), "interrupted: there is no verdict"),
-        (asyncio.CancelledError(), "interrupted: there is no verdict"),
-        (KeyError("a bug"), "this is a bug in the lab: there is no verdict"),
+        (KeyboardInterrupt(), "interrupted before a result was available"),
+        (asyncio.CancelledError(), "interrupted before a result was available"),
+        (KeyError("a bug"), "internal error in the lab; please report it"),
     ],
 )
 def test_errors_do_not_use_verdict_exit_status(
@@ -331,7 +338,7 @@ def test_sigterm_cleans_up_run(monkeypatch: pytest.MonkeyPatch) -> None:
         return Verdict.PASS
 
     monkeypatch.setattr(batch, "run_batch", last)
-    assert refused("run", "E0") == "interrupted: there is no verdict"
+    assert refused("run", "E0") == "interrupted before a result was available"
     assert done == ["put away"]
 
 

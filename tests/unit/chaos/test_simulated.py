@@ -14,9 +14,10 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.rules import primaries
 from chaos.cli import main
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
+from chaos.experiments.catalogue.index import SETS
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.runner import simulated_run
+from chaos.experiments.runner import batch, simulated_run
 from chaos.experiments.runner.judging import judge_run
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
@@ -112,10 +113,11 @@ def test_every_fault_kind_has_observable_effect(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "cause"),
     [
-        (["run", "quick"], "script"),
+        (["run", "hinted-handoff"], "script"),
         (["run", "timed-kills"], "real disk"),
         (["run", "replaced-node"], "members"),
         (["matrix", "--secure"], "--secure"),
+        (["run", "quick", "--secure"], "--secure"),
     ],
 )
 def test_unsupported_simulation_is_rejected_before_start(arguments, cause, tmp_path):
@@ -123,6 +125,21 @@ def test_unsupported_simulation_is_rejected_before_start(arguments, cause, tmp_p
     assert result.exit_code == 2
     assert cause in result.output
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("missing", [[], ["jinja2"]], ids=["with extra", "without extra"])
+def test_simulated_set_skips_experiments_that_need_real_nodes(missing, tmp_path, monkeypatch):
+    monkeypatch.setitem(SETS, "quick", SETS["quick"]._replace(ids=("E10", "E13")))
+    monkeypatch.setattr(batch, "missing_packages", lambda: missing)
+    ran = CliRunner().invoke(main, ["run", "quick", "--simulated", "--seed=1", f"--out={tmp_path}"])
+    [directory] = tmp_path.iterdir()
+    for result in (ran, CliRunner().invoke(main, ["report", str(directory)])):
+        assert result.exit_code == 0, result.output
+        assert "PASS E13" in result.output
+        assert "SKIPPED hinted-handoff cannot be simulated" in result.output
+    if not missing:
+        assert "Skipped: hinted-handoff" in (directory / "index.html").read_text()
 
 
 def map_without_the_extra(out, hash_seed):
@@ -143,7 +160,7 @@ def map_without_the_extra(out, hash_seed):
 @pytest.mark.timeout(300)
 def test_cap_map_falls_back_to_table_without_chaos_extra(tmp_path):
     output, directory = map_without_the_extra(tmp_path, "1")
-    assert "The CAP map: split 2 | 3 (simulated)" in output
+    assert "CAP map: network partition 2 | 3 (simulated)" in output
     assert "[chaos]" in output
     summary = json.loads((directory / "summary.json").read_text())
     assert summary["simulated"]

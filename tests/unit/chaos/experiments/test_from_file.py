@@ -31,8 +31,15 @@ def read(tmp_path):
 
 
 def plan_of(experiment):
-    [plan] = experiment.plan_trials(["drop"], 1)
+    plan, _baseline = experiment.plan_trials(["drop"], 1)
     return plan
+
+
+def test_baseline_trial_has_same_load_and_no_faults(read):
+    plan, baseline = read(TEMPLATE).plan_trials(["drop"], 1)
+    assert (baseline.load, baseline.clients, baseline.faults) == (plan.load, plan.clients, ())
+    assert baseline.calm_s >= plan.calm_s + plan.faults[0].lasts_s
+    assert len(read(f"report = []\n{TEMPLATE}").plan_trials(["drop"], 1)) == 1
 
 
 def test_new_writes_valid_file_and_never_overwrites(tmp_path):
@@ -50,7 +57,7 @@ def test_sides_and_captions_are_derived_from_faults(read):
     experiment = read(TEMPLATE.replace(SPLIT, '"split n4"').replace("lasts_s = 6", "lasts_s = 9"))
     assert plan_of(experiment).sides == {"A": ("n4",), "B": ("n1", "n2", "n3", "n5")}
     assert experiment.faults == "For 9 s, n4 is cut off from n1, n2, n3 and n5."
-    assert "at most 5 % of requests are refused" in experiment.hypothesis
+    assert "at most 5% of requests fail" in experiment.hypothesis
 
 
 def test_nodes_that_are_killed_together_restart_together(read):

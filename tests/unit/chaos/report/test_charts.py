@@ -71,14 +71,14 @@ def test_timeline_has_row_per_side_and_metric() -> None:
         "",
         "Latency, side A (n1 n2)",
         "Latency, side B (n3 n4 n5)",
-        "Answered, side A (n1 n2)",
-        "Answered, side B (n3 n4 n5)",
-        "Stale reads a second",
-        "Writes a second that were acknowledged and lost",
-        "Hints held, all nodes together",
-        "Keys whose replicas differ, of 200 watched",
-        "Siblings: most values in one answer",
-        "Links that fell silent (n1>n2: n1 asks n2)",
+        "Success rate, side A (n1 n2)",
+        "Success rate, side B (n3 n4 n5)",
+        "Stale reads per second",
+        "Acknowledged writes lost per second",
+        "Hints stored on all nodes",
+        "Keys with divergent replicas, of 200 sampled",
+        "Maximum siblings per response",
+        "Links without replies (n1>n2: requests from n1 to n2)",
     ]
 
 
@@ -270,7 +270,7 @@ def test_lost_writes_are_plotted_at_invocation_time():
 
 def test_timeline_reports_repair_duration():
     healed, equal = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=11.5)
-    for marks, expected in (((healed, equal), "2.5 s after"), ((healed,), "never")):
+    for marks, expected in (((healed, equal), "2.5 s after"), ((healed,), "did not converge")):
         assert (
             expected
             in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), Anomalies()).description
@@ -291,7 +291,7 @@ def test_timeline_has_strip_per_mode() -> None:
     chart = draw_timeline(TRIAL, Anomalies())
     assert chart is not None
     row = next(
-        axes for axes in chart.figure.axes if axes.get_title(loc="left").startswith("Answered")
+        axes for axes in chart.figure.axes if axes.get_title(loc="left").startswith("Success rate")
     )
     assert [label.get_text() for label in row.get_yticklabels()] == [mode.name for mode in MODES]
 

@@ -47,7 +47,7 @@ def test_expect_option_determines_verdict(
 ) -> None:
     result = check(file, "--expect", level)
     assert result.exit_code == status
-    assert result.output.startswith(f"{verdict} {file}: 4 operations of 2 clients on 1 key\n")
+    assert result.output.startswith(f"{verdict} {file}: 4 operations by 2 clients on 1 key\n")
     assert max(map(len, result.output.splitlines()[1:])) <= 80
 
 

@@ -39,13 +39,13 @@ def test_stale_read_includes_key_node_response_write_and_faults():
     [one] = find_counterexamples(*judged(stale_read(), quorum_intersection.check))
     assert "b/k62" in one.facts["key"]
     assert "n4" in one.facts["node"]
-    assert one.facts["answer"].startswith("404")
+    assert one.facts["response"].startswith("404")
     assert "#0" in one.facts["earlier write"]
-    assert "pause of n2" in one.facts["the cluster at this request"]
-    assert "moving" in one.facts["the cluster at this request"]
-    assert "cut of n5" not in one.facts["the cluster at this request"]
-    assert "No fault" in one.facts["the cluster at the earlier write"]
-    assert one.facts["held in the end"] == "n1 n2 n3: the value of write #0"
+    assert "pause of n2" in one.facts["faults at this request"]
+    assert "Rebalancing was in progress" in one.facts["faults at this request"]
+    assert "cut of n5" not in one.facts["faults at this request"]
+    assert "No fault" in one.facts["faults at the earlier write"]
+    assert one.facts["final state"] == "n1 n2 n3: the value of write #0"
     assert [event.at_s for event in one.events if event.kind == "breach"] == [2.0, 3.0]
 
 
@@ -56,7 +56,7 @@ def test_lost_write_includes_subsequent_crash():
     history.write("x", at=(2.0, 2.1))
     [one] = find_counterexamples(*judged(history, lost_writes.check))
     assert "7 ms later: kill of n1; kill of n2; kill of n3" in "".join(one.facts.values())
-    assert one.facts["held in the end"] == "n1 n2 n3: nothing"
+    assert one.facts["final state"] == "n1 n2 n3: nothing"
 
 
 def test_crash_during_request_is_not_reported_as_active():
@@ -64,10 +64,8 @@ def test_crash_during_request_is_not_reported_as_active():
     history.write("x", at=(2.0, 2.1))
     history.write("y", key="other", at=(1.9, 2.0))
     [one] = find_counterexamples(*judged(history, lost_writes.check))
-    assert one.facts["the cluster at this request"].startswith(
-        "No fault was in force. During the request"
-    )
-    assert "between 0 ms and 50 ms before the next fault" in one.facts["all cases"]
+    assert one.facts["faults at this request"].startswith("No fault was active. During the request")
+    assert "between 0 ms and 50 ms before the next fault" in one.facts["all violations"]
 
 
 def test_active_fault_is_not_reported_as_ended():
@@ -76,8 +74,8 @@ def test_active_fault_is_not_reported_as_ended():
     )
     history.write("x", at=(2.0, 2.05))
     [one] = find_counterexamples(*judged(history, lost_writes.check))
-    assert "In force: kill of n1." in one.facts["the cluster at this request"]
-    assert "earlier: end of" not in one.facts["the cluster at this request"]
+    assert "Active: kill of n1." in one.facts["faults at this request"]
+    assert "earlier: end of" not in one.facts["faults at this request"]
 
 
 def test_breach_without_request_uses_detection_time():
@@ -88,8 +86,8 @@ def test_breach_without_request_uses_detection_time():
     [one] = find_counterexamples(*judged(stale_read(), found_in_the_move))
     assert "request" not in one.facts
     assert "#0" in one.facts["earlier write"]
-    assert "In force: pause of n2" in one.facts["the cluster at the breach"]
-    assert "moving" in one.facts["the cluster at the breach"]
+    assert "Active: pause of n2" in one.facts["faults at the violation"]
+    assert "Rebalancing was in progress" in one.facts["faults at the violation"]
     assert (5.0, "breach", "a copy is gone") in one.events
 
 
@@ -104,7 +102,7 @@ def test_damaged_value_is_listed_before_lost_write():
     first, *others = find_counterexamples(recording, replace(judgement, findings=findings))
     assert first.rule == integrity.RULE.name
     assert lost_writes.RULE.name in {one.rule for one in others}
-    assert "In force: kill of n2" in first.facts["the cluster at the earlier write"]
+    assert "Active: kill of n2" in first.facts["faults at the earlier write"]
 
 
 def test_divergence_names_node_and_differing_field():
@@ -114,7 +112,7 @@ def test_divergence_names_node_and_differing_field():
     history.ends(StoredSibling(text=write.written, modified_at_ms=5), on=["n2"])
     [one] = find_counterexamples(*judged(history, convergence.check))
     assert one.facts["node"] == "n2"
-    assert "metadata" in one.facts["held in the end"]
+    assert "metadata" in one.facts["final state"]
 
 
 def test_page_and_terminal_show_failed_rule_and_counterexample():
@@ -135,5 +133,5 @@ def test_banner_omits_failure_explained_by_spoiled_trial():
         RuleOutcome(rule="quick", verdict=Verdict.FAIL, remark="", trial="t"),
         RuleOutcome(rule="kept", verdict=Verdict.FAIL, remark="", trial="t", is_safety=True),
     )
-    assert explain_verdict(Verdict.FAIL, rules) == "Broken: “kept”."
+    assert explain_verdict(Verdict.FAIL, rules) == "Violated: “kept”."
     assert "“sent”" in explain_verdict(Verdict.INVALID, rules[:2])

@@ -175,7 +175,7 @@ def test_failed_rules_come_first_and_are_merged_across_trials() -> None:
     page = page_alone(recording, judgement)
     assert page.index("<strong>kept</strong>") < page.index("<strong>calm</strong>")
     assert page.count("<strong>kept</strong>") == 1
-    assert "Broken in 1 of 2 trials. In trial “drop”: #7 is gone." in page
+    assert "Violated in 1 of 2 trials. In trial “drop”: #7 is gone." in page
 
 
 def test_report_escapes_untrusted_html(tmp_path: Path) -> None:
@@ -219,7 +219,7 @@ def test_empty_run_renders_page(tmp_path: Path) -> None:
         path = build_report(left, nothing_found(left, Verdict.INVALID), tmp_path)
         page = path.read_text()
         assert "⚠ INVALID" in page
-        assert "No rule was checked." in page
+        assert "No invariants were checked." in page
         assert "<svg" not in page
         tags_of(page)
 
@@ -231,7 +231,7 @@ def test_trial_without_operations_is_drawn_from_samples() -> None:
     recording = msgspec.structs.replace(recording, trials=(quiet,))
     page = page_alone(recording, nothing_found(recording, Verdict.PASS))
     assert 'id="refuse-timeline"' in page
-    assert "Hints held, all nodes together" in page
+    assert "Hints stored on all nodes" in page
     assert "Latency" not in page
 
 

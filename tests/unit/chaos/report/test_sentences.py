@@ -35,11 +35,11 @@ KNOWN = [12.0 + 0.5 * i for i in range(10)]
         (RULE.judge(None), "there was no write"),
         (
             RULE.judge(None, 9, breaches=GONE[:1], unknown="k is unread"),
-            "1 breach in 9 writes: #0 is gone; k is unread",
+            "1 violation in 9 writes: #0 is gone; k is unread",
         ),
         (
             RULE.judge(None, 9, breaches=GONE),
-            "5 breaches in 9 writes: #0 is gone; #1 is gone; #2 is gone; and 2 more",
+            "5 violations in 9 writes: #0 is gone; #1 is gone; #2 is gone; and 2 more",
         ),
         (Rule("quick").judge(None, numbers={"p99_ms": None}, remark="idle"), "p99: -; idle"),
     ],
@@ -54,7 +54,7 @@ def test_template_formats_values_with_units():
     found = collect_findings([Measurement("took_ms", 12.34), make_observation(template, **values)])
     assert (
         describe_findings(found)
-        == "{n1} took 12.3 ms for 1 read, and lost 2.5 % with R=1 and 0 % with R=2."
+        == "{n1} took 12.3 ms for 1 read, and lost 2.5% with R=1 and 0% with R=2."
     )
 
 
@@ -62,7 +62,7 @@ def test_comparison_shows_measured_and_predicted_values():
     figure = Measurement("reads_answered_percent", 96.9, 100, 3, group="strict 2/2")
     assert describe_comparison(figure) == (
         "reads answered, strict 2/2",
-        "measured 96.9 %, predicted 100 %, may differ by 3",
+        "measured 96.9%, predicted 100%, tolerance 3",
     )
 
 
@@ -71,9 +71,9 @@ def test_table_has_units_in_headings_and_blank_missing_values():
         {"mode": "a", "p99_ms": 0, "stale": (12.5, 8)},
         {"mode": "b", "p99_ms": None, "stale": (None, 0)},
     ]
-    table = format_table("", "", records, "{} % of {}")
+    table = format_table("", "", records, "{}% of {}")
     assert table.columns == ("mode", "p99, ms", "stale")
-    assert table.rows == (("a", "0", "12.5 % of 8"), ("b", "", ""))
+    assert table.rows == (("a", "0", "12.5% of 8"), ("b", "", ""))
 
 
 def test_availability_description_reports_worst_case() -> None:
@@ -81,8 +81,8 @@ def test_availability_description_reports_worst_case() -> None:
     cut.asks("A", GET, KNOWN)
     cut.asks("B", GET, KNOWN, answered=False)
     words = describe_availability(measure_availability([cut.trial()]))
-    assert "on side A, all requests were answered with strict 2/2" in words
-    assert "On side B, the lowest share answered was 0 % of reads with strict 2/2" in words
+    assert "on side A, all requests succeeded with strict 2/2" in words
+    assert "On side B, the lowest success rate was 0% of reads with strict 2/2" in words
 
 
 def test_availability_description_reports_largest_deviation() -> None:
@@ -93,4 +93,4 @@ def test_availability_description_reports_largest_deviation() -> None:
 
 
 def test_availability_description_without_measurements() -> None:
-    assert describe_availability(()) == "No request was sent while a fault was known."
+    assert describe_availability(()) == "No requests were sent after the fault was detected."

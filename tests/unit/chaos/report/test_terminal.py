@@ -21,8 +21,8 @@ def test_log_output_is_plain_and_fits_80_columns(recording: Recording) -> None:
     assert max(map(len, lines)) <= 80
     assert not any("\x1b" in line or "│" in line for line in lines)
     assert lines[-2:] == [
-        "page   /runs/half-split/7/report.html",
-        "again  python -m chaos run half-split --seed 7",
+        "report  /runs/half-split/7/report.html",
+        "rerun   python -m chaos run half-split --seed 7",
     ]
 
 
@@ -43,7 +43,7 @@ def test_output_lists_rules_measurements_and_predictions(recording: Recording) -
 
 def test_sparkline_drops_when_requests_fail(recording: Recording) -> None:
     lines = printed(recording, judgement_of(recording))
-    begin = lines.index("Answered over time, refuse")
+    begin = lines.index("Successful requests over time, refuse")
     strict, sloppy = lines[begin + 1].split("  ")[1], lines[begin + 2].split("  ")[1]
     assert set(sloppy.strip()) == {"█"}
     assert strict[:8] == "█" * 8
@@ -72,4 +72,4 @@ def test_empty_run_prints_verdict(recording: Recording) -> None:
     )
     lines = printed(empty, judgement)
     assert lines[0].startswith("⚠ INVALID")
-    assert any("no rule was checked" in line for line in lines)
+    assert any("no invariants were checked" in line for line in lines)

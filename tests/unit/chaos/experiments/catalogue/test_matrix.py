@@ -159,7 +159,7 @@ def test_matrix_concludes_from_partial_recording() -> None:
     split = registers(SLOPPY, stale=True)
     named = msgspec.structs.replace(split, head=msgspec.structs.replace(split.head, name="split"))
     findings = Matrix().conclude(recording(named))
-    assert [dot.fault for dot in findings.cap] == ["split 2 | 3"]
+    assert [dot.fault for dot in findings.cap] == ["network partition 2 | 3"]
     assert [(dot.mode, dot.stale) for dot in findings.cap] == [("sloppy 1/1", 100)]
     assert [one.template for one in findings.observations] == ["{cap}"]
 
@@ -171,7 +171,7 @@ def test_cap_map_includes_failures_before_detection():
     findings = Matrix().conclude(recording(of_workload(cut.trial("split"), REGISTERS)))
     [whole], [detected] = findings.cap_whole_fault, findings.cap
     assert (whole.unavailable, detected.unavailable) == (25, 0)
-    assert "25 %" in describe_findings(findings)
+    assert "25%" in describe_findings(findings)
 
 
 def test_extra_rounds_use_new_keys_and_narrow_intervals():
@@ -182,3 +182,9 @@ def test_extra_rounds_use_new_keys_and_narrow_intervals():
     )
     assert (four.requests, four.keys) == (4 * one.requests, 4 * one.keys)
     assert four.stale_interval[1] < one.stale_interval[1]
+
+
+@pytest.mark.parametrize(("rounds", "fault_free"), [(1, 1), (4, 1), (5, 2)])
+def test_one_fault_free_trial_runs_per_four_rounds(rounds, fault_free):
+    plans = Matrix(["split"], rounds=rounds).plan_trials(["drop"], 1)
+    assert [bool(plan.faults) for plan in plans] == [False] * fault_free + [True] * rounds

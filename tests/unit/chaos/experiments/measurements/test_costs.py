@@ -1,0 +1,70 @@
+"""The costs that an experiment file reports, their baseline, and the examples for violations."""
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.checkers.findings import collect_findings
+from chaos.checkers.outcomes import Verdict
+from chaos.experiments.file_format import Limits, Quorum
+from chaos.experiments.measurements.costs import measure_costs
+from chaos.report.sentences import describe_findings
+from tests.unit.chaos.checkers.histories import FAIL, Told, fault
+
+QUORUM = Quorum(r=2, w=2, sloppy=False)
+OLD, LOST, STALE, FAILED, KEPT, FRESH = range(6)
+
+
+def trial_with_every_cost():
+    history = Told(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
+    old = history.write("old")
+    history.write("lost", after=old)
+    history.read(old)
+    history.write("failed", outcome=FAIL)
+    history.ends(old)
+    kept = history.write("kept", key="other")
+    history.read(kept, key="other")
+    history.ends(kept, key="other")
+    return history.trial()
+
+
+def findings_for(limits, baseline=None):
+    quorums = [replace(QUORUM, expect=limits)]
+    return collect_findings(measure_costs(trial_with_every_cost(), quorums, baseline))
+
+
+@pytest.mark.parametrize(
+    ("limit", "percent", "example"),
+    [
+        ("refused_max", 0, (FAILED,)),
+        ("stale_max", 0, (LOST, STALE)),
+        ("lost_max", 0, (LOST,)),
+        ("refused_min", 90, (FRESH,)),
+        ("stale_min", 90, (FRESH,)),
+        ("lost_min", 90, (KEPT,)),
+    ],
+)
+def test_violated_expectation_has_example(limit, percent, example):
+    [outcome] = findings_for(Limits(**{limit: percent})).rules
+    assert outcome.verdict is Verdict.FAIL
+    assert [breach.operations for breach in outcome.breaches] == [example]
+
+
+def test_costs_within_limits_are_not_violations():
+    outcomes = findings_for(Limits(refused_max=50, stale_max=50, lost_min=10, lost_max=50)).rules
+    assert [(one.verdict, one.breaches) for one in outcomes] == [(Verdict.PASS, ())] * 3
+
+
+def test_costs_are_reported_next_to_baseline():
+    history = Told()
+    history.write("lost")
+    history.ends(kept := history.write("kept"))
+    history.read(kept)
+    found = findings_for(Limits(), history.trial())
+    [record] = found.tables[0].records
+    assert (record["lost"], record["lost_without_faults"]) == ((100 / 3, 3), (50, 2))
+    assert "are lost (50% without faults)" in describe_findings(found)
+
+
+def test_recording_without_baseline_has_no_baseline_columns():
+    [record] = findings_for(Limits()).tables[0].records
+    assert list(record) == ["mode", "refused", "stale", "lost"]
