@@ -76,6 +76,10 @@ class Experiment(ABC):
         """The shell command that runs this experiment, without seed and options."""
         return f"dynamo chaos run {self.name}"
 
+    def is_fault_free(self, trial_name: str) -> bool:
+        """Whether a trial deliberately has no fault."""
+        return trial_name in self.calm_trials
+
     @abstractmethod
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         """The trials of one run.

@@ -272,6 +272,9 @@ class Matrix(Experiment):
             chosen += " --light"
         return f"dynamo chaos matrix{chosen}"
 
+    def is_fault_free(self, trial_name: str) -> bool:
+        return super().is_fault_free(trial_name.partition("-")[0])  # without the round's number
+
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred_cut(cuts))  # all three kinds of cut would triple the run
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults

@@ -88,7 +88,7 @@ def _cuts(recording: Recording) -> str:
 
 
 def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
-    return bool(trial.head.faults) or trial.name in experiment.calm_trials
+    return bool(trial.head.faults) or experiment.is_fault_free(trial.name)
 
 
 def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, ...]:

@@ -188,3 +188,4 @@ def test_extra_rounds_use_new_keys_and_narrow_intervals():
 def test_one_fault_free_trial_runs_per_four_rounds(rounds, fault_free):
     plans = Matrix(["split"], rounds=rounds).plan_trials(["drop"], 1)
     assert [bool(plan.faults) for plan in plans] == [False] * fault_free + [True] * rounds
+    assert all(Matrix().is_fault_free(plan.name) != bool(plan.faults) for plan in plans)
