@@ -8,14 +8,14 @@ from chaos.checkers.outcomes import Verdict
 from chaos.experiments.file_format import Limits, Quorum
 from chaos.experiments.measurements.costs import measure_costs
 from chaos.report.sentences import describe_findings
-from tests.unit.chaos.checkers.histories import FAIL, Told, fault
+from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault
 
 QUORUM = Quorum(r=2, w=2, sloppy=False)
 OLD, LOST, STALE, FAILED, KEPT, FRESH = range(6)
 
 
 def trial_with_every_cost():
-    history = Told(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
+    history = HistoryBuilder(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
     old = history.write("old")
     history.write("lost", after=old)
     history.read(old)
@@ -55,7 +55,7 @@ def test_costs_within_limits_are_not_violations():
 
 
 def test_costs_are_reported_next_to_baseline():
-    history = Told()
+    history = HistoryBuilder()
     history.write("lost")
     history.ends(kept := history.write("kept"))
     history.read(kept)
