@@ -46,14 +46,14 @@ def commands_without_extras() -> None:
 @commands_without_extras.command()
 @click.argument("file", type=click.Path(path_type=Path), default="experiment.toml")
 def new(file: Path) -> None:
-    """Write an experiment of your own into FILE, to edit and run."""
+    """Create an experiment file from a template."""
     file = file if file.suffix else Path(f"{file}.toml")
     try:
         with file.open("x", encoding="utf-8") as opened:
             opened.write(TEMPLATE)
     except OSError as error:
-        raise click.UsageError(f"cannot write {file}: {error.strerror}; name another") from error
-    click.echo(f"Edit {file}, and then: dynamo chaos run {shlex.quote(str(file))}")
+        raise click.UsageError(f"cannot create {file}: {error.strerror}") from error
+    click.echo(f"Edit {file}, then run: dynamo chaos run {shlex.quote(str(file))}")
 
 
 @commands_without_extras.command("exec", context_settings={"allow_interspersed_args": False})
