@@ -10,9 +10,9 @@ one forwards a request to another, so the decoder accepts any text.
 
 import enum
 import json
-from collections.abc import Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import cast
+from typing import TypeVar, cast
 
 import mmh3
 
@@ -27,6 +27,8 @@ REASON_CHARS_MAX = 120
 _ANSWERS_MAX = 256  # per list in a receipt; no request asks this many nodes
 _VERSION_CHARS_MAX = 16
 _MS_MAX = 10**9
+
+_T = TypeVar("_T")
 
 
 class Outcome(enum.StrEnum):
@@ -55,6 +57,9 @@ class ReplicaAnswer:
         reason: Why the request failed, if it did.
         took_ms: The time until the node replied, or None if it has not replied yet.
         asked_ms: The time until the request was sent to the node.
+        via: The node that relayed the write to this node and returned its reply, if any.
+        is_hedge: Whether the request was sent because another request was slow.
+        is_undelivered: Whether the request failed because it could not be sent to the node.
     """
 
     node: NodeId
@@ -64,6 +69,41 @@ class ReplicaAnswer:
     reason: str = ""
     took_ms: float | None = None
     asked_ms: float | None = None
+    via: NodeId | None = None
+    is_hedge: bool = False
+    is_undelivered: bool = False
+
+
+class ForwardOutcome(enum.StrEnum):
+    """The result of offering a request to a coordinator."""
+
+    DONE = "done"
+    FAILED = "failed"
+    NO_ANSWER = "no answer"
+    UNDELIVERED = "undelivered"
+    BYPASSED = "bypassed"
+    """The node did not reply to a probe in time, so the request was not sent to it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Forward:
+    """One attempt to forward a request to a coordinator.
+
+    Attributes:
+        sender: The node that forwarded the request.
+        node: The node that was asked to coordinate the request.
+        outcome: The result of the attempt.
+        reason: Why the attempt failed, if it did.
+        asked_ms: The time from the start of the request until the attempt began.
+        took_ms: The time from the start of the request until the attempt ended, if it has ended.
+    """
+
+    sender: NodeId
+    node: NodeId
+    outcome: ForwardOutcome
+    reason: str = ""
+    asked_ms: float = 0.0
+    took_ms: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,6 +123,14 @@ class QuorumTrace:
         hop_ms: The round-trip time added by forwarding the request to the coordinator.
         term: The coordinator's Paxos term, if the write was linearizable. It increases whenever the
             coordinator changes.
+        began_ms: The time from the start of the request until this read or write began. It excludes
+            the time that a forwarded request spent in transit.
+        needed: The number of replies that the quorum required (R or W).
+        lost_ms: The time until the quorum became impossible or the request timed out, if it did.
+        primaries: The key's primaries.
+        skipped: The primaries that were not contacted, because they were unreachable or too slow.
+        fetches: The requests for a value, to nodes that had replied with only a vector clock.
+        relays: The attempts to reach a slow primary through another node.
     """
 
     coordinator: NodeId
@@ -95,6 +143,13 @@ class QuorumTrace:
     forwarded_by: NodeId | None = None
     hop_ms: float | None = None
     term: int | None = None
+    began_ms: float | None = None
+    needed: int | None = None
+    lost_ms: float | None = None
+    primaries: tuple[NodeId, ...] = ()
+    skipped: tuple[NodeId, ...] = ()
+    fetches: tuple[ReplicaAnswer, ...] = ()
+    relays: tuple[ReplicaAnswer, ...] = ()
 
     @property
     def acks(self) -> int:
@@ -114,11 +169,17 @@ class Receipt:
         write: The trace of the request's write, if any.
         stragglers: The nodes that the request stopped waiting for, because other nodes replied
             sooner.
+        forwards: The attempts to forward the request to a coordinator, up to the last eight.
+        earlier_reads: The reads that preceded `read`, up to the last two.
+        earlier_writes: The writes that preceded `write`, up to the last two.
     """
 
     read: QuorumTrace | None = None
     write: QuorumTrace | None = None
     stragglers: tuple[NodeId, ...] = ()
+    forwards: tuple[Forward, ...] = ()
+    earlier_reads: tuple[QuorumTrace, ...] = ()
+    earlier_writes: tuple[QuorumTrace, ...] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -144,8 +205,13 @@ def encode_receipt(receipt: Receipt) -> str:
         for name, account in (("read", receipt.read), ("write", receipt.write))
         if account is not None
     }
-    if receipt.stragglers:
-        shown["stragglers"] = receipt.stragglers
+    lists = {
+        "stragglers": receipt.stragglers,
+        "forwards": [*map(_forward_json, receipt.forwards)],
+        "earlier_reads": [*map(_trace_json, receipt.earlier_reads)],
+        "earlier_writes": [*map(_trace_json, receipt.earlier_writes)],
+    }
+    shown |= {name: entries for name, entries in lists.items() if entries}
     return json.dumps(shown, separators=(",", ":"))
 
 
@@ -156,11 +222,18 @@ def _trace_json(account: QuorumTrace) -> dict[str, object]:
         "hop_ms": account.hop_ms,
         "term": account.term,
         "version": account.version or None,
+        "primaries": account.primaries or None,
+        "skipped": account.skipped or None,
+        "needed": account.needed,
+        "began_ms": account.began_ms,
         "met_ms": account.met_ms,
+        "lost_ms": account.lost_ms,
         "took_ms": account.took_ms,
         "replicas": [_answer_json(answer) for answer in account.replicas],
         "repairs": [_answer_json(answer) for answer in account.repairs] or None,
         "hints": [_answer_json(answer) for answer in account.hints] or None,
+        "fetches": [_answer_json(answer) for answer in account.fetches] or None,
+        "relays": [_answer_json(answer) for answer in account.relays] or None,
     }
     return {name: value for name, value in shown.items() if value is not None}
 
@@ -174,6 +247,21 @@ def _answer_json(answer: ReplicaAnswer) -> dict[str, object]:
         "reason": answer.reason[:REASON_CHARS_MAX] or None,
         "asked_ms": answer.asked_ms,
         "ms": answer.took_ms,
+        "via": answer.via,
+        "hedge": answer.is_hedge or None,
+        "undelivered": answer.is_undelivered or None,
+    }
+    return {name: value for name, value in shown.items() if value is not None}
+
+
+def _forward_json(forward: Forward) -> dict[str, object]:
+    shown = {
+        "sender": forward.sender,
+        "node": forward.node,
+        "answer": forward.outcome.value,
+        "reason": forward.reason[:REASON_CHARS_MAX] or None,
+        "asked_ms": forward.asked_ms,
+        "ms": forward.took_ms,
     }
     return {name: value for name, value in shown.items() if value is not None}
 
@@ -190,57 +278,83 @@ def decode_receipt(text: str) -> Receipt:
         document = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise CodecError(f"a receipt is not JSON: {error!s:.80}") from error
-    if not isinstance(stragglers := document.get("stragglers", []), list):
-        raise CodecError("the stragglers in a receipt must be a list")
+    read, write = document.get("read"), document.get("write")
     return Receipt(
-        read=_parse_trace(document.get("read")),
-        write=_parse_trace(document.get("write")),
-        stragglers=tuple(map(_parse_node, stragglers)),
+        read=None if read is None else _parse_trace(read),
+        write=None if write is None else _parse_trace(write),
+        stragglers=_parse_list(document, "stragglers", _parse_node),
+        forwards=_parse_list(document, "forwards", _parse_forward),
+        earlier_reads=_parse_list(document, "earlier_reads", _parse_trace),
+        earlier_writes=_parse_list(document, "earlier_writes", _parse_trace),
     )
 
 
-def _parse_trace(json_value: object) -> QuorumTrace | None:
-    if json_value is None:
-        return None
+def _parse_trace(json_value: object) -> QuorumTrace:
     fields = _parse_fields(json_value)
     return QuorumTrace(
         coordinator=_parse_node(fields.get("coordinator")),
         version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
         met_ms=_parse_ms(fields.get("met_ms")),
         took_ms=_parse_ms(fields.get("took_ms")),
-        replicas=_parse_answers(fields.get("replicas")),
-        repairs=_parse_answers(fields.get("repairs")),
-        hints=_parse_answers(fields.get("hints")),
+        replicas=_parse_list(fields, "replicas", _parse_answer),
+        repairs=_parse_list(fields, "repairs", _parse_answer),
+        hints=_parse_list(fields, "hints", _parse_answer),
         forwarded_by=_node_or_none(fields.get("forwarded_by")),
         hop_ms=_parse_ms(fields.get("hop_ms")),
         term=term if type(term := fields.get("term")) is int else None,
+        began_ms=_parse_ms(fields.get("began_ms")),
+        needed=needed if type(needed := fields.get("needed")) is int else None,
+        lost_ms=_parse_ms(fields.get("lost_ms")),
+        primaries=_parse_list(fields, "primaries", _parse_node),
+        skipped=_parse_list(fields, "skipped", _parse_node),
+        fetches=_parse_list(fields, "fetches", _parse_answer),
+        relays=_parse_list(fields, "relays", _parse_answer),
     )
 
 
-def _parse_answers(json_value: object) -> tuple[ReplicaAnswer, ...]:
-    if json_value is None:
+def _parse_list(
+    fields: dict[str, object], name: str, parse: Callable[[object], _T]
+) -> tuple[_T, ...]:
+    if (entries := fields.get(name)) is None:
         return ()
-    if not isinstance(json_value, list) or len(json_value) > _ANSWERS_MAX:
-        raise CodecError(f"the answers in a receipt are a list of at most {_ANSWERS_MAX}")
-    return tuple(
-        _parse_answer(_parse_fields(entry)) for entry in cast("Iterable[object]", json_value)
-    )
+    if not isinstance(entries, list) or len(entries) > _ANSWERS_MAX:
+        raise CodecError(f"{name} in a receipt must be a list of at most {_ANSWERS_MAX} entries")
+    return tuple(map(parse, cast("list[object]", entries)))
 
 
-def _parse_answer(fields: dict[str, object]) -> ReplicaAnswer:
-    try:
-        outcome = Outcome(_parse_text(fields.get("answer"), REASON_CHARS_MAX))
-    except ValueError as error:
-        raise CodecError(f"an unknown answer in a receipt: {error}") from error
+def _parse_answer(json_value: object) -> ReplicaAnswer:
+    fields = _parse_fields(json_value)
     return ReplicaAnswer(
         node=_parse_node(fields.get("node")),
-        outcome=outcome,
+        outcome=_parse_outcome(fields.get("answer"), Outcome),
         stands_in_for=_node_or_none(fields.get("stands_in_for")),
         version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
         reason=_parse_text(fields.get("reason"), REASON_CHARS_MAX),
         took_ms=_parse_ms(fields.get("ms")),
         asked_ms=_parse_ms(fields.get("asked_ms")),
+        via=_node_or_none(fields.get("via")),
+        is_hedge=fields.get("hedge") is True,
+        is_undelivered=fields.get("undelivered") is True,
     )
+
+
+def _parse_forward(json_value: object) -> Forward:
+    fields = _parse_fields(json_value)
+    return Forward(
+        sender=_parse_node(fields.get("sender")),
+        node=_parse_node(fields.get("node")),
+        outcome=_parse_outcome(fields.get("answer"), ForwardOutcome),
+        reason=_parse_text(fields.get("reason"), REASON_CHARS_MAX),
+        asked_ms=_parse_ms(fields.get("asked_ms")) or 0.0,
+        took_ms=_parse_ms(fields.get("ms")),
+    )
+
+
+def _parse_outcome(json_value: object, kind: Callable[[str], _T]) -> _T:
+    try:
+        return kind(_parse_text(json_value, REASON_CHARS_MAX))
+    except ValueError as error:
+        raise CodecError(f"an unknown answer in a receipt: {error}") from error
 
 
 def _parse_fields(json_value: object) -> dict[str, object]:

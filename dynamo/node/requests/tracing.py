@@ -4,17 +4,24 @@ Only requests that ask for a receipt are traced, and a traced read queries all r
 result is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
 includes every replica except stragglers. Other requests keep only their replies, from which
 `trace_of_replies` builds a less detailed receipt.
+
+Nodes' clocks are never compared. The times in a coordinator's receipt are shifted by the time at
+which the request was forwarded to it, which preserves the order of events.
 """
 
 import asyncio
 import contextlib
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
+from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import (
     REASON_CHARS_MAX,
+    Forward,
+    ForwardOutcome,
     Outcome,
     QuorumTrace,
     Receipt,
@@ -23,11 +30,15 @@ from dynamo.core.receipts import (
     encode_receipt,
     version_tag,
 )
-from dynamo.errors import CodecError, DynamoError, PeerLost, RequestError
+from dynamo.errors import CodecError, DynamoError, PeerLost, PeerUnreachable, RequestError
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.rpc.messages.base import Done, Reply
 
 log = logging.getLogger(__name__)
+
+# A receipt is sent in a header, so a request that is retried keeps only its latest attempts.
+_ATTEMPTS_MAX = 3
+_FORWARDS_MAX = 8
 
 
 class Trace:
@@ -41,60 +52,113 @@ class Trace:
         self.stragglers: set[NodeId] = set()
         self._detector = detector
         self._clock_s = clock_s
-        self._read: TraceRecorder | None = None
-        self._write: TraceRecorder | None = None
-        self._forwarded_write: QuorumTrace | None = None
-        self._forwarded_read: QuorumTrace | None = None
+        self._began_s = clock_s()
+        self._reads = deque[TraceRecorder | QuorumTrace](maxlen=_ATTEMPTS_MAX)
+        self._writes = deque[TraceRecorder | QuorumTrace](maxlen=_ATTEMPTS_MAX)
+        self._forwards = deque[Forward](maxlen=_FORWARDS_MAX)
+        self._unreported_write: QuorumTrace | None = None  # forwarded, but without a receipt
+        self._is_next_read_hedge = False
         self._asked_s: dict[NodeId, list[float]] = {}  # outstanding requests only
         self._changed = asyncio.Event()
 
+    @property
+    def elapsed_ms(self) -> float:
+        """The time since the request began on this node."""
+        return _ms(self._clock_s() - self._began_s)
+
     def begin_read(self, me: NodeId) -> "TraceRecorder":
         """Start recording a read that this node coordinates."""
-        self._read = TraceRecorder(self, me, self._clock_s)
-        return self._read
+        recorder = TraceRecorder(self, me, self._clock_s, is_hedge=self._is_next_read_hedge)
+        self._is_next_read_hedge = False
+        self._reads.append(recorder)
+        return recorder
+
+    def record_reroute(self, stragglers: Iterable[NodeId]) -> None:
+        """Record that the read will be repeated without these nodes."""
+        self.stragglers.update(stragglers)
+        self._is_next_read_hedge = True
 
     def begin_write(self, me: NodeId) -> "TraceRecorder":
         """Start recording a write that this node coordinates."""
-        self._forwarded_write = None
-        self._write = TraceRecorder(self, me, self._clock_s)
-        return self._write
+        recorder = TraceRecorder(self, me, self._clock_s)
+        self._unreported_write = None
+        self._writes.append(recorder)
+        return recorder
 
     def cancel_write(self) -> None:
         """Drop the record of a write that turns out to send nothing."""
-        self._write = None
+        if self._writes:
+            self._writes.pop()
 
-    def record_write_quorum_met(self) -> None:
-        """Record the time at which the write has met its quorum."""
-        assert self._write is not None, "begin_write comes first"
-        self._write.record_quorum_met()
+    def record_bypass(self, node: NodeId, me: NodeId, probed_s: float) -> None:
+        """Record that `node` was passed over as coordinator after a probe sent at `probed_s`."""
+        self.stragglers.add(node)
+        self._forwards.append(
+            Forward(
+                sender=me,
+                node=node,
+                outcome=ForwardOutcome.BYPASSED,
+                asked_ms=_ms(max(probed_s - self._began_s, 0.0)),
+                took_ms=self.elapsed_ms,
+            )
+        )
 
     def record_forward(self, node: NodeId, me: NodeId) -> None:
         """Record that the write was forwarded to `node`. Details come with that node's receipt."""
-        self._forwarded_write = QuorumTrace(coordinator=node, forwarded_by=me)
+        self._unreported_write = QuorumTrace(coordinator=node, forwarded_by=me)
+        outcome = ForwardOutcome.NO_ANSWER
+        self._forwards.append(
+            Forward(sender=me, node=node, outcome=outcome, asked_ms=self.elapsed_ms)
+        )
 
-    def add_forwarded_receipt(self, node: NodeId, me: NodeId, receipt: str, took_s: float) -> None:
-        """Add the receipt of a forwarded write.
+    def add_forwarded_receipt(
+        self,
+        node: NodeId,
+        me: NodeId,
+        receipt: str,
+        took_s: float,
+        error: DynamoError | None = None,
+    ) -> None:
+        """Record the reply to the last forwarded write, and add its receipt.
 
         Args:
             node: the coordinator.
             me: the node that forwarded the write.
             receipt: encoded; "" if the coordinator sent none.
             took_s: the time between forwarding the write and receiving the reply.
+            error: why the write failed, if it did.
         """
+        sent = self._forwards.pop()
+        outcome, reason = _forward_outcome(error)
+        self._forwards.append(
+            replace(sent, outcome=outcome, reason=reason, took_ms=self.elapsed_ms)
+        )
         if not receipt:
             return
         try:
             theirs = decode_receipt(receipt)
-        except CodecError as error:
-            log.error("a receipt makes no sense", extra={"peer": node, "reason": str(error)})
+        except CodecError as invalid:
+            log.error("a receipt makes no sense", extra={"peer": node, "reason": str(invalid)})
             return
+
+        def shift(ms: float | None) -> float | None:
+            return None if ms is None else round(sent.asked_ms + ms, 3)
+
+        def adopt(account: QuorumTrace) -> QuorumTrace:
+            return replace(account, forwarded_by=me, began_ms=shift(account.began_ms))
+
         self.stragglers.update(theirs.stragglers)
+        self._forwards.extend(
+            replace(one, asked_ms=shift(one.asked_ms) or 0.0, took_ms=shift(one.took_ms))
+            for one in theirs.forwards
+        )
         if theirs.read is not None:
-            self._forwarded_read = replace(theirs.read, forwarded_by=me)
-            self._forwarded_write = None
-        if (account := theirs.write) is not None:
-            hop_ms = max(_ms(took_s) - (account.took_ms or 0.0), 0.0)
-            self._forwarded_write = replace(account, forwarded_by=me, hop_ms=round(hop_ms, 3))
+            self._reads.extend(map(adopt, (*theirs.earlier_reads, theirs.read)))
+        if (write := theirs.write) is not None:
+            hop_ms = round(max(_ms(took_s) - (write.took_ms or 0.0), 0.0), 3)
+            self._writes.extend(map(adopt, (*theirs.earlier_writes, replace(write, hop_ms=hop_ms))))
+        if not theirs.is_empty:
+            self._unreported_write = None
 
     async def wait_for_all_answers(self, until_s: float) -> None:
         """Wait for all nodes except stragglers, but at most until `until_s` on the loop's clock."""
@@ -117,13 +181,19 @@ class Trace:
 
     def receipt(self) -> Receipt:
         """Build the receipt from what has been recorded so far."""
-        write = self._forwarded_write
-        if write is None and self._write is not None:
-            write = self._write.reply_trace()
+        reads, writes = (
+            [one.reply_trace() if isinstance(one, TraceRecorder) else one for one in attempts]
+            for attempts in (self._reads, self._writes)
+        )
+        if self._unreported_write is not None:
+            writes = [*writes, self._unreported_write][-_ATTEMPTS_MAX:]
         return Receipt(
-            read=self._read.reply_trace() if self._read else self._forwarded_read,
-            write=write,
+            read=reads[-1] if reads else None,
+            write=writes[-1] if writes else None,
             stragglers=tuple(sorted(self.stragglers)),
+            forwards=tuple(self._forwards),
+            earlier_reads=tuple(reads[:-1]),
+            earlier_writes=tuple(writes[:-1]),
         )
 
     def attach_to(self, error: DynamoError) -> None:
@@ -146,19 +216,35 @@ class Trace:
         self._changed.set()
 
 
+@dataclass(slots=True)
 class _TracedCall:
     """One request to one node, and its result."""
 
-    __slots__ = ("asked_s", "node", "outcome", "reason", "stands_in_for", "took_s", "version")
+    node: NodeId
+    stands_in_for: NodeId | None
+    asked_s: float
+    outcome: Outcome = Outcome.NO_ANSWER
+    version: str = ""
+    reason: str = ""
+    took_s: float | None = None
+    via: NodeId | None = None
+    is_hedge: bool = False
+    is_undelivered: bool = False
 
-    def __init__(self, node: NodeId, stands_in_for: NodeId | None, asked_s: float) -> None:
-        self.asked_s = asked_s
-        self.node = node
-        self.stands_in_for = stands_in_for
-        self.outcome = Outcome.NO_ANSWER
-        self.version = ""
-        self.reason = ""
-        self.took_s: float | None = None
+    def set_failure(self, reply: Reply | DynamoError) -> None:
+        self.outcome = Outcome.NO_ANSWER if isinstance(reply, PeerLost) else Outcome.FAILED
+        self.reason = str(reply) if isinstance(reply, DynamoError) else "its answer makes no sense"
+        self.is_undelivered = isinstance(reply, PeerUnreachable)
+
+    def set_write_result(self, reply: Reply | DynamoError) -> None:
+        if type(reply) is Done:
+            self.outcome = Outcome.STORED
+        else:
+            self.set_failure(reply)
+
+    def set_clock(self, clock: bytes) -> None:
+        self.outcome = Outcome.FOUND if clock else Outcome.MISSING
+        self.version = version_tag(clock)
 
     def answer(self) -> ReplicaAnswer:
         return ReplicaAnswer(
@@ -169,59 +255,80 @@ class _TracedCall:
             reason=self.reason[:REASON_CHARS_MAX],
             took_ms=None if self.took_s is None else _ms(self.took_s),
             asked_ms=_ms(self.asked_s),
+            via=self.via,
+            is_hedge=self.is_hedge,
+            is_undelivered=self.is_undelivered,
         )
 
 
 class TraceRecorder:
     """Records each replica's reply to one read or write, on the coordinator."""
 
-    def __init__(self, trace: Trace, me: NodeId, clock_s: Callable[[], float]) -> None:
+    def __init__(
+        self, trace: Trace, me: NodeId, clock_s: Callable[[], float], *, is_hedge: bool = False
+    ) -> None:
         self._trace = trace
         self._me = me
         self._clock_s = clock_s
+        self._is_hedge = is_hedge
         self._began_s = clock_s()
-        self._met_s: float | None = None
-        self._version = ""
-        self._term: int | None = None
+        self._summary = QuorumTrace(coordinator=me, began_ms=trace.elapsed_ms)
         self._replicas: dict[NodeId, _TracedCall] = {}
+        self._fetches: dict[NodeId, _TracedCall] = {}
         self._repairs: dict[NodeId, _TracedCall] = {}
         self._hints: list[_TracedCall] = []
+        self._relays: dict[tuple[NodeId, NodeId], _TracedCall] = {}
 
     def reply_trace(self) -> QuorumTrace:
         """Return what has been recorded so far, for the receipt."""
-        return QuorumTrace(
-            coordinator=self._me,
-            version=self._version,
-            term=self._term,
-            met_ms=None if self._met_s is None else _ms(self._met_s - self._began_s),
+        return replace(
+            self._summary,
             took_ms=_ms(self._took_s()),
             replicas=tuple(note.answer() for note in self._replicas.values()),
             repairs=tuple(note.answer() for note in self._repairs.values()),
             hints=tuple(note.answer() for note in self._hints),
+            fetches=tuple(note.answer() for note in self._fetches.values()),
+            relays=tuple(note.answer() for note in self._relays.values()),
         )
+
+    @property
+    def _elapsed_s(self) -> float:
+        return self._clock_s() - self._began_s
 
     def _took_s(self) -> float:
         took_s = 0.0
         for note in (*self._replicas.values(), *self._repairs.values(), *self._hints):
             if note.took_s is None:
-                return self._clock_s() - self._began_s
+                return self._elapsed_s
             took_s = max(took_s, note.took_s)
         return took_s
 
+    def record_route(self, route: Route, needed: int) -> None:
+        """Record the key's primaries, those that the route omits, and the size of the quorum."""
+        primaries, asked = tuple(route.preference.primaries), {node for node, _ in route.slots}
+        skipped = tuple(node for node in primaries if node not in asked)
+        self._summary = replace(self._summary, primaries=primaries, skipped=skipped, needed=needed)
+
     def record_quorum_met(self) -> None:
         """Record the time at which the quorum was met."""
-        self._met_s = self._clock_s()
+        self._summary = replace(self._summary, met_ms=_ms(self._elapsed_s))
+
+    def record_quorum_lost(self) -> None:
+        """Record the time at which the quorum became impossible, or the request timed out."""
+        self._summary = replace(self._summary, lost_ms=_ms(self._elapsed_s))
 
     def record_version(self, clock: bytes, term: int | None = None) -> None:
         """Record the clock of the version that was read or written, and a write's Paxos term."""
-        self._term = term
-        self._version = version_tag(clock)
+        self._summary = replace(self._summary, version=version_tag(clock), term=term)
 
     # -- replicas --------------------------------------------------------------------------------
 
-    def record_request(self, node: NodeId, stands_in_for: NodeId | None) -> None:
+    def record_request(
+        self, node: NodeId, stands_in_for: NodeId | None, *, is_hedge: bool = False
+    ) -> None:
         """Record that a replica was sent the request."""
-        self._replicas[node] = self._ask(node, stands_in_for)
+        note = self._replicas[node] = self._ask(node, stands_in_for)
+        note.is_hedge = is_hedge or self._is_hedge
 
     def record_straggler(self, node: NodeId) -> None:
         """Record that the request has stopped waiting for a node."""
@@ -229,9 +336,8 @@ class TraceRecorder:
 
     def record_read_answer(self, node: NodeId, clock: bytes) -> None:
         """Record that a node replied to a read with this clock."""
-        note = self._replicas[node]
-        note.version = version_tag(clock)
-        self._end(note, Outcome.FOUND if clock else Outcome.MISSING)
+        self._replicas[node].set_clock(clock)
+        self._end(self._replicas[node])
 
     def record_write_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Record that a node stored the write or rejected it."""
@@ -239,22 +345,38 @@ class TraceRecorder:
 
     def record_read_failure(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Record that a read from a node failed."""
-        self._fail(self._replicas[node], reply)
+        self._replicas[node].set_failure(reply)
+        self._end(self._replicas[node])
 
     def record_fetch_request(self, node: NodeId) -> None:
         """Record that a node that replied with only its clock was asked for the whole object."""
-        self._trace.record_request(node)
+        self._fetches[node] = self._ask(node, self._replicas[node].stands_in_for)
 
     def record_fetch_answer(
         self, node: NodeId, clock: bytes | None, reply: Reply | DynamoError
     ) -> None:
         """Record that a node sent the whole object with this clock, or failed (`clock` is None)."""
-        note = self._replicas[node]
-        self._trace.record_answer(node)
-        if clock is not None:
-            note.version = version_tag(clock)
-        else:
-            note.outcome, note.reason = _failure(reply)
+        for note in (self._replicas[node], self._fetches[node]):
+            if clock is None:
+                note.set_failure(reply)
+            else:
+                note.set_clock(clock)
+        self._end(self._fetches[node])
+
+    def record_relay_request(self, primary: NodeId, relay: NodeId) -> None:
+        """Record that a write was sent to `primary` through `relay`. The receipt does not wait."""
+        note = _TracedCall(primary, None, self._elapsed_s, via=relay, is_hedge=True)
+        self._relays[primary, relay] = note
+
+    def record_relay_answer(
+        self, primary: NodeId, relay: NodeId, reply: Reply | DynamoError
+    ) -> None:
+        """Record a relay's reply. Call this before `record_write_answer` for the same reply."""
+        note = self._relays[primary, relay]
+        note.set_write_result(reply)
+        note.took_s = self._elapsed_s
+        if note.outcome is Outcome.STORED and self._replicas[primary].took_s is None:
+            self._replicas[primary].via = relay
 
     # -- read repairs and hints ------------------------------------------------------------------
 
@@ -281,21 +403,14 @@ class TraceRecorder:
 
     def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> _TracedCall:
         self._trace.record_request(node)
-        return _TracedCall(node, stands_in_for, self._clock_s() - self._began_s)
+        return _TracedCall(node, stands_in_for, self._elapsed_s)
 
     def _conclude(self, note: _TracedCall, reply: Reply | DynamoError) -> None:
-        if type(reply) is Done:
-            self._end(note, Outcome.STORED)
-        else:
-            self._fail(note, reply)
+        note.set_write_result(reply)
+        self._end(note)
 
-    def _fail(self, note: _TracedCall, reply: Reply | DynamoError) -> None:
-        outcome, note.reason = _failure(reply)
-        self._end(note, outcome)
-
-    def _end(self, note: _TracedCall, outcome: Outcome) -> None:
-        note.outcome = outcome
-        note.took_s = self._clock_s() - self._began_s
+    def _end(self, note: _TracedCall) -> None:
+        note.took_s = self._elapsed_s
         self._trace.record_answer(note.node)
 
 
@@ -321,22 +436,22 @@ def trace_of_replies(
             reply, came_s = replies[node]
             note.took_s = came_s - began_s
             if isinstance(reply, bytes):
-                note.outcome = Outcome.FOUND if reply else Outcome.MISSING
-                note.version = version_tag(reply)
-            elif type(reply) is Done:
-                note.outcome = Outcome.STORED
+                note.set_clock(reply)
             else:
-                note.outcome, note.reason = _failure(reply)
+                note.set_write_result(reply)
         answers.append(note.answer())
     return QuorumTrace(coordinator=me, replicas=tuple(answers))
 
 
-def _failure(reply: Reply | DynamoError) -> tuple[Outcome, str]:
-    if isinstance(reply, PeerLost):
-        return Outcome.NO_ANSWER, str(reply)
-    if isinstance(reply, DynamoError):
-        return Outcome.FAILED, str(reply)
-    return Outcome.FAILED, "its answer makes no sense"
+def _forward_outcome(error: DynamoError | None) -> tuple[ForwardOutcome, str]:
+    if error is None:
+        return ForwardOutcome.DONE, ""
+    reason = str(error)[:REASON_CHARS_MAX]
+    if isinstance(error, PeerLost):
+        return ForwardOutcome.NO_ANSWER, reason
+    if isinstance(error, PeerUnreachable):
+        return ForwardOutcome.UNDELIVERED, reason
+    return ForwardOutcome.FAILED, reason
 
 
 def _ms(seconds: float) -> float:

@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import (
     RECEIPT_CHARS_MAX,
+    Forward,
+    ForwardOutcome,
     Outcome,
     QuorumTrace,
     Receipt,
@@ -30,6 +32,9 @@ ANSWERS = st.builds(
     version=st.sampled_from(["", "00ff00ff00ff"]),
     reason=st.text(max_size=20),
     took_ms=TIMES,
+    via=st.none() | NODES,
+    is_hedge=st.booleans(),
+    is_undelivered=st.booleans(),
 )
 LISTS = st.lists(ANSWERS, max_size=4).map(tuple)
 ACCOUNTS = st.builds(
@@ -43,8 +48,31 @@ ACCOUNTS = st.builds(
     hints=LISTS,
     forwarded_by=st.none() | NODES,
     hop_ms=TIMES,
+    began_ms=TIMES,
+    lost_ms=TIMES,
+    needed=st.none() | st.integers(1, 5),
+    primaries=st.tuples(NODES, NODES),
+    skipped=st.tuples(NODES),
+    fetches=st.tuples(ANSWERS),
+    relays=st.tuples(ANSWERS),
 )
-RECEIPTS = st.builds(Receipt, read=st.none() | ACCOUNTS, write=st.none() | ACCOUNTS)
+FORWARDS = st.builds(
+    Forward,
+    sender=NODES,
+    node=NODES,
+    outcome=st.sampled_from(ForwardOutcome),
+    reason=st.text(max_size=20),
+    asked_ms=st.floats(0, 1e6),
+    took_ms=TIMES,
+)
+RECEIPTS = st.builds(
+    Receipt,
+    read=st.none() | ACCOUNTS,
+    write=st.none() | ACCOUNTS,
+    forwards=st.lists(FORWARDS, max_size=2).map(tuple),
+    earlier_reads=st.lists(ACCOUNTS, max_size=1).map(tuple),
+    earlier_writes=st.lists(ACCOUNTS, max_size=1).map(tuple),
+)
 
 
 @given(RECEIPTS)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.core.receipts import Outcome
+from dynamo.core.receipts import ForwardOutcome, Outcome
 from dynamo.http.openapi.parts import (
     FLAG,
     NODE,
@@ -40,6 +40,9 @@ def _asked_nodes_schema(description: str) -> Json:
             "When the node was contacted, in milliseconds since the start of the request.", NUMBER
         ),
         ms=_MS,
+        via=described_schema("The node that relayed the write and returned the reply.", TEXT),
+        hedge=described_schema("True if this request was sent because another was slow.", FLAG),
+        undelivered=described_schema("True if the request could not be sent to the node.", FLAG),
     )
     return described_schema(description, array_schema(of_a_node))
 
@@ -60,6 +63,39 @@ _ACCOUNT: Final = object_schema(
     ),
     hop_ms=described_schema("The latency added by forwarding, in milliseconds.", NUMBER),
     term=described_schema("The coordinator's term, for an ordered write.", NUMBER),
+    began_ms=described_schema(
+        "When this read or write began, in milliseconds since the start of the request.", NUMBER
+    ),
+    needed=described_schema("The number of replies that the quorum required.", NUMBER),
+    lost_ms=described_schema(
+        "The time until the quorum became impossible or the request timed out.", NUMBER
+    ),
+    primaries=described_schema("The key's primaries.", array_schema(NODE)),
+    skipped=described_schema(
+        "The primaries that were not contacted, because they were unreachable or too slow.",
+        array_schema(NODE),
+    ),
+    fetches=_asked_nodes_schema("The nodes that were asked for a value after sending its clock."),
+    relays=_asked_nodes_schema("The attempts to reach a slow primary through another node."),
+)
+
+_FORWARD: Final = object_schema(
+    "One attempt to forward the request to a coordinator.",
+    {
+        "sender": NODE,
+        "node": NODE,
+        "answer": described_schema(
+            "The outcome. A `bypassed` node did not reply to a probe in time.",
+            {"enum": [outcome.value for outcome in ForwardOutcome]},
+        ),
+    },
+    reason=described_schema("The reason for the failure.", TEXT),
+    asked_ms=described_schema(
+        "When the attempt began, in milliseconds since the start of the request.", NUMBER
+    ),
+    ms=described_schema(
+        "When the attempt ended, in milliseconds since the start of the request.", NUMBER
+    ),
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
@@ -77,6 +113,13 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         write=_ACCOUNT,
         stragglers=described_schema(
             "The nodes that the request stopped waiting for.", array_schema(NODE)
+        ),
+        forwards=described_schema(
+            "The last eight attempts to forward the request.", array_schema(_FORWARD)
+        ),
+        earlier_reads=described_schema("The last two reads before `read`.", array_schema(_ACCOUNT)),
+        earlier_writes=described_schema(
+            "The last two writes before `write`.", array_schema(_ACCOUNT)
         ),
     ),
     "PreferenceList": object_schema(

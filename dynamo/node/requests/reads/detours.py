@@ -66,7 +66,7 @@ class ReadRouter:
         if tally.verdict is QuorumVerdict.LOST:
             return True
         if request.trace is not None:
-            request.trace.stragglers |= stragglers
+            request.trace.record_reroute(stragglers)
         self._detour = Route(slots, preference, read.route.epoch)
         read.done.set_exception(Rerouted())
         return False

@@ -98,7 +98,11 @@ class SlowPathRead:
         """
         preference = route.preference
         self._tally = tally = ReadTally(quorum, route.slots, preference.sets, preference.machines)
+        self._trace_recorder = trace_recorder
+        if trace_recorder is not None:
+            trace_recorder.record_route(route, quorum.required_acks)
         if tally.verdict is QuorumVerdict.LOST:
+            self._trace_lost_quorum()
             what, needed, got = tally.shortfall(before_sending=True)
             raise QuorumError(what, needed=needed, got=got, definite=True)
         self._ctx = ctx
@@ -106,7 +110,6 @@ class SlowPathRead:
         self._senders = senders
         self._key = key
         self.route = route
-        self._trace_recorder = trace_recorder
         self._condition = condition
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self.began_s = ctx.stopwatch_s()
@@ -271,7 +274,12 @@ class SlowPathRead:
                     self.done.set_result(EMPTY)
                 return
         what, needed, got = self._tally.shortfall()
+        self._trace_lost_quorum()
         self.done.set_exception(QuorumError(what, needed=needed, got=got, definite=True))
+
+    def _trace_lost_quorum(self) -> None:
+        if self._trace_recorder is not None:
+            self._trace_recorder.record_quorum_lost()
 
     def _merged_state(self) -> Siblings | None:
         """The merged state of all nodes that answered.
@@ -371,4 +379,5 @@ class SlowPathRead:
     def expire(self) -> None:
         """Fail the read, because its deadline has passed."""
         if not self.done.done():
+            self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(definite=True))

@@ -9,6 +9,7 @@ earlier writes make it unnecessary.
 import math
 from collections.abc import Callable
 from functools import partial
+from itertools import takewhile
 from typing import Final
 
 from dynamo.core.cluster.ring import Route
@@ -19,6 +20,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.key_request import AnyWriteRequest
+from dynamo.node.requests.tracing import Trace
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import Probe
 
@@ -167,5 +169,10 @@ class _Selection:
             selector.ctx.counters.coordinators_bypassed += not request.attempt.has_bypassed_primary
             request.attempt.has_bypassed_primary = True
             if request.trace is not None:
-                request.trace.stragglers.update(self._nodes if node is None else self._nodes[:1])
+                self._record_bypassed(request.trace, node)
         on_selected(node)
+
+    def _record_bypassed(self, trace: Trace, selected: NodeId | None) -> None:
+        for node in takewhile(lambda one: one != selected, self._nodes):
+            if node not in self._unprobed:
+                trace.record_bypass(node, self._selector.ctx.me, self._began_s)

@@ -250,8 +250,9 @@ class WriteForwarder:
             except DynamoError as error:
                 reply = error.with_traceback(None)
             if request.trace is not None:
+                failure = reply if isinstance(reply, DynamoError) else None
                 request.trace.add_forwarded_receipt(
-                    node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s
+                    node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s, failure
                 )
         if not isinstance(reply, DynamoError):
             request.acks = min(max(reply.acks, 0), N_MAX)

@@ -174,7 +174,13 @@ class SlowPathWrite:
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
-        self._tally = new_write_tally(route, quorum)
+        if trace_recorder is not None:
+            trace_recorder.record_route(route, quorum.required_acks)
+        try:
+            self._tally = new_write_tally(route, quorum)
+        except QuorumError:
+            self._trace_lost_quorum()
+            raise
         self.done: asyncio.Future[None] = ctx.loop.create_future()
 
     @property
@@ -223,6 +229,7 @@ class SlowPathWrite:
                 self._tally.record_no_stand_in(primary)
             self._tally.record_failure(me)
             if self._tally.verdict is QuorumVerdict.LOST:
+                self._trace_lost_quorum()
                 refusal = _too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
                 raise self._with_cause(refusal, {me: error}) from error
@@ -394,9 +401,16 @@ class SlowPathWrite:
             return
         verdict = self._tally.verdict
         if verdict is QuorumVerdict.MET:
+            if self._trace_recorder is not None:
+                self._trace_recorder.record_quorum_met()
             self.done.set_result(None)
         elif verdict is QuorumVerdict.LOST and (self._is_settled or not self._expects_refusals()):
+            self._trace_lost_quorum()
             self.done.set_exception(self._quorum_error())
+
+    def _trace_lost_quorum(self) -> None:
+        if self._trace_recorder is not None:
+            self._trace_recorder.record_quorum_lost()
 
     def _expects_refusals(self) -> bool:
         """Whether the other nodes will probably refuse the write too, as invalid or too large.
@@ -480,11 +494,15 @@ class SlowPathWrite:
         for relay in relays:
             used.append(relay)
             ctx.counters.writes_relayed += 1
+            if self._trace_recorder is not None:
+                self._trace_recorder.record_relay_request(primary, relay)
             on_reply = partial(self._on_relayed_reply, primary)
             self._send(relay, request, ctx.config.replica_timeout_s, on_reply)
         return bool(relays)
 
-    def _on_relayed_reply(self, primary: NodeId, _relay: NodeId, reply: Done | DynamoError) -> None:
+    def _on_relayed_reply(self, primary: NodeId, relay: NodeId, reply: Done | DynamoError) -> None:
+        if self._trace_recorder is not None:
+            self._trace_recorder.record_relay_answer(primary, relay, reply)
         if not isinstance(reply, DynamoError):  # an error may concern only the relay
             self.on_reply(primary, reply)
 
@@ -506,7 +524,10 @@ class SlowPathWrite:
     def _ask_stand_in(
         self, primary: NodeId, failed: NodeId, among: Set[NodeId] | None = None
     ) -> bool:
-        """Send the write to the next stand-in for `primary`. Returns False if there is none."""
+        """Send the write to the next stand-in for `primary`. Returns False if there is none.
+
+        A hedge passes the responsive nodes as `among`.
+        """
         node = self._next_stand_in(failed, among)
         if node is None:
             self._tally.record_no_stand_in(primary)
@@ -516,7 +537,7 @@ class SlowPathWrite:
         self._asked_s[node] = self._ctx.stopwatch_s()
         self._tally.record_stand_in_asked(node, primary)
         if self._trace_recorder is not None:
-            self._trace_recorder.record_request(node, primary)
+            self._trace_recorder.record_request(node, primary, is_hedge=among is not None)
         self._ask(node, primary)
         return True
 
@@ -579,6 +600,7 @@ class SlowPathWrite:
     def expire(self) -> None:
         """Report a timeout to the client. The write still goes on to the remaining replicas."""
         if not self.done.done():
+            self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(acks=self.acks))
 
 

@@ -168,7 +168,12 @@ async def test_write_trace_lists_stand_ins_and_hints() -> None:
     assert account.replicas == (
         ReplicaAnswer(node=N1, outcome=Outcome.STORED, took_ms=0.0, asked_ms=0.0),
         ReplicaAnswer(
-            node=N2, outcome=Outcome.FAILED, reason="no connection to n2", took_ms=0.0, asked_ms=0.0
+            node=N2,
+            outcome=Outcome.FAILED,
+            reason="no connection to n2",
+            took_ms=0.0,
+            asked_ms=0.0,
+            is_undelivered=True,
         ),
         ReplicaAnswer(
             node=N3, outcome=Outcome.FAILED, reason="too much to do", took_ms=0.0, asked_ms=0.0
