@@ -46,12 +46,12 @@ def find_demo_url(data_dir: Path | None) -> str:
     found = {url: path.resolve() for path in directories if (url := _url_in(path / _FILE))}
     if not found:
         raise SettingError(
-            f"no demo runs in {data_dir or 'this directory'}; start `dynamo demo` in another"
-            " terminal and wait until it serves, or name the --data-dir of one that runs"
+            f"no demo is running in {data_dir or 'this directory'}; start `dynamo demo` in another"
+            " terminal and wait until it is ready, or pass the --data-dir of a running demo"
         )
     if len(found) > 1:
         choices = " or ".join(f"--data-dir {path}" for path in sorted(found.values()))
-        raise SettingError(f"several demos run here; choose one with {choices}")
+        raise SettingError(f"several demos are running here; choose one with {choices}")
     return next(iter(found))
 
 

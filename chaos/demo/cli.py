@@ -1,4 +1,4 @@
-"""The command `dynamo demo` and its subcommands (verbs). Each sends one request to the demo."""
+"""The command `dynamo demo` and its subcommands. Each sends one request to the demo."""
 
 import asyncio
 import json
@@ -22,22 +22,22 @@ _REFUSED_KINDS: Final = ("lose-replies", "power-cut")
 """Faults that the demo cannot inject. It rejects them with the reason, and its help omits them."""
 
 _NOTES: Final[dict[str | FaultScope, str]] = {
-    "split": "The nodes that are not named are one more side. A split replaces all earlier cuts. ",
-    FaultScope.TRAFFIC: "With one side, it affects all links from there to other nodes. ",
+    "split": "Unlisted nodes form an additional side. A split replaces all earlier cuts. ",
+    FaultScope.TRAFFIC: "A single group selects all links from that group to other nodes. ",
 }
 _OPTION_HELP: Final = {
-    "one_way": "Affect only what the first group sends, requests and replies.",
-    "only": "Affect only `requests`, or only `replies`.",
-    "how": "Instead of dropping the bytes, `refuse` connections or `stall` them until the heal.",
+    "one_way": "Affect only the requests and replies that the first group sends.",
+    "only": "Affect only `requests` or only `replies`.",
+    "how": "Instead of dropping traffic, `refuse` connections or `stall` them until healed.",
 }
 
 
 class _VerbCommand(click.Command):
     """A command that sends its words to the demo, so its function needs no body."""
 
-    def __init__(self, *args: Any, **extra: Any) -> None:  # noqa: ANN401  as click has them
+    def __init__(self, *args: Any, **extra: Any) -> None:  # noqa: ANN401  matches click
         super().__init__(*args, **extra)
-        text = "The directory of the demo; by default the one that was started here."
+        text = "The demo's data directory. Defaults to the demo that was started here."
         self.params.append(click.Option(["--data-dir"], type=click.Path(path_type=Path), help=text))
 
     def invoke(self, ctx: click.Context) -> None:
@@ -49,7 +49,7 @@ class _VerbCommand(click.Command):
                 answer = json.load(connection.getresponse())
         except (OSError, HTTPException, ValueError) as error:
             raise LabError(
-                f"the demo at {url} gave no answer ({error}); see its terminal"
+                f"the demo at {url} did not respond ({error}); check its terminal for errors"
             ) from None
         if "error" in answer:
             raise LabError(answer["error"])
@@ -87,38 +87,40 @@ def _examples(*lines: str) -> str:
 @click.group(
     cls=_Verbs,
     invoke_without_command=True,
-    subcommand_metavar="[VERB [ARGS]...]",
+    subcommand_metavar="[COMMAND [ARGS]...]",
     epilog=_examples("", "split n1,n2 n3,n4,n5", "heal"),
 )
 @click.option(
     "--nodes",
     type=click.IntRange(min=1),
-    help="Number of nodes, up to 20; by default as many as the directory has, 5 if it is new.",
+    help="Number of nodes, up to 20. Defaults to the existing cluster's size, or 5.",
 )
 @click.option(
     "--base-port",
     type=click.IntRange(1, 65535),
-    help="The HTTP port of n1, as for `dynamo up`. The page is one port lower.  [default: 8098]",
+    help="HTTP port of n1. The dashboard uses the port below it.  [default: 8098]",
 )
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    help=f"Directory for the settings, logs and data of the nodes.  [default: {_DATA_DIR_DEFAULT}]",
+    help=f"Directory for the nodes' settings, logs and data.  [default: {_DATA_DIR_DEFAULT}]",
 )
-@click.option("--fresh", is_flag=True, help="Delete an earlier cluster in that directory.")
+@click.option("--fresh", is_flag=True, help="Delete any existing cluster in the data directory.")
 @click.pass_context
 def demo(
     ctx: click.Context, nodes: int | None, base_port: int | None, data_dir: Path | None, fresh: bool
 ) -> None:
-    """Start a cluster that you can split, with a live page.
+    """Start a cluster with fault injection and a dashboard.
 
     The nodes are real processes behind Toxiproxy or a built-in relay, and their buckets keep
-    siblings. Give the verbs in a second terminal in the same directory. Each returns once the nodes
-    have noticed, and says what that means. A group of nodes is written as n1,n2.
+    siblings. Run the subcommands in a second terminal in the same directory. Each one returns once
+    the nodes have detected the change, and reports its effect. Write a group of nodes as n1,n2.
     """
     if ctx.invoked_subcommand:
         if nodes or base_port or fresh:
-            raise click.UsageError("--nodes, --base-port and --fresh are for the start, not a verb")
+            raise click.UsageError(
+                "--nodes, --base-port and --fresh cannot be used with a subcommand"
+            )
         ctx.obj = data_dir
         return
     # Imported here, so that the subcommands need not load aiohttp.
@@ -152,7 +154,7 @@ def _make_fault_command(name: str, kind: FaultKind) -> click.Command:
             else click.Argument([field], metavar="SECONDS", type=value_type)
         )
     examples = re.sub(r" \[.*?\]", "", kind.example), re.sub(r"[][]", "", kind.example)
-    ending = "`start` ends it." if kind.scope is FaultScope.PROCESS else "`heal` ends it."
+    ending = f"Run `{'start' if kind.scope is FaultScope.PROCESS else 'heal'}` to end this fault."
     return _VerbCommand(
         name,
         params=params,
@@ -173,34 +175,38 @@ for _name, _kind in KINDS.items():
 @click.argument("source", default="")
 @click.argument("target", default="")
 def heal() -> None:
-    """End faults of links, disks and clocks; report conflicts.
+    """End link, disk and clock faults, and list conflicts.
 
-    It ends all of them, those of SOURCE, or those between SOURCE and TARGET. It starts no node.
+    Without arguments, all such faults end. Give SOURCE to end only the faults that affect those
+    nodes, or SOURCE and TARGET to end only the faults between them. This does not start any node.
     """
 
 
 @demo.command(epilog=_examples("start", "start n2"))
 @click.argument("nodes", default="")
 def start() -> None:
-    """Bring back killed, wiped or paused nodes; by default all."""
+    """Restart or resume killed, wiped or paused nodes.
+
+    Without NODES, this applies to all of them.
+    """
 
 
 @demo.command(epilog=_examples("recover"))
 def recover() -> None:
-    """End all faults, and wait until all replicas are equal."""
+    """End all faults, and wait for the replicas to converge."""
 
 
 @demo.command(epilog=_examples("add"))
 def add() -> None:
-    """Add a node, and wait until it has its partitions."""
+    """Add a node, and wait for rebalancing to finish."""
 
 
 @demo.command(epilog=_examples("leave n6", "leave n4,n5"))
 @click.argument("nodes")
 def leave() -> None:
-    """Retire nodes, which first hand over their data."""
+    """Transfer data away from nodes, then remove them."""
 
 
 @demo.command(epilog=_examples("show"))
 def show() -> None:
-    """Show the nodes, what is broken, and what works."""
+    """Show the nodes, active faults and availability."""

@@ -20,8 +20,8 @@ async def activate_consistent_type(node: NodeProcess) -> str:
             level = cast("int", (await client.check_upgrade())["level"])
             if level < Feature.CONSISTENT_BUCKETS.level:
                 return (
-                    "This demo's data is from an earlier release. To get consistent buckets, run"
-                    f" `dynamo cluster upgrade --node {node.name}` and restart it."
+                    "This demo's data is from an earlier release. To enable consistent buckets, run"
+                    f" `dynamo cluster upgrade --node {node.name}` and restart the demo."
                 )
             types = parse_report(await client.bucket_types(), TypeList).types
             if all(listed.name != CONSISTENT_TYPE for listed in types):

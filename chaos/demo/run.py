@@ -3,7 +3,6 @@
 import asyncio
 import os
 import shlex
-import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
@@ -27,14 +26,14 @@ async def run_until_signal(
                 await asyncio.Future()
 
     await run_unless_stopped(make_stop_signal_event(), serve())
-    say("all stopped; the next start continues with the data, unless it has --fresh")
+    say("The demo has stopped. Its data is kept for the next start; use --fresh to delete it.")
 
 
 def _first_steps(demo: RunningDemo) -> Iterator[str]:
     for name, node in demo.cluster.nodes.items():
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")
-    yield f"\nWatch the cluster, and take the tour, at {demo.url}"
+    yield f"\nOpen {demo.url} to watch the cluster and take the tour."
     if demo.why_no_consistent:
         yield demo.why_no_consistent
     names = list(demo.cluster.nodes)
@@ -53,14 +52,21 @@ def _first_steps(demo: RunningDemo) -> Iterator[str]:
             f"get carts ann --node {left[0]} --clocks",
         ]
     yield "\nTry this in a second terminal, in the same directory:"
-    yield from (f"  {step}" for step in _venv_activation())
-    yield from (f"  dynamo {step}" for step in steps)
-    yield "\n`dynamo demo --help` has all verbs. Ctrl-C stops the demo."
+    setup, command = shell_invocation(Path(sys.prefix), Path(sys.executable))
+    yield from (f"  {line}" for line in setup)
+    yield from (f"  {command} {step}" for step in steps)
+    yield f"\nRun `{command} demo --help` to list all subcommands. Press Ctrl-C to stop the demo."
 
 
-def _venv_activation() -> list[str]:
-    """The shell command that activates this virtual environment, if `dynamo` needs it for PATH."""
-    script = Path(sys.prefix, "bin", "activate")
-    if shutil.which("dynamo") == str(script.with_name("dynamo")) or not script.exists():
-        return []
-    return [f". {shlex.quote(os.path.relpath(script))}"]
+def shell_invocation(prefix: Path, python: Path) -> tuple[list[str], str]:
+    """The setup lines and the command that run this installation of `dynamo` in a new shell.
+
+    This process's PATH says nothing about a new shell: `uv run` and activation change it only here.
+    """
+    scripts = prefix / "bin"
+    if not (scripts / "dynamo").exists():
+        return [], shlex.join([str(python), "-m", "dynamo"])
+    if not (scripts / "activate").exists():
+        return [], shlex.quote(str(scripts / "dynamo"))
+    activate = min(os.path.relpath(scripts / "activate"), str(scripts / "activate"), key=len)
+    return [f". {shlex.quote(activate)}"], "dynamo"

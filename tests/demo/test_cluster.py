@@ -23,7 +23,7 @@ pytestmark = pytest.mark.chaos
 ALL = "n1,n2,n3,n4,n5"
 
 
-def believed_up(cluster, node):
+def peers_up(cluster, node):
     with cluster.sync_client(node) as client:
         members = client.members()["members"]
     return ",".join(member["node"] for member in members if member["opinion"] == "up")
@@ -40,32 +40,32 @@ def redis_of(cluster, node, database=0):
 
 @with_each_proxy
 @pytest.mark.linux
-def test_the_fixture_runs_the_proxy_that_the_test_has_chosen(dynamo_cluster, proxy, tmp_path):
+def test_fixture_runs_the_selected_proxy(dynamo_cluster, proxy, tmp_path):
     commands = b" ".join(processes_of(tmp_path.parent).values())
     assert set(re.findall(r"/dynamo\d+/(toxiproxy|relay)\.json", commands.decode())) == {proxy}
 
 
 @with_each_proxy
-def test_blocks_nest_and_end_their_faults_also_after_an_error(dynamo_cluster):
-    with dynamo_cluster.split("n1,n2") as said:
-        assert "n1,n2 cut off from n3,n4,n5" in said
+def test_nested_blocks_end_their_faults_even_after_an_exception(dynamo_cluster):
+    with dynamo_cluster.split("n1,n2") as output:
+        assert "n1,n2 cut off from n3,n4,n5" in output
         with suppress(ZeroDivisionError), dynamo_cluster.kill("n4"):
-            assert believed_up(dynamo_cluster, "n3") == "n3,n5"
+            assert peers_up(dynamo_cluster, "n3") == "n3,n5"
             assert is_refused(dynamo_cluster.url("n4"))
             raise ZeroDivisionError
-        assert believed_up(dynamo_cluster, "n3") == "n3,n4,n5"
-    assert believed_up(dynamo_cluster, "n3") == ALL
+        assert peers_up(dynamo_cluster, "n3") == "n3,n4,n5"
+    assert peers_up(dynamo_cluster, "n3") == ALL
 
 
 @with_each_proxy
-async def test_other_tasks_run_while_a_verb_is_awaited_and_meet_the_fault(dynamo_cluster):
+async def test_awaited_fault_takes_effect_without_blocking_the_event_loop(dynamo_cluster):
     async def add(node, item):
         async with dynamo_cluster.client(node) as client:
             await client.bucket("carts").put("ann", item)
 
-    beside = asyncio.create_task(asyncio.sleep(0))
+    other_task = asyncio.create_task(asyncio.sleep(0))
     async with dynamo_cluster.split("n1,n2", "n3,n4,n5"):
-        assert beside.done()
+        assert other_task.done()
         await add("n1", b"milk")
         await add("n3", b"tea")
     dynamo_cluster.kill("n5")  # takes effect without `await`
@@ -80,7 +80,7 @@ async def test_other_tasks_run_while_a_verb_is_awaited_and_meet_the_fault(dynamo
 
 
 @with_each_proxy
-def test_a_request_whose_reply_is_lost_has_its_effect(dynamo_cluster):
+def test_lose_replies_applies_the_request_but_drops_its_response(dynamo_cluster):
     with redis_of(dynamo_cluster, "n1") as store, dynamo_cluster.sync_client("n1") as client:
         store.incr("paid")
         with dynamo_cluster.lose_replies("n1"):
@@ -92,7 +92,7 @@ def test_a_request_whose_reply_is_lost_has_its_effect(dynamo_cluster):
         assert (store.get("paid"), bool(client.bucket("b").get("k"))) == (b"2", True)
 
 
-def test_a_wrong_clock_lasts_until_its_block_ends(dynamo_cluster):
+def test_clock_fault_ends_with_its_block(dynamo_cluster):
     def ahead_s():
         with dynamo_cluster.sync_client("n2") as client:
             return client.stats()["clock_offset_seconds"]
@@ -102,7 +102,7 @@ def test_a_wrong_clock_lasts_until_its_block_ends(dynamo_cluster):
     assert ahead_s() == pytest.approx(0, abs=20)
 
 
-def test_a_reset_leaves_nothing_of_a_test_so_that_it_can_run_again(dynamo_cluster):
+def test_reset_restores_data_membership_and_links(dynamo_cluster):
     def use():
         with dynamo_cluster.sync_client("n1") as client, redis_of(dynamo_cluster, "n1", 3) as store:
             assert not client.bucket("b").get("k")
@@ -120,13 +120,13 @@ def test_a_reset_leaves_nothing_of_a_test_so_that_it_can_run_again(dynamo_cluste
     for words in ("kill n1", "lose-replies n1", "delay n4"):
         dynamo_cluster.fault(words)
     dynamo_cluster.reset()
-    assert (",".join(dynamo_cluster.nodes), believed_up(dynamo_cluster, "n1")) == (ALL, ALL)
+    assert (",".join(dynamo_cluster.nodes), peers_up(dynamo_cluster, "n1")) == (ALL, ALL)
     assert dynamo_cluster.url("n1") == url
     use()
 
 
 @pytest.mark.thorough
-async def test_the_class_serves_without_pytest_and_refuses_what_has_no_effect():
+async def test_standalone_cluster_serves_requests_and_rejects_ineffective_faults():
     cluster = BreakableCluster(1)
     with pytest.raises(SettingError, match="inside `with`"):
         cluster.kill("n1")
@@ -139,7 +139,7 @@ async def test_the_class_serves_without_pytest_and_refuses_what_has_no_effect():
     assert is_refused(url)
 
 
-def test_disks_become_full_and_slow_at_once_and_recover(dynamo_cluster):
+def test_disk_faults_take_effect_immediately_and_end_with_their_block(dynamo_cluster):
     with dynamo_cluster.sync_client("n1") as client:
         notes = client.bucket("notes")
         with dynamo_cluster.slow_disk(ALL, delay_ms=300):
@@ -153,7 +153,7 @@ def test_disks_become_full_and_slow_at_once_and_recover(dynamo_cluster):
 
 
 @pytest.mark.parametrize("words", ["wipe n2", "old-disk n2"])
-def test_a_lost_disk_is_empty_and_is_refilled(dynamo_cluster, words):
+def test_node_is_rebuilt_after_losing_its_disk(dynamo_cluster, words):
     def count(node, *names):
         with dynamo_cluster.sync_client(node) as client:
             return sum(map(client.stats().get, names))

@@ -1,4 +1,4 @@
-"""`dynamo demo` as a process, with its verbs typed in the same directory."""
+"""`dynamo demo` as a process, with its subcommands run in the same directory."""
 
 import os
 import re
@@ -24,7 +24,7 @@ def demo(*options):
     return dynamo("demo", "--nodes", 3, "--base-port", free_base_port(6) + 1, *options)
 
 
-async def typed(line, status=0):
+async def run_command(line, status=0):
     async with dynamo(*line.split()) as command:
         ended, errors = await command.ends(), await command.errors()
     assert ended == status, errors
@@ -37,46 +37,46 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
     async with demo("--data-dir", elsewhere) as running:
         await running.says("Ctrl-C", within_s=240)
         if number is signal.SIGINT:
-            assert "2.5 s behind" in await typed("demo clock n2 -2.5")
-        await typed("demo pause n2")
-        await typed("demo cut n1 n3")
-        await typed("put carts ann milk -w 1 --node n3")
+            assert "2.5 s behind" in await run_command("demo clock n2 -2.5")
+        await run_command("demo pause n2")
+        await run_command("demo cut n1 n3")
+        await run_command("put carts ann milk -w 1 --node n3")
         assert len(processes_of(elsewhere)) > 4
         assert await running.ends(number) == (0 if number is signal.SIGINT else -number)
     await until_none_is_left(elsewhere)
-    assert "no demo runs" in await typed("demo heal", status=1)
+    assert "no demo is running" in await run_command("demo heal", status=1)
 
 
-async def test_it_takes_every_fault_of_the_table_or_says_why_not():
+async def test_demo_injects_listed_faults_and_rejects_unsupported_ones():
     async with demo("--nodes", 5) as running:
         await running.says("Ctrl-C", within_s=240)
-        listed = await typed("demo --help")
+        listed = await run_command("demo --help")
         for name, kind in KINDS.items():
             words = re.sub(r"[][]", "", kind.example)
             if f"  {name} " in listed:
-                await typed(f"demo {words}")
+                await run_command(f"demo {words}")
                 await running.says(f"{name}: ")
-                assert "All nodes reach each other" not in await typed("demo show")
-                await typed("demo start" if kind.scope is FaultScope.PROCESS else "demo heal")
+                assert "All nodes reach each other" not in await run_command("demo show")
+                await run_command("demo start" if kind.scope is FaultScope.PROCESS else "demo heal")
             else:
-                assert "not possible here" in await typed(f"demo {words}", status=1)
+                assert "not possible here" in await run_command(f"demo {words}", status=1)
 
 
 @with_each_proxy
-async def test_once_its_proxy_has_died_the_verbs_say_so_and_the_demo_stops_cleanly(tmp_path, proxy):
+async def test_subcommands_report_a_dead_proxy_and_demo_stops_cleanly(tmp_path, proxy):
     async with demo() as running:
         await running.says("Ctrl-C", within_s=240)
         config = f"{proxy}.json".encode()
         pid = next(pid for pid, line in processes_of(tmp_path).items() if config in line)
         os.killpg(os.getpgid(pid), signal.SIGKILL)
         for verb in ("show", "kill n1"):
-            assert f"{proxy} at" in (await typed(f"demo {verb}", status=1)).lower()
+            assert f"{proxy} at" in (await run_command(f"demo {verb}", status=1)).lower()
         assert await running.ends(signal.SIGINT) == 0
         assert await running.errors() == ""
 
 
 @pytest.mark.parametrize("proxy", [""], indirect=True)
-async def test_without_toxiproxy_it_splits_through_the_relay(tmp_path, monkeypatch):
+async def test_demo_falls_back_to_the_relay_without_toxiproxy(tmp_path, monkeypatch):
     closed = f"http://{HOST}:{free_ports(1)[0]}"
     variables = {"TOXIPROXY_BIN": "nowhere", "PATH": "", "XDG_CACHE_HOME": str(tmp_path)}
     variables |= {"TOXIPROXY_URL": closed, "https_proxy": closed, "no_proxy": HOST}
@@ -86,7 +86,7 @@ async def test_without_toxiproxy_it_splits_through_the_relay(tmp_path, monkeypat
         await running.says(r"(?s)TOXIPROXY_BIN.*built-in relay.*chaos doctor.*Ctrl-C")
         # Another cluster may be on the default port, or in DYNAMO_NODES.
         assert not re.findall(r"  dynamo (?!demo|.*--node).*", running.output)
-        assert "n1 cut off" in await typed("demo split n1")
-        await typed("put carts ann milk --node n1", status=1)
+        assert "n1 cut off" in await run_command("demo split n1")
+        await run_command("put carts ann milk --node n1", status=1)
         assert await running.ends(signal.SIGKILL) == -signal.SIGKILL
     await until_none_is_left(tmp_path)

@@ -50,7 +50,7 @@ with BreakableCluster(2, data_dir=os.environ["DATA"]) as cluster:
 
 
 @pytest.mark.parametrize("replacement", REPLACEMENTS)
-def test_a_split_works_whatever_the_test_has_replaced(tmp_path, replacement):
+def test_split_works_when_the_standard_library_is_patched(tmp_path, replacement):
     program = [sys.executable, "-c", SPLITS, tmp_path, REPLACEMENTS[replacement]]
     output = subprocess.check_output(program, text=True, timeout=120)
     assert "['n1', 'n2'] n1 cut off from n2" in output
@@ -58,7 +58,7 @@ def test_a_split_works_whatever_the_test_has_replaced(tmp_path, replacement):
 
 
 @pytest.mark.parametrize("ending", ["pass", "os.kill(os.getpid(), 9)"])
-async def test_a_forked_worker_neither_ends_the_cluster_nor_keeps_it_alive(tmp_path, ending):
+async def test_forked_worker_does_not_affect_the_cluster_lifetime(tmp_path, ending):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     program, variables = [sys.executable, "-c", FORKS, ending], {"DATA": str(tmp_path)}
     with subprocess.Popen(program, env=os.environ | variables, **pipes) as test:  # noqa: ASYNC220
@@ -69,7 +69,7 @@ async def test_a_forked_worker_neither_ends_the_cluster_nor_keeps_it_alive(tmp_p
         await until_none_is_left(tmp_path)
 
 
-async def test_errors_keep_their_classes_and_a_dead_control_is_one(tmp_path):
+async def test_control_process_preserves_error_types_and_its_death_raises_cluster_error(tmp_path):
     (tmp_path / "file").touch()
     with pytest.raises(StartupError):
         BreakableCluster(1, data_dir=tmp_path / "file").__enter__()

@@ -45,7 +45,7 @@ def test_hangs(dynamo_cluster):
 """
 
 
-def test_a_seed_decides_the_faults_and_draws_every_verb():
+def test_fault_schedule_is_deterministic_and_covers_all_default_kinds():
     def drawn(seed):
         return list(itertools.islice(draw_schedule(seed, ["n1", "n2"], []), 100))
 
@@ -53,23 +53,23 @@ def test_a_seed_decides_the_faults_and_draws_every_verb():
     assert {turn.fault.kind for turn in drawn(1)} == set(DEFAULT_KINDS)
 
 
-def test_neither_the_class_nor_exec_and_new_need_the_extra():
+def test_cluster_fixture_and_exec_load_without_the_chaos_extra():
     without = f"import sys; sys.modules.update(dict.fromkeys({list(EXTRA_MODULES.values())}))"
     use = "import chaos.testing.fixtures.cluster, chaos.__main__ as m; m.chaos(['exec', '--help'])"
     assert b"DYNAMO_NODES" in subprocess.check_output([sys.executable, "-c", f"{without}; {use}"])
 
 
-async def test_a_command_meets_the_fault_recovers_and_keeps_its_arguments_and_status():
+async def test_exec_injects_the_fault_and_preserves_arguments_and_exit_status():
     program = (sys.executable, "-c", UNTIL_REFUSED, "--seed", "7")
     async with dynamo("chaos", "exec", "--nodes", 3, "--fault", "kill n2", "--", *program) as run:
         assert await run.ends() == 7
-        said = await run.errors()
-    assert "n2 is killed" in said
-    assert "dynamo chaos exec --seed" in said
-    assert "before any fault" not in said
+        output = await run.errors()
+    assert "n2 is killed" in output
+    assert "dynamo chaos exec --seed" in output
+    assert "before any fault" not in output
 
 
-async def test_a_signal_reaches_the_command_and_a_run_without_a_fault_says_so():
+async def test_exec_forwards_signals_and_reports_a_run_without_faults():
     program = ("sh", "-c", "kill -TERM $PPID; exec sleep 300")
     async with dynamo("chaos", "exec", "--nodes", 2, "--seed", 0, "--", *program) as run:
         assert await run.ends() == 128 + signal.SIGTERM

@@ -1,4 +1,4 @@
-"""The verbs of the demo, sent to its server as the shell and the page send them."""
+"""The demo's subcommands, sent to its server as the shell and the page send them."""
 
 import asyncio
 import itertools
@@ -31,23 +31,23 @@ async def send(demo, **request):
         return response.status, await response.json()
 
 
-async def believed_up(cluster, node):
+async def peers_up(cluster, node):
     async with cluster.client(node) as client:
         members = (await client.members())["members"]
     return ",".join(member["node"] for member in members if member["opinion"] == "up")
 
 
 @with_each_proxy
-async def test_each_verb_has_its_effect_when_it_returns(demo):
+async def test_subcommands_take_effect_before_they_return(demo):
     cluster = demo.cluster
     await cluster.inject(Fault.parse("cut n1 n3 --one-way"))
-    assert await believed_up(cluster, "n3") == "n2,n3,n4,n5"
+    assert await peers_up(cluster, "n3") == "n2,n3,n4,n5"
     await cluster.inject(Fault.parse("split n1"))
     async with cluster.client("n1") as client:
         with pytest.raises(QuorumError):
             await client.bucket("b").put("k", b"alone")
         await cluster.heal("n1", "n2")
-        assert await believed_up(cluster, "n1") == "n1,n2"
+        assert await peers_up(cluster, "n1") == "n1,n2"
         await cluster.heal()
 
         await cluster.inject(Fault.parse("delay n1 --ms 150"))
@@ -58,7 +58,7 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
 
         await cluster.inject(Fault.parse("kill n4"))
         await cluster.inject(Fault.parse("pause n5"))
-        assert await believed_up(cluster, "n1") == "n1,n2,n3"
+        assert await peers_up(cluster, "n1") == "n1,n2,n3"
         await client.bucket("carts").put("ann", b"milk", w=3)  # its primaries are n2, n4 and n5
     assert "2 hints still wait" in await cluster.heal()
     assert "2 hints were delivered. No key is in conflict." in await cluster.start()
@@ -75,10 +75,10 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
     await cluster.leave("n1")
     assert list(cluster.nodes) == ["n2", "n3", "n4", "n5", "n6"]
     await cluster.inject(Fault.parse("split n2,n6"))
-    assert await believed_up(cluster, "n6") == "n2,n6"
+    assert await peers_up(cluster, "n6") == "n2,n6"
 
 
-async def test_anti_entropy_alone_mends_a_replica_whose_hint_was_wiped(demo):
+async def test_anti_entropy_repairs_a_replica_whose_hint_was_wiped(demo):
     cluster = demo.cluster
     await cluster.inject(Fault.parse("kill n2"))
     async with cluster.client("n1") as client:
@@ -91,7 +91,7 @@ async def test_anti_entropy_alone_mends_a_replica_whose_hint_was_wiped(demo):
     assert re.findall(r"\d+", await cluster.recover()) == ["0"] * 3
 
 
-async def test_a_wiped_node_counts_for_nothing_until_it_is_refilled(demo):
+async def test_wiped_node_is_reported_as_rebuilding_until_recovery(demo):
     cluster = demo.cluster
     for words in ("kill n3", "split n2", "wipe n2"):
         await cluster.inject(Fault.parse(words))
@@ -101,7 +101,7 @@ async def test_a_wiped_node_counts_for_nothing_until_it_is_refilled(demo):
     assert not await cluster.observer.find_refilling_nodes(list(cluster.nodes))
 
 
-async def test_a_heal_names_the_writes_that_a_bucket_without_siblings_hides(demo):
+async def test_heal_reports_hidden_writes_in_a_bucket_without_siblings(demo):
     cluster = demo.cluster
     async with cluster.client() as client:
         await client.bucket("baskets").set_properties({"allow_mult": False})
@@ -114,7 +114,7 @@ async def test_a_heal_names_the_writes_that_a_bucket_without_siblings_hides(demo
     assert re.search(r"hidden: 1 in bucket 'baskets'.*'bob'.*allow_mult.*consistent", description)
 
 
-async def test_other_sites_and_malformed_verbs_change_nothing(demo):
+async def test_server_rejects_cross_site_and_malformed_requests(demo):
     kill = {"words": ["kill", "n1"]}
     for header in ("Origin", "Referer", "Host", "Sec-Fetch-Site"):
         value = "shop.example" if header == "Host" else "http://shop.example"
@@ -126,7 +126,7 @@ async def test_other_sites_and_malformed_verbs_change_nothing(demo):
     assert demo.cluster.current_state().describe_faults() == []
 
 
-def drawn_verb(rng, names):
+def random_subcommand(rng, names):
     def group():
         if rng.random() < 0.1:
             return rng.choice(["", "n0", "n1,", "n2,n2", "N1", "<b>", ",".join(names)])
@@ -149,7 +149,7 @@ def drawn_verb(rng, names):
 @pytest.mark.parametrize(
     "proxy", ["toxiproxy", pytest.param("relay", marks=pytest.mark.thorough)], indirect=True
 )
-async def test_random_verbs_lose_no_acknowledged_write(demo, request):
+async def test_random_subcommands_do_not_lose_acknowledged_writes(demo, request):
     cluster, acknowledged = demo.cluster, set()
     rng = random.Random(request.config.getoption("seed") or 1)
 
@@ -165,7 +165,7 @@ async def test_random_verbs_lose_no_acknowledged_write(demo, request):
     async with asyncio.TaskGroup() as tasks:
         writing, verb = tasks.create_task(write()), {"words": ["show"]}
         for _ in range(sized(25, thorough=200)):
-            verb = verb if rng.random() < 0.1 else drawn_verb(rng, list(cluster.nodes))
+            verb = verb if rng.random() < 0.1 else random_subcommand(rng, list(cluster.nodes))
             status, answer = await send(demo, json=verb)
             assert status in (200, 400), (verb, answer, cluster.history)
         writing.cancel()
