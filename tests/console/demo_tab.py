@@ -5,6 +5,7 @@ from playwright.async_api import expect
 from tests.console.browser import Tab
 
 FULL_HD = {"width": 1920, "height": 1080}
+LAPTOP = {"width": 1366, "height": 768}
 SMALL = {"width": 1280, "height": 720}
 
 
@@ -22,6 +23,16 @@ class DemoTab(Tab):
 
     async def idle(self):
         await expect(self.page.locator("[aria-disabled]")).to_have_count(0, timeout=60_000)
+
+    async def send(self, button, node, mode="sloppy", value=""):
+        """Click Get or Put for the watched key, and return the request's trace."""
+        await self.page.get_by_role("combobox", name="through").select_option(node)
+        await self.page.get_by_role("combobox", name="as", exact=True).select_option(mode)
+        await self.idle()
+        await self.page.get_by_label("Value", exact=True).fill(value)
+        async with self.page.expect_response("**/page/key") as response:
+            await self.do(button)
+        return (await (await response.value).json())["trace"]
 
     def row(self, node):
         return self.page.locator(f"tr:has(th .chip:text-is('{node}'))")

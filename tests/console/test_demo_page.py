@@ -24,8 +24,9 @@ from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, choose_keys
 from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
+from tests.console import demo_scenes
 from tests.console.accessibility import CHECK, WCAG
-from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
+from tests.console.demo_tab import FULL_HD, LAPTOP, SMALL, DemoTab
 from tests.support.processes import free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
@@ -74,31 +75,36 @@ async def totals_after(tab, kind, requests):
 async def test_the_tour_tells_the_cart_and_the_sign_up_on_the_real_nodes_and_can_be_repeated(
     tab, demo
 ):
-    async def step(button, command, said=""):
+    async def step(button, command, output=""):
         await tab.do(button)
         await tab.shows(command, ".terminal code")
-        await tab.shows(said, ".terminal p")
+        await tab.shows(output, ".terminal p")
 
     for _ in range(2):
         await step("Start the tour", "dynamo get carts ann", "Not found")
+        await tab.shows("partition 56", ".place")
+        await step("Add jam", "dynamo put carts ann jam --node n1")
+        await tab.shows("Quorum met: W=2", ".diagram")
         await step("Split the network", "dynamo demo split n1,n2 n3,n4,n5")
-        await step("Add milk", "dynamo put carts ann milk --node n1")
-        await step("Add tea", "dynamo put carts ann tea --node n3")
+        await step("Add milk", "dynamo put carts ann 'jam, milk' --node n1")
+        await step("Add tea", "dynamo put carts ann 'jam, tea' --node n3")
         await tab.shows(re.compile(r"milkn[12]\S*:\d"), "tbody.side-0")
         await tab.shows(re.compile(r"tean[345]\S*:\d"), "tbody.side-1")
         await expect(tab.page.locator("tbody.side-0")).not_to_contain_text("tea")
         await tab.shows("✉ for n", "table")
-        await step("Read strictly", "--strict", "Refused")
+        await step("Read strictly", "--strict", "Rejected")
+        await tab.shows("Quorum lost", ".diagram")
+        await tab.click("Ring")
         await expect(tab.page.locator(".traveller .hints")).to_have_count(0)
         await asyncio.gather(
             tab.page.locator(".traveller .hints").first.wait_for(),
             step("Heal the network", "dynamo demo heal"),
         )
-        await step("Read the cart", "--clocks", "2 siblings: milk | tea")
-        await step("Merge the siblings", "dynamo put carts ann 'milk, tea' --node n1 --context")
-        await expect(tab.page.locator(".sibling bdi")).to_have_text(["milk, tea"] * 3)
+        await step("Read the cart", "--clocks", "2 siblings: jam, milk | jam, tea")
+        await step("Merge the siblings", "carts ann 'jam, milk, tea' --node n1 --context")
+        await expect(tab.page.locator(".sibling bdi")).to_have_text(["jam, milk, tea"] * 3)
         async with demo.cluster.client() as client:
-            assert (await client.bucket("carts").get("ann")).value.body == b"milk, tea"
+            assert (await client.bucket("carts").get("ann")).value.body == b"jam, milk, tea"
 
         await step("Try a sign-up", "dynamo demo split")
         await step("Sign up twice", "Bob --node n3 --if-absent", "Stored")
@@ -108,8 +114,129 @@ async def test_the_tour_tells_the_cart_and_the_sign_up_on_the_real_nodes_and_can
         await step("Sign up consistently", "--if-absent --type demo-consistent")
         await tab.shows(re.compile("Ann wins and Bob is|Bob wins and Ann is"), ".caption")
         winner = re.search(r"(\w+) wins", await tab.page.locator(".caption").inner_text())[1]
-        await step("Heal and try again", "--type demo-consistent", "the key has a value")
+        await step("Heal and try again", "--type demo-consistent", "the key already exists")
         await expect(tab.page.locator(".sibling bdi")).to_have_text([winner] * 3)
+
+
+DRAWN_STEPS = """diagram => {
+    const lanes = [...diagram.querySelectorAll(".lane")].map(lane => {
+        const { left, width } = lane.getBoundingClientRect();
+        return { name: lane.dataset.lane, x: left + width / 2 };
+    });
+    const laneAt = x => lanes.find(lane => Math.abs(lane.x - x) < 3).name;
+    const ends = shape => {
+        const { left, right } = shape.getBoundingClientRect();
+        if (shape.matches(".cross")) return [laneAt((left + right) / 2)];
+        if (shape.matches(".loop.after")) return [left, left].map(laneAt);
+        if (shape.matches(".loop.before")) return [right, right].map(laneAt);
+        return (shape.matches(".rightward") ? [left, right] : [right, left]).map(laneAt);
+    };
+    return [...diagram.querySelectorAll(".step")].map(step => [
+        step.querySelector("bdi").textContent,
+        ...[...step.querySelectorAll(".arrow, .loop, .skipped .cross")].flatMap(ends),
+    ]);
+}"""
+
+
+async def play(scene, tab, demo):
+    """Return the scene's trace. On a busy machine, repeat a scene in which a node was too slow."""
+    await post(tab, "watch", bucket="carts", key="ann")
+    await tab.open()
+    for _ in range(4):
+        if "stragglers" not in (trace := await scene(tab, demo.cluster)):
+            return trace
+        await demo.cluster.heal()
+    pytest.fail(f"every attempt had a straggler: {trace}")
+
+
+async def drawn_steps(tab):
+    """(label, *lanes) for each row. The lanes are those at which the row's shapes are drawn."""
+    await tab.page.set_viewport_size(LAPTOP)
+    steps = [tuple(step) for step in await tab.page.locator(".diagram").evaluate(DRAWN_STEPS)]
+    assert await tab.page.locator(".transcript li").count() == len(steps)
+    assert await tab.page.locator(".scroll").evaluate(
+        "box => box.scrollHeight <= box.clientHeight + 1 && box.scrollWidth <= box.clientWidth + 1"
+    )
+    return steps
+
+
+def assert_replies_match_trace(steps, phase, labels):
+    """The replies and the quorum line appear in the order of their times in the trace."""
+    events = [(one["ms"], (one["node"], phase["coordinator"])) for one in phase["replicas"]]
+    expected = [lanes for _, lanes in sorted([*events, (phase["met_ms"], ())])]
+    assert [step[1:] for step in steps if re.match(f"{labels}|Quorum met", step[0])] == expected
+
+
+async def test_diagram_matches_the_trace_of_a_healthy_write(tab, demo):
+    write = (await play(demo_scenes.healthy_write, tab, demo))["write"]
+    steps, me = await drawn_steps(tab), write["coordinator"]
+    assert [one["node"] for one in write["replicas"]] == ["n5", "n2", "n4"]
+    assert steps[:2] == [("PUT", "client", "n1"), ("forward", write["forwarded_by"], me)]
+    assert [step[1:] for step in steps[2:5]] == [(me, one["node"]) for one in write["replicas"]]
+    assert_replies_match_trace(steps, write, "stored")
+    assert steps[9:] == [("result", me, "n1"), ("Stored", "n1", "client")]
+
+
+async def test_diagram_matches_the_trace_of_a_sloppy_write_in_a_partition(tab, demo):
+    write = (await play(demo_scenes.sloppy_write, tab, demo))["write"]
+    steps, [hint] = await drawn_steps(tab), write["hints"]
+    [stand_in] = [one for one in write["replicas"] if "stands_in_for" in one]
+    assert sorted(write["skipped"]) == ["n4", "n5"]
+    assert steps[1:3] == [("forward", "n1", "n2"), ("unreachable", *write["skipped"])]
+    assert (f"write, hint for {stand_in['stands_in_for']}", "n2", "n1") in steps
+    assert (f"keep hint for {hint['stands_in_for']}", "n2", "n2") in steps
+    assert_replies_match_trace(steps, write, "stored")
+    assert {lane for step in steps if step != steps[2] for lane in step[1:]} == {
+        "client",
+        *SIDES[0],
+    }
+
+
+async def test_diagram_matches_the_trace_of_a_rejected_strict_read(tab, demo):
+    read = (await play(demo_scenes.rejected_strict_read, tab, demo))["read"]
+    assert (read["replicas"], "lost_ms" in read) == ([], True)
+    assert await drawn_steps(tab) == [
+        ("GET", "client", "n1"),
+        ("unreachable", *read["skipped"]),
+        (f"Quorum lost: too few replicas for R={read['needed']}",),
+        ("Rejected: R-value unsatisfied: 1/2", "n1", "client"),
+    ]
+    await tab.click("As text")
+    await expect(tab.page.locator(".diagram")).to_have_count(0)
+    await tab.shows("n1 does not contact n5 and n4", ".transcript:not(.unseen)")
+
+
+async def test_diagram_matches_the_trace_of_a_read_repair_and_meets_wcag(tab, demo):
+    await tab.page.emulate_media(reduced_motion="reduce")
+    read = (await play(demo_scenes.read_repair, tab, demo))["read"]
+    steps = await drawn_steps(tab)
+    assert [(one["node"], one["answer"]) for one in read["repairs"]] == [("n2", "stored")]
+    assert_replies_match_trace(steps, read, "version")
+    assert {("version A", "n5", "n3"), ("version B, stale", "n2", "n3")} <= {*steps}
+    assert steps.index(("version B, stale", "n2", "n3")) < steps.index(("read repair", "n3", "n2"))
+    assert steps[-2] == ("repaired", "n2", "n3")
+
+    await tab.page.evaluate(Axe().axe_script)
+    for scheme in ("light", "dark"):
+        await tab.page.emulate_media(color_scheme=scheme)
+        found = await tab.page.evaluate(CHECK, WCAG)
+        assert found == {"violations": [], "has_contrast": True, "fits": True}
+    await tab.page.emulate_media(reduced_motion="no-preference")
+    await tab.click("Previous request")
+    await tab.shows("PUT of carts/ann through n5", ".sequence h2")
+
+
+async def test_page_works_after_a_click_on_a_link_on_another_site(tab, demo):
+    other_site = demo.url.replace("127.0.0.1", "localhost") + "/readme"
+    link = f'<a href="{demo.url}">demo</a>'
+    await tab.page.route(
+        other_site, lambda route: route.fulfill(content_type="text/html", body=link)
+    )
+    await tab.page.goto(other_site)
+    tab.requests.clear()
+    await tab.page.get_by_role("link").click()
+    await tab.do("Get")
+    await tab.shows("Quorum met", ".diagram")
 
 
 async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
@@ -121,7 +248,7 @@ async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
     assert demo.cluster.current_state().cuts == [("n1", "n3"), ("n3", "n1")]
 
     await tab.page.get_by_role("button", name="Resume load").focus()
-    for _ in range(3):
+    for _ in range(5):
         await tab.page.keyboard.press("Tab")
     await tab.page.keyboard.press("Enter")
     await tab.shows("dynamo demo heal n1 n3", ".terminal")
@@ -183,7 +310,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
     await expect(tab.page.locator(".consistent b")).to_have_text(["0%"] * 3)  # whatever R and W
     await expect(tab.page.locator(".strict b")).to_have_text(["100%", "100%", "–"])  # noqa: RUF001
     await n.select_option("3")
-    await tab.shows("heal and start first", ".terminal")
+    await tab.shows("start all nodes first", ".terminal")
     await expect(n).to_have_value("5")
     for field in (r, w):
         await field.select_option("4")
@@ -237,6 +364,9 @@ async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
     await tab.page.get_by_label("Value").press_sequentially(f"{value}\n")
     await tab.shows(f"dynamo put '<b>' '{key}' '{value}' --node n4", ".terminal")
     await expect(tab.page.locator(".sibling bdi")).to_have_text([value] * 3)
+    await tab.shows(f"<b>/{key}", ".sequence h2")
+    assert await tab.page.locator("img").count() == 0
+    await tab.click("Ring")
     await tab.shows(f"<b>/{key}", ".place")
     assert await tab.page.locator("img").count() == 0
 
@@ -254,7 +384,7 @@ async def test_a_put_to_a_consistent_bucket_needs_the_last_get(tab):
     await tab.do("Put")
     await tab.page.get_by_label("Value").fill("Bob")
     await tab.do("Put")
-    await tab.shows("Refused: the key is not as the last Get", ".terminal")
+    await tab.shows("Rejected: the key has changed since the last Get", ".terminal")
     await tab.do("Get", "Put")
     await expect(tab.page.locator(".sibling bdi")).to_have_text(["Bob"] * 3)
     await mode.select_option("sloppy")
@@ -285,7 +415,7 @@ async def test_a_frozen_node_does_not_stall_the_others(tab, demo):
     os.kill(pid, signal.SIGSTOP)  # not by the verb, after which the node would not be asked
     try:
         await expect(tab.row("n1").get_by_role("img", name="n5 suspected")).to_be_visible()
-        await tab.shows("n5 no answer", "h1")
+        await tab.shows("n5 not responding", "h1")
     finally:
         os.kill(pid, signal.SIGCONT)
         await demo.cluster.start()

@@ -4,14 +4,17 @@ import shlex
 from collections.abc import Sequence
 from typing import Annotated, Final, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct
+from msgspec.structs import replace
 
 from chaos.demo.consistent_type import CONSISTENT_TYPE
-from dynamo.client.buckets import BucketClient
+from chaos.demo.page.sequence import Diagram, build_diagram
+from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.options import KeyOptions
 from dynamo.client.values import Context
+from dynamo.core.receipts import Receipt, encode_receipt
 from dynamo.errors import DynamoError
 
 VALUE_CHARACTERS_MAX: Final = 60
@@ -29,11 +32,10 @@ class KeyName(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: _Name
     consistent: bool = False
 
-    def open_bucket(self, client: Client) -> BucketClient:
+    def open_bucket(self, client: Client, on_receipt: OnReceipt | None = None) -> BucketClient:
         """Return this client's handle for the key's bucket."""
-        return client.bucket(
-            self.bucket, bucket_type=CONSISTENT_TYPE if self.consistent else "default"
-        )
+        bucket_type = CONSISTENT_TYPE if self.consistent else "default"
+        return client.bucket(self.bucket, bucket_type=bucket_type, on_receipt=on_receipt)
 
 
 class KeyRequest(KeyName, frozen=True, kw_only=True):
@@ -69,7 +71,14 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
 
 
 class CommandResult(Struct, frozen=True):
-    """A shell command and a one-line result. A read also has its full values and its context."""
+    """A shell command and a one-line result.
+
+    Attributes:
+        values: the complete values that a read returned.
+        context: the context that a read or a put returned.
+        trace: the request trace, in the format of `X-Dynamo-Replicas`.
+        diagram: the sequence diagram of `trace`.
+    """
 
     command: str
     message: str
@@ -77,6 +86,8 @@ class CommandResult(Struct, frozen=True):
     condition_failed: bool = False
     values: Sequence[str] = ()
     context: str | None = None
+    trace: Raw | None = None
+    diagram: Diagram | None = None
 
 
 def shorten_value(body: bytes) -> str:
@@ -86,20 +97,29 @@ def shorten_value(body: bytes) -> str:
 
 
 async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
-    """Send the request. An error is returned as a failed result, since the page displays it."""
+    """Send a traced request. An error is returned as a failed result, for the page to display."""
+    receipts: list[Receipt] = []
     try:
-        return await _send(client, asked)
+        result = await _send(asked.open_bucket(client, receipts.append), asked)
     except ConditionFailed:
-        cause = "has a value" if asked.if_absent else "is not as the last Get has shown it"
-        message = f"Refused: the key {cause}."
-        return CommandResult(asked.command, message, failed=True, condition_failed=True)
+        cause = "already exists" if asked.if_absent else "has changed since the last Get"
+        message = f"Rejected: the key {cause}."
+        result = CommandResult(asked.command, message, failed=True, condition_failed=True)
     except DynamoError as error:
-        outcome = "Refused" if error.definite else "Failed, but may still take effect"
-        return CommandResult(asked.command, f"{outcome}: {error}", failed=True)
+        outcome = "Rejected" if error.definite else "Failed, but may still take effect"
+        result = CommandResult(asked.command, f"{outcome}: {error}", failed=True)
+    receipt = receipts[-1] if receipts else None
+    return replace(
+        result,
+        trace=None if receipt is None else Raw(encode_receipt(receipt)),
+        diagram=build_diagram(
+            asked.action, asked.node, receipt, result.message, failed=result.failed
+        ),
+    )
 
 
-async def _send(client: Client, asked: KeyRequest) -> CommandResult:
-    bucket, key, w = asked.open_bucket(client), asked.key, asked.w
+async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
+    key, w = asked.key, asked.w
     how = KeyOptions(sloppy_quorum=False if asked.strict else None, timeout_s=_TIMEOUT_S)
     context = Context.parse(asked.context) if asked.context else None
     if asked.action == "put":
@@ -114,8 +134,9 @@ async def _send(client: Client, asked: KeyRequest) -> CommandResult:
             dw=w,
             **how,
         )
-        where = "" if stored.reached_primary else " (Only stand-ins have it.)"
-        return CommandResult(asked.command, f"Stored.{where}")
+        where = "" if stored.reached_primary else " (Only stand-ins stored it.)"
+        token = None if stored.context is None else str(stored.context)
+        return CommandResult(asked.command, f"Stored.{where}", context=token)
     if asked.action == "delete":
         existed = await bucket.delete(key, context=context, w=w, dw=w, **how)
         return CommandResult(asked.command, "Deleted." if existed else "Not found.")
@@ -128,7 +149,7 @@ async def _send(client: Client, asked: KeyRequest) -> CommandResult:
     if len(found.siblings) > 1:
         message = f"{len(found.siblings)} siblings: {message}"
     if not found.reached_primary:
-        message += " (Only stand-ins answered.)"
+        message += " (Only stand-ins replied.)"
     values = sorted(value.body.decode(errors="replace") for value in found.values)
     token = None if found.context is None else str(found.context)
     return CommandResult(asked.command, message, values=values, context=token)

@@ -82,14 +82,14 @@ class LoadGenerator:
         """Change N, R or W, or pause the load. Raises `SettingError` if that is impossible now."""
         cluster_state, n = self._cluster.current_state(), asked.n or self._n
         if max(asked.r or 1, asked.w or 1) > n:
-            raise SettingError(f"R and W can be at most N, which is {n}")
+            raise SettingError(f"R and W must not exceed N, which is {n}")
         if n != self._n:
             if n > len(cluster_state.nodes):
-                raise SettingError(f"N={n} needs {n} nodes: add a node first")
+                raise SettingError(f"N={n} requires {n} nodes; add a node first")
             if cluster_state.cuts or len(cluster_state.serving_nodes) < len(cluster_state.nodes):
                 raise SettingError(
-                    "A new N moves replicas, which needs all nodes and links: heal and start first."
-                    " R and W can change at any time."
+                    "Changing N moves replicas, so all nodes and links must be healthy. Heal the"
+                    " network and start all nodes first. You can change R and W at any time."
                 )
             for kind in {"consistent", "strict"} & {*self._kinds}:  # sloppy shares strict's bucket
                 bucket = self._open_bucket(cluster_state.serving_nodes[0], kind)

@@ -127,7 +127,7 @@ class _Page:
         await bucket.set_properties({"news": news}, allow_unknown=True)
         command = f"dynamo bucket update {_GOSSIP_DEMO_BUCKET} '{{\"news\":{news}}}' --node {node}"
         return self._reply_with(
-            CommandResult(command, f"{node} has made a change, which gossip spreads.")
+            CommandResult(command, f"{node} changed a bucket property. Gossip now spreads it.")
         )
 
     async def change_load(self, request: web.Request) -> web.Response:
@@ -143,7 +143,7 @@ class _Page:
         # Note any new `dynamo demo` command first, or the next poll would show it in place of this
         # newer result.
         self._note_last_command()
-        self._last = replace(answer, values=())
+        self._last = replace(answer, values=(), trace=None, diagram=None)
         return _json(answer)
 
 

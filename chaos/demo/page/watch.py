@@ -77,7 +77,8 @@ class NodePoller:
     def client(self, node: str) -> Client:
         """The observer's client of one node. Raises `SettingError` if there is no such node."""
         if node not in self._cluster.nodes:
-            raise SettingError(f"there is no node {node!r:.40}")
+            names = ", ".join(self._cluster.nodes)
+            raise SettingError(f"unknown node {node!r:.40}; choose one of {names}")
         return self._cluster.observer.client(node)
 
     @property

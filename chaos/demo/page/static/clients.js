@@ -1,4 +1,4 @@
-// The three clients of each side: their refusals and stale reads, and N, R and W.
+// The three clients of each side: their failed requests and stale reads, and N, R and W.
 
 import { h } from "../console/lib/dom.js";
 import { many, sum } from "../console/lib/format.js";
@@ -36,7 +36,7 @@ export function clientsPanel(state) {
       h("h2", "Clients"),
       h(
         "p.muted",
-        "Plots: the last minute, prediction dashed.",
+        "Plots: last minute (dashed: predicted).",
         h("br"),
         "Percentages: since the last change.",
       ),
@@ -48,13 +48,13 @@ export function clientsPanel(state) {
     h(
       "div.side.titles",
       h("span"),
-      h("h3", "Consistent ", h("span.muted", "a majority orders")),
+      h("h3", "Consistent ", h("span.muted", "linearizable")),
       h("h3", "Strict ", h("span.muted", "only primaries count")),
       h("h3", "Sloppy ", h("span.muted", "stand-ins count too")),
     ),
     h(
       "div.sides",
-      { tabindex: 0, role: "group", "aria-label": "The clients of each side" },
+      { tabindex: 0, role: "group", "aria-label": "Clients on each side" },
       load.sides.map(({ nodes, consistent, strict, sloppy }) =>
         h(
           "div.side",
@@ -100,7 +100,7 @@ function client(kind, { since_change: total, seconds }) {
     h("span.scale", { "aria-hidden": "true" }, "100%"),
     h(
       "div.figures",
-      figure("refused", "requests", "refused"),
+      figure("refused", "requests", "failed"),
       h("p.lab", h("b", share(total.predicted, total.predictable)), " predicted"),
       figure("stale", "reads", "stale reads"),
     ),

@@ -6,11 +6,15 @@ import { readJson, url } from "../console/lib/http.js";
 
 const STATE = "/page/state";
 const COMMAND_MS_MAX = 180_000;
+const REQUESTS_KEPT = 20;
 
-/** `running` counts the commands without an answer, and `error` is why the last one failed. */
+/** `running` counts the commands in flight, and `error` is the reason why the last one failed. */
 export const commands = { running: 0, error: null };
 
-/** The state of the cluster, as `answer` gives it. */
+/** Whether the left panel shows the "Ring" or a "Request", and which of this tab's `requests`. */
+export const view = { name: "Ring", requests: [], index: 0 };
+
+/** The state of the cluster, in the format that `answer` returns. */
 export const poll = () => answer(STATE, { everyS: 0.4, load: (path) => readJson(path, 5000) });
 
 async function post(path, body) {
@@ -20,14 +24,14 @@ async function post(path, body) {
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(COMMAND_MS_MAX),
   }).catch(() => {
-    throw new Error("The demo did not answer.");
+    throw new Error("The demo did not respond. Check that it is still running.");
   });
   const answered = await response.json();
   if (!response.ok) throw new Error(answered.error);
   return answered;
 }
 
-/** Do the requests of `work`. An error ends it, and is shown. */
+/** Run `work`, and display the error if it throws one. */
 export async function run(work) {
   commands.running++;
   commands.error = null;
@@ -41,8 +45,30 @@ export async function run(work) {
   askAgain(STATE);
 }
 
-export const verb = (...words) => post("/verbs", { words });
+/** Run a subcommand of `dynamo demo`, and show its effect on the ring. */
+export function verb(...words) {
+  view.name = "Ring";
+  return post("/verbs", { words });
+}
+
+/** Send a Get, Put or Delete, and show its sequence diagram. */
+export async function request(fields) {
+  const { groups } = poll().data;
+  const result = await post("/page/key", fields);
+  const { action, bucket, key, node, strict, consistent } = fields;
+  const mode = consistent ? "Consistent" : strict ? "Strict" : "Sloppy";
+  const title = `${mode} ${action.toUpperCase()} of ${bucket}/${key} through ${node}`;
+  const id = (view.requests.at(-1)?.id ?? 0) + 1;
+  const requests = [...view.requests, { id, title, node, groups, diagram: result.diagram }];
+  view.requests = requests.slice(-REQUESTS_KEPT);
+  Object.assign(view, { name: "Request", index: view.requests.length - 1 });
+  return result;
+}
+
+export function spreadNews(node) {
+  view.name = "Ring";
+  return post("/page/news", { node });
+}
+
 export const watch = (name) => post("/page/watch", name);
 export const setLoad = (changes) => post("/page/load", changes);
-export const request = (fields) => post("/page/key", fields);
-export const spreadNews = (node) => post("/page/news", { node });

@@ -16,10 +16,10 @@ export function keyBar({ key, nodes }) {
   const field = (id) => document.getElementById(id);
   const mode = key.consistent ? "consistent" : chosenQuorum;
 
-  /** A consistent bucket has another bucket type, so that choice changes the watched key. */
+  /** A consistent bucket has a different bucket type, so that choice changes the watched key. */
   async function watchTyped(consistent = key.consistent) {
     const [, bucket, typed] = field("key").value.match(/^([^/]+)\/(.+)$/) ?? [];
-    if (!typed) throw new Error("Write the key as bucket/key, such as carts/ann.");
+    if (!typed) throw new Error("Enter the key as bucket/key, for example carts/ann.");
     await watch({ bucket, key: typed, consistent });
     return { bucket, key: typed, consistent };
   }
@@ -35,7 +35,7 @@ export function keyBar({ key, nodes }) {
     const context = lastRead?.path === path ? lastRead.context : null;
     const fields = { action, node: node(), strict, ...(action === "put" && { value, context }) };
     const answer = await request({ ...(await watchTyped()), ...fields });
-    if (answer.context) lastRead = { path, context: answer.context };
+    if (action === "get" && answer.context) lastRead = { path, context: answer.context };
   }
 
   const input = (id, onEnter, props) =>
@@ -56,7 +56,7 @@ export function keyBar({ key, nodes }) {
     select("as", ["sloppy", "strict", "consistent"], mode, chooseMode),
     button("Get", () => send("get")),
     input("value", () => send("put"), { "aria-label": "Value", placeholder: "value" }),
-    button("Put", () => send("put"), { title: "Replaces what the last Get has shown" }),
+    button("Put", () => send("put"), { title: "Replaces the values that the last Get returned" }),
     button("Gossip a change", () => spreadNews(node()), { class: "news" }),
   );
 }

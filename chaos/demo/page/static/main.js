@@ -1,14 +1,15 @@
-// Draws the page whenever something may have changed. A hidden page asks for nothing.
+// Draws the page whenever something may have changed. A hidden page sends no requests.
 
 import { sweep } from "../console/lib/answers.js";
 import { h, patch } from "../console/lib/dom.js";
 import { listed, many } from "../console/lib/format.js";
 import { isolated, sign } from "../console/lib/widgets.js";
 import { clientsPanel } from "./clients.js";
-import { commands, poll, verb } from "./demo.js";
+import { commands, poll, verb, view } from "./demo.js";
 import { nodesPanel } from "./nodes.js";
-import { absence, button, twoSides } from "./parts.js";
+import { absence, button, twoSides, viewTabs } from "./parts.js";
 import { ringPanel } from "./ring.js";
+import { sequencePanel } from "./sequence.js";
 import { tourPanel } from "./tour.js";
 
 const TICK_MS = 1000;
@@ -29,7 +30,7 @@ function draw() {
         h(
           "h1",
           { class: state?.other_faults.length > 0 && "long" },
-          error ? sign("bad", "The demo does not answer") : state && headline(state),
+          error ? sign("bad", "The demo is not responding") : state && headline(state),
         ),
         state && controls(state),
       ),
@@ -37,7 +38,13 @@ function draw() {
         h("section.story", { "aria-label": "Tour" }, tourPanel(state), terminal(state.last)),
         isolated("Nodes", () => nodesPanel(state)),
         isolated("Clients", () => clientsPanel(state)),
-        isolated("Ring", () => ringPanel(state)),
+        h(
+          "section.view",
+          viewTabs(),
+          view.name === "Ring"
+            ? isolated("Ring", () => ringPanel(state))
+            : isolated("Request", sequencePanel),
+        ),
       ],
     ]);
   } finally {
@@ -51,7 +58,7 @@ function headline({ nodes, groups, cuts, delays, other_faults }) {
     many(new Set(ways.map((way) => `${way.slice(0, 2).sort()}`)).size, "link");
   const isSplit = groups.length > 1;
   const troubles = [
-    isSplit && `Split: ${groups.map((group) => group.join(" ")).join(" | ")}`,
+    isSplit && `Partitioned: ${groups.map((group) => group.join(" ")).join(" | ")}`,
     !isSplit && cuts.length && `${links(cuts)} cut`,
     delays.length && `${links(delays)} slow`,
     ...[...Map.groupBy(names, (name) => absence(nodes[name]))].map(
@@ -62,7 +69,7 @@ function headline({ nodes, groups, cuts, delays, other_faults }) {
   if (troubles.length)
     return sign(isSplit ? "bad" : "warn", troubles.join(other_faults.length ? "; " : ", "));
   if (names.some((name) => Object.keys(nodes[name].report.hints).length))
-    return sign("changing", "Healing: hints are still to be delivered");
+    return sign("changing", "Healing: hinted handoff is in progress");
   return sign("ok", names.length > 1 ? `${names.length} nodes, all connected` : "1 node");
 }
 
@@ -78,12 +85,12 @@ function controls(state) {
   ];
 }
 
-/** The last command of any page or shell, with its answer; or this page's error, if that is newer. */
+/** The last command of any page or shell, with its result; or this page's error, if that is newer. */
 function terminal(last) {
   const isNew = shownCommand !== (shownCommand = JSON.stringify(last));
   if (isNew && !last?.failed) commands.error = null;
   const { running, error } = commands;
-  let shown = last ?? { message: "Each action shows its shell command here." };
+  let shown = last ?? { message: "The shell command for each action appears here." };
   if (running) shown = { message: "Waiting for the nodes …" };
   else if (error && error !== shown.message) shown = { message: error, failed: true };
   return h(

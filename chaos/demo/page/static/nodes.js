@@ -1,4 +1,4 @@
-// A row for each node: its replica or hints of the watched key, and what it believes and has learned.
+// A row for each node: its replica or hints of the watched key, its view of its peers, and gossip.
 
 import { h } from "../console/lib/dom.js";
 import { byName, duration, listed } from "../console/lib/format.js";
@@ -12,7 +12,7 @@ const OPINIONS = { up: "up", suspect: "suspected", down: "down" };
 export function nodesPanel(state) {
   const names = state.groups.flat();
   const change = lastChange(names.flatMap((name) => state.nodes[name].report?.gossip ?? []));
-  const titles = ["Node", "Value and dot", "Vector clock", "Believes up", "Gossip"];
+  const titles = ["Node", "Value and dot", "Vector clock", "Peers up", "Gossip"];
   return h(
     "section.nodes",
     keyBar(state),
@@ -118,7 +118,7 @@ function lastChange(gossips) {
 
 function learned({ changes, digest }, change) {
   const own = changes.find(({ id }) => id === change.id);
-  if (!own) return change.digests.includes(digest) ? "knows it" : sign("warn", "not yet");
+  if (!own) return change.digests.includes(digest) ? "received" : sign("warn", "not yet");
   const afterMs = own.learned_at_ms - change.atMs;
   if (!afterMs && !own.learned_from) return "first";
   const after = afterMs < 1000 ? `${afterMs} ms` : duration(afterMs);

@@ -1,7 +1,7 @@
-// What several panels have: the colours of nodes, buttons, and facts about the state.
+// Parts that several panels share: node colours, controls, and queries on the cluster state.
 
-import { h } from "../console/lib/dom.js";
-import { commands, run } from "./demo.js";
+import { h, redraw } from "../console/lib/dom.js";
+import { commands, run, view } from "./demo.js";
 
 /** Red and amber come last, since they also mean cuts and hints. */
 const HUES = [250, 150, 310, 200, 110, 350, 280, 175, 225, 130, 60, 20];
@@ -11,7 +11,7 @@ export const colour = (node) => `--hue: ${HUES[(node.slice(1) - 1) % HUES.length
 
 export const chip = (node, text = node) => h("span.chip", { style: colour(node) }, text);
 
-/** A button that runs `work`. It rests while a command runs, but keeps the focus. */
+/** A button that runs `work`. It is disabled while a command runs, but keeps the focus. */
 export const button = (text, work, props) =>
   h(
     "button",
@@ -22,6 +22,24 @@ export const button = (text, work, props) =>
       ...props,
     },
     text,
+  );
+
+/** The buttons that switch the left panel between the ring and the sequence diagram. */
+export const viewTabs = () =>
+  h(
+    "div.tabs",
+    { role: "group", "aria-label": "View" },
+    ["Ring", "Request"].map((name) =>
+      h(
+        "button",
+        {
+          type: "button",
+          "aria-pressed": `${view.name === name}`,
+          onclick: () => ((view.name = name), redraw()),
+        },
+        name,
+      ),
+    ),
   );
 
 export const select = (name, options, chosen, choose) =>
@@ -40,13 +58,13 @@ export const select = (name, options, chosen, choose) =>
 
 export const isServing = (state, node) => state.nodes[node]?.state === "serving";
 
-/** Why the page has no fresh answer of a node; nothing if it has one. */
+/** Why the page has no recent report from a node, or "" if it has one. */
 export function absence({ state, report }) {
-  if (state === "serving") return report ? "" : "no answer";
+  if (state === "serving") return report ? "" : "not responding";
   return { paused: "paused", starting: "starting" }[state] ?? "down";
 }
 
-/** What a node is for the watched key. A stand-in is one that keeps a hint of it. */
+/** A node's role for the watched key. A stand-in is a node that holds a hint for the key. */
 export function role({ place, nodes }, node) {
   if (place?.primaries.some((holder) => holder.node === node)) return "primary";
   return nodes[node].report?.copies.some((copy) => copy.hint_for) ? "stand-in" : "";

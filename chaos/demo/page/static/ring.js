@@ -22,8 +22,7 @@ export function ringPanel(state) {
   const names = Object.keys(state.nodes).sort(byName);
   const events = recentEvents(state).filter(({ from, to }) => places[from] && places[to]);
   return h(
-    "section.ring",
-    h("h2", "Ring"),
+    "div.ring",
     h("p.tip", "Click a link to cut it"),
     h(
       "svg",

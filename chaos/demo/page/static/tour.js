@@ -1,20 +1,22 @@
-// The shopping cart of the Dynamo paper (section 4.4), and then a sign-up, told in steps.
+// The shopping cart of the Dynamo paper (section 4.4), and then a sign-up, step by step.
 
 import { h } from "../console/lib/dom.js";
 import { listed } from "../console/lib/format.js";
-import { request, verb, watch } from "./demo.js";
+import { request, verb, view, watch } from "./demo.js";
 import { button, isServing, twoSides } from "./parts.js";
 
 const CART = { bucket: "carts", key: "ann" };
+const FIRST_ITEM = "jam";
 const INVITATION =
-  "What happens to Ann’s shopping cart when the network splits? The tour first empties carts/ann.";
+  "What happens to Ann’s shopping cart during a network partition? The tour first deletes carts/ann.";
 
-/** Each step is the text of its button, and a function that does it and returns the caption. */
+/** Each step is the text of its button, and a function that performs it and returns the caption. */
 const STEPS = [
   ["Start the tour", begin],
+  ["Add jam", addFirst],
   ["Split the network", split],
-  ["Add milk", () => add("milk", 0, "The write’s dot names the node that coordinated it.")],
-  ["Add tea", () => add("tea", 1, "Both sides stay available, and now they disagree.")],
+  ["Add milk", () => add("milk", 0, "Writes for unreachable primaries are kept as hints.")],
+  ["Add tea", () => add("tea", 1, "Both sides accept writes, so their carts now differ.")],
   ["Read strictly", readStrictly],
   ["Heal the network", heal],
   ["Read the cart", read],
@@ -25,7 +27,7 @@ const STEPS = [
   ["Heal and try again", signUpAgain],
 ];
 
-/** `found` is the last read of the cart, on which the next writes are based. `name` is signed up for. */
+/** `found` holds the context for the next write to the cart. `name` is the key of the sign-up. */
 const tour = { done: 0, caption: INVITATION, sides: null, found: null, name: null, refusedSide: 0 };
 
 export function tourPanel(state) {
@@ -47,7 +49,7 @@ export function tourPanel(state) {
   );
 }
 
-/** A request, by default for the cart, without which the tour cannot go on. */
+/** Send a request, by default for the cart. Throws if it fails, since the tour cannot continue. */
 async function must(action, node, fields) {
   const answer = await request({ ...CART, action, node, ...fields });
   if (answer.failed) throw new Error(answer.message);
@@ -63,19 +65,27 @@ async function begin(state) {
   await must("delete", names[0]);
   // After an earlier tour, its context lets the writes replace the tombstone.
   tour.found = await must("get", names[0]);
-  return "Ann’s cart is empty. The hash of its key picks a partition ▼, and so its primaries.";
+  view.name = "Ring";
+  return "Ann’s cart is empty. The key’s hash selects a ring partition ▼, which determines the key’s primaries.";
+}
+
+async function addFirst({ nodes }) {
+  const [node] = Object.keys(nodes);
+  tour.found = await must("put", node, { value: FIRST_ITEM, context: tour.found.context });
+  return `Ann adds ${FIRST_ITEM} through ${node}. A primary coordinates the write, which succeeds as soon as W replicas have stored it.`;
 }
 
 async function split(state) {
   tour.sides = twoSides(state, Math.min(Object.keys(state.nodes).length - 1, 2));
   await verb("split", ...tour.sides.map(String));
-  return "The network splits. All nodes still run, but each side suspects that the other is down.";
+  return "The network is partitioned. All nodes are still running, but each side suspects that the other is down.";
 }
 
-async function add(value, side, remark) {
+async function add(item, side, remark) {
   const [node, ...others] = tour.sides[side];
+  const value = `${FIRST_ITEM}, ${item}`;
   await must("put", node, { value, context: tour.found.context, w: others.length ? null : 1 });
-  return `Ann adds ${value} through ${node}. ${remark}`;
+  return `Ann adds ${item} through ${node}. ${remark}`;
 }
 
 async function readStrictly({ place }) {
@@ -83,27 +93,28 @@ async function readStrictly({ place }) {
     const { failed } = await request({ ...CART, action: "get", node: side[0], strict: true });
     const beyond = place.primaries.map(({ node }) => node).filter((node) => !side.includes(node));
     if (failed)
-      return `A strict read counts only primaries, and ${side[0]} cannot reach ${listed(beyond)}. It refuses, and so shows no stale cart.`;
+      return `A strict read counts only primaries, and ${side[0]} cannot reach ${listed(beyond)}. It rejects the read instead of returning a stale cart.`;
   }
-  return "Both sides answered, so the cluster is no longer split as the tour left it.";
+  return "Both reads succeeded, so the partition must have been changed outside the tour.";
 }
 
 async function heal() {
   await verb("heal");
-  return "The network is whole again. The hints ✉ went to the primaries that missed a write.";
+  return "The partition has healed. Hinted handoff ✉ delivered the writes that the primaries had missed.";
 }
 
 async function read() {
   tour.found = await must("get", tour.sides[0][0]);
   return tour.found.values.length > 1
-    ? "Neither write had seen the other, so both are kept as siblings. Nothing is lost."
-    : "This read shows no siblings: the cart or the network was changed outside the tour.";
+    ? "The two writes were concurrent, so the read returns both as siblings. Neither write is lost."
+    : "This read returned no siblings, so the cart or the network was changed outside the tour.";
 }
 
 async function merge() {
   const { values, context } = tour.found;
-  await must("put", tour.sides[0][0], { value: values.join(", "), context });
-  return "The shop writes the merged cart with the context of its read. That replaces the siblings.";
+  const items = new Set(values.flatMap((value) => value.split(", ")));
+  await must("put", tour.sides[0][0], { value: [...items].join(", "), context });
+  return "The shop writes the merged cart with the context from its read, which replaces both siblings.";
 }
 
 async function beginSignUp(state) {
@@ -113,10 +124,10 @@ async function beginSignUp(state) {
   while (await isTaken(tour.name)); // by an earlier tour
   await split(state);
   await watch(tour.name);
-  return `Carts can be merged, but a user name must have one owner. In a new split, Ann and Bob both want ${tour.name.key}.`;
+  return `Carts can be merged, but a username must have one owner. During a new partition, Ann and Bob both want ${tour.name.key}.`;
 }
 
-/** Ann or Bob, through the side with this index, writes the name on condition that it is free. */
+/** Register the name for Ann (side 0) or Bob (side 1), if it does not exist yet. */
 async function signUp(side) {
   const [person, node] = [["Ann", "Bob"][side], tour.sides[side][0]];
   const fields = { action: "put", node, value: person, if_absent: true };
@@ -126,8 +137,8 @@ async function signUp(side) {
 async function signUpSloppily() {
   const answers = [await signUp(0), await signUp(1)];
   return answers.some(({ failed }) => failed)
-    ? "Not both got the name: a side of one node reaches no quorum, not even a sloppy one."
-    : "Two winners: each side saw that the name was free, and gave it away. Available, but not consistent.";
+    ? "A sign-up failed, because a single node cannot form a quorum, not even a sloppy one."
+    : "Two winners: the name appeared to be free on both sides. The bucket is available, but not consistent.";
 }
 
 async function signUpConsistently({ load }) {
@@ -139,8 +150,8 @@ async function signUpConsistently({ load }) {
   );
   tour.refusedSide = loser?.side ?? 1;
   return winner && loser
-    ? `In a consistent bucket, ${winner.person} wins and ${loser.person} is refused: only one side can have a majority of the primaries.`
-    : "Nobody got the name: a consistent bucket needs a majority of the key’s primaries on one side.";
+    ? `In a consistent bucket, ${winner.person} wins and ${loser.person} is rejected: only one side can have a majority of the primaries. Use ‹ to compare the requests.`
+    : "Both sign-ups failed: a consistent bucket requires a majority of the key’s primaries on one side.";
 }
 
 async function signUpAgain() {
@@ -148,5 +159,5 @@ async function signUpAgain() {
   const { person, failed, condition_failed, message } = await signUp(tour.refusedSide);
   if (failed && !condition_failed) throw new Error(message);
   const outcome = failed ? "learns that the name is taken" : "gets the name";
-  return `The network is whole, and ${person} ${outcome}. It has one owner, at the price of a refusal in the split.`;
+  return `The partition has healed, and ${person} ${outcome}. The name has one owner, at the cost of a failed request.`;
 }
