@@ -1,5 +1,5 @@
-# Alert rules for Prometheus, for one cluster that is scraped as the job "dynamo".
-# `critical` cannot wait; `warning` can wait for the morning.
+# Prometheus alerting rules for one cluster, scraped as the job "dynamo".
+# `critical` alerts need immediate attention; `warning` alerts can wait until the morning.
 
 groups:
   - name: dynamo
@@ -9,42 +9,43 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Requests fail, or data is at risk. `dynamo status` says what to do.
+          summary: Requests are failing or data is at risk. Run `dynamo status` for the remedy.
 
-      # A restart of one of three nodes cannot wait either, but is over sooner.
+      # Restarting one of three nodes also sets this status, but for less time than this alert
+      # waits.
       - alert: DynamoCannotWait
         expr: max(dynamo_cannot_wait) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The verdict says that it cannot wait. `dynamo status` says why, and what to do.
+          summary: The cluster needs immediate attention. Run `dynamo status` for the cause and remedy.
 
       - alert: DynamoNoVerdict
         expr: absent(dynamo_verdict < 3)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No node serves, or Prometheus can scrape none.
+          summary: All nodes are down, or Prometheus cannot scrape any of them.
 
       - alert: DynamoWarning
         expr: max(dynamo_verdict < 3) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The cluster has been unwell for 15 minutes. `dynamo status` says what to do.
+          summary: The cluster has been unhealthy for 15 minutes. Run `dynamo status` for the remedy.
 
       - alert: DynamoNodeDown
         expr: up{job="dynamo"} == 0 or dynamo_verdict == 3
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not serve, or Prometheus cannot scrape it."
+          summary: "{{ $labels.instance }} is not serving requests, or Prometheus cannot scrape it."
 
       - alert: DynamoNodeRestarts
         expr: changes(process_start_time_seconds{job="dynamo"}[30m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps restarting. Its log has the reason."
+          summary: "{{ $labels.instance }} keeps restarting. Check its log for the cause."
 
       - alert: DynamoFillsUp
         expr: predict_linear(dynamo_store_free_bytes[6h], 2 * 86400) < 0
@@ -68,38 +69,38 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses keys with a TTL. Set the machines' clocks right."
+          summary: "{{ $labels.instance }} is rejecting keys with a TTL. Synchronize the machines' clocks."
 
       - alert: DynamoRegionBehind
         expr: dynamo_region_lag_seconds > 60 or dynamo_regions_unreachable > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Another region lacks writes of {{ $labels.instance }}. Run dynamo region status.
+          summary: Another region is missing writes from {{ $labels.instance }}. Run dynamo region status.
 
       - alert: DynamoRegionClocksDiffer
         expr: dynamo_region_clock_difference_seconds > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clocks of another region differ from that of {{ $labels.instance }}. Let both follow NTP.
+          summary: Clock skew between {{ $labels.instance }} and another region. Synchronize both with NTP.
 
       - alert: DynamoShareUnsettled
         expr: dynamo_region_shares_unsettled > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: A share is not agreed or not filled yet. Run dynamo region status.
+          summary: Regions disagree about a replicated bucket, or its initial sync is incomplete. Run dynamo region status.
 
       - alert: DynamoHiddenWrites
         expr: sum(increase(dynamo_hidden_writes_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: A bucket without siblings hides concurrent writes. `dynamo status` names it, and the remedies.
+          summary: A bucket without siblings is hiding concurrent writes. Run `dynamo status` for the bucket and the remedies.
 
       - alert: DynamoUnprotected
         expr: dynamo_unprotected == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Other machines reach {{ $labels.instance }} without a login or a certificate.
+          summary: Other machines can reach {{ $labels.instance }} without a password or a certificate.

@@ -1,4 +1,4 @@
-# Three locked nodes on Kubernetes. They need the image and the secret of docs/operate/containers.md.
+# A secured three-node cluster. Requires the image and secret from docs/operate/containers.md.
 
 apiVersion: v1
 kind: Service
@@ -10,8 +10,8 @@ spec:
     - {name: http, port: 8098}
     - {name: redis, port: 6379}
 ---
-# Gives each pod a host name. Nodes must find each other before they are ready.
-# Clients reach the pods that run by this name when none is ready.
+# Gives each pod a host name, because nodes must find each other before they are ready. Clients can
+# also use this name to reach running pods when none is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -23,7 +23,7 @@ spec:
   ports:
     - {name: peers, port: 9098}
 ---
-# With three replicas of a key and quorums of two, one node may be away.
+# With three replicas per key and quorums of two, one node can be unavailable.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -39,12 +39,12 @@ metadata:
   name: dynamo
 spec:
   serviceName: dynamo-peers
-  # Before you lower this, let the nodes leave: docs/operate/containers.md.
+  # Decommission nodes before lowering this; see docs/operate/containers.md.
   replicas: 3
-  # No node is ready until it has reached others, so none may wait for another.
+  # Start pods in parallel, because a node is not ready until it has reached its peers.
   podManagementPolicy: Parallel
   # Time for a restarted node to receive the writes that it missed, before the next one stops.
-  # Kubernetes before 1.34 ignores it for parallel pods: docs/operate/containers.md.
+  # Kubernetes before 1.34 ignores this for parallel pods; see docs/operate/containers.md.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: dynamo}
@@ -53,7 +53,7 @@ spec:
       labels: {app.kubernetes.io/name: dynamo}
     spec:
       automountServiceAccountToken: false
-      enableServiceLinks: false # they would set variables that begin with DYNAMO_
+      enableServiceLinks: false # service links would set DYNAMO_* variables
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -77,8 +77,8 @@ spec:
       containers:
         - name: dynamo
           image: dynamo:0.7.0
-          # Links, so that renewed certificates need no restart. A pod whose node has left gets
-          # a new id from the secret, because a cluster never takes a name back.
+          # Use symlinks, so that certificates can be renewed without a restart. If a pod's node has
+          # left, it gets a new ID from the secret, because node IDs cannot be reused.
           command:
             - sh
             - -ec
@@ -92,7 +92,8 @@ spec:
             - name: DYNAMO_NODE_ID
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # Kubernetes 1.35 gives a pod this label of its machine. Before that, it is empty.
+            # Kubernetes 1.35 copies this label from the host to the pod. Earlier versions leave it
+            # empty.
             - name: DYNAMO_ZONE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
@@ -116,17 +117,17 @@ spec:
             tcpSocket: {port: http}
             periodSeconds: 2
             failureThreshold: 900
-          # A node that is not ready may be refilling its disk, and a restart would not help it.
+          # A node that is not ready may be rebuilding its data, and a restart would not help.
           livenessProbe:
             tcpSocket: {port: http}
             failureThreshold: 6
-          # A node that is cut off from its peers leaves the service `dynamo`.
+          # A node that cannot reach its peers is removed from the `dynamo` service.
           readinessProbe:
             httpGet: {path: "/ready?quorum=http", port: http}
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:
-            preStop: # the node serves until the service has stopped sending it new connections
+            preStop: # keep serving until the service stops routing new connections here
               exec: {command: [sleep, "5"]}
           resources:
             requests: {cpu: "1", memory: 1Gi}

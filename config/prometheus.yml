@@ -1,5 +1,5 @@
-# Prometheus for the three locked nodes of docs/operate/deployment.md. Scrape each node, and not the load
-# balancer. Paths are relative to this file.
+# Prometheus for the three secured nodes of docs/operate/deployment.md. Scrape each node directly,
+# not through the load balancer. Paths are relative to this file.
 
 global:
   scrape_interval: 15s
@@ -8,7 +8,7 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # The rules and the dashboard expect this name, and one cluster.
+  # The alerting rules and the dashboard expect this job name and a single cluster.
   - job_name: dynamo
     scheme: https
     tls_config:

@@ -1,6 +1,6 @@
-# Three nodes, Prometheus and Grafana on one machine, for a trial. In the root of the repository:
+# A trial setup: three nodes, Prometheus and Grafana on one machine. From the repository root:
 #   docker compose -f config/compose/compose.yaml up --build
-# Nothing asks for a login, so all ports are published on 127.0.0.1 only.
+# Authentication is disabled, so all ports are published on 127.0.0.1 only.
 
 name: dynamo
 
@@ -13,7 +13,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits:
     nofile: 65536
-  # The image's own check leaves out the quorum: Docker Swarm would never get to start a cluster.
+  # The image's own health check ignores the quorum, or Docker Swarm could never start a cluster.
   healthcheck:
     test:
       - CMD

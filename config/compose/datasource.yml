@@ -1,4 +1,4 @@
-# Tells the Grafana of compose.yaml where Prometheus is.
+# Configures Prometheus as the Grafana data source for compose.yaml.
 
 apiVersion: 1
 datasources:
