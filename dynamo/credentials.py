@@ -77,7 +77,7 @@ class Credentials:
         """Raise `ConfigError` unless `is_safe_to_send_to`."""
         if not self.is_safe_to_send_to(url):
             raise ConfigError(
-                f"a password is not sent in clear to another machine: use https:// for {url}"
+                f"cannot send a password unencrypted to a remote host; use https:// for {url}"
             )
 
 
@@ -100,7 +100,8 @@ def find_credentials(
     if login_file is not None:
         if user or password:
             raise ConfigError(
-                f"give either a login file ({LOGIN_FILE_VARIABLE}) or a user ({USER_VARIABLE})"
+                f"specify either a login file ({LOGIN_FILE_VARIABLE}) or a user ({USER_VARIABLE}),"
+                " not both"
             )
         user, password = read_login_file(login_file)
     elif user and password is None:
@@ -123,8 +124,8 @@ def trim_password(password: str, source: str) -> str:
     if (bare := password.strip()).startswith(GENERATED_PREFIX):
         return bare
     if bare != password:
-        message = f"the password in {source} begins or ends with a blank or a line feed"
-        warnings.warn(f"{message}, which counts as part of it", stacklevel=2)
+        message = f"the password in {source} has leading or trailing whitespace"
+        warnings.warn(f"{message}, which is treated as part of the password", stacklevel=2)
     return password
 
 
@@ -133,10 +134,11 @@ def _headers(user: str | None, password: str | None) -> dict[str, str]:
         return {}
     if not (isinstance(user, str) and isinstance(password, str) and user and password):
         raise ConfigError(
-            f"a login needs both a user ({USER_VARIABLE}) and a password ({PASSWORD_VARIABLE})"
+            f"authentication requires both a username ({USER_VARIABLE}) and a password"
+            f" ({PASSWORD_VARIABLE})"
         )
     if ":" in user:
-        raise ConfigError("a user's name has no colon: give the password separately")
+        raise ConfigError("the username must not contain a colon; pass the password separately")
     login = f"{user}:{password}".encode("utf-8", "replace")
     return {"Authorization": f"Basic {base64.b64encode(login).decode()}"}
 
@@ -156,17 +158,21 @@ def read_login_file(path: File) -> tuple[str, str]:
         raise ConfigError(f"cannot read the login file {path}: {error}") from None
     except OSError as error:
         if isinstance(error, FileNotFoundError) and os.path.basename(path) == LOCAL_ADMIN:
-            raise NotReady(f"there is no {path}: start its node on this machine") from error
+            raise NotReady(
+                f"{path} does not exist; start the node on this machine first"
+            ) from error
         raise ConfigError(f"cannot read the login file {path}: {error.strerror}") from error
     if os.name == "posix" and stat.S_ISREG(mode) and mode & (stat.S_IWGRP | stat.S_IRWXO):
         raise ConfigError(
-            f"others have access to the login file: run `chmod 600 {path}`, or mount a Kubernetes"
-            " secret with defaultMode 0440"
+            f"the login file is accessible to other users; run `chmod 600 {path}`, or mount the"
+            " Kubernetes secret with defaultMode 0440"
         )
     line, *further = re.split("[\r\n]", text.lstrip())
     user, _, password = line.partition(":")
     if not (user and password):
-        raise ConfigError(f"the login file {path} must have one line, user:password")
+        raise ConfigError(
+            f"the login file {path} must contain one line in the format user:password"
+        )
     if any(map(str.strip, further)):
         warnings.warn(f"only the first line of the login file {path} is used", stacklevel=2)
     return user.rstrip(), trim_password(password, f"the login file {path}")
@@ -193,11 +199,12 @@ def _tls_context_for(ca_file: File) -> ssl.SSLContext:
             # The newline keeps `cadata` non-empty; an empty one would trust the system's CAs.
             return ssl.create_default_context(cadata=f"{read_text(file)}\n")
     except (OSError, NotTextError, TypeError) as error:  # TypeError: the text is not ASCII
-        why = "it has no certificate"
+        why = "no certificate found"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = str(error.strerror)
         raise ConfigError(
-            f"cannot use the CA file {ca_file}: {why}; give the ca.pem of `dynamo cert create`"
+            f"cannot use the CA file {ca_file}: {why}; use the ca.pem created by `dynamo cert"
+            " create`"
         ) from error
 
 

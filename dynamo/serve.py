@@ -156,7 +156,9 @@ def _warn_of_settings(settings: Settings) -> None:
     ):
         log.warning(sentence)
     if given := variables.setting_variables_in(os.environ):
-        log.info("settings from the environment", extra={"variables": ",".join(given)})
+        log.info(
+            "settings overridden by environment variables", extra={"variables": ",".join(given)}
+        )
 
 
 def _warn_of_network(store: Path) -> None:
@@ -164,7 +166,7 @@ def _warn_of_network(store: Path) -> None:
         mounts = read_mount_table()
         if (kind := network_file_system(store.resolve(), mounts)) is not None:
             log.warning(
-                "the store lies on a network file system, which can damage it; use a local disk",
+                "store is on a network file system, which can corrupt it; use a local disk",
                 extra={"directory": store, "file_system": kind},
             )
 
@@ -172,19 +174,19 @@ def _warn_of_network(store: Path) -> None:
 def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
     if is_readable_by_others(store):
         remedy = f"chmod 700 {store.parent}"
-        log.warning("every account of this machine can read the data", extra={"remedy": remedy})
+        log.warning("data directory is readable by all local users", extra={"remedy": remedy})
     for key in filter(
         is_readable_by_others, (files.key for files in certificate_files_of(config).values())
     ):
         remedy = f"chmod 600 {key}"
-        log.warning("every account of this machine can read a key", extra={"remedy": remedy})
+        log.warning("private key is readable by all local users", extra={"remedy": remedy})
 
 
 def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:
     mark_unreadable(store)
     log.critical(
-        "a page of the store cannot be read: the disk has failed, or is a full Btrfs; the next"
-        " start reads all of the store first",
+        "store page cannot be read: the disk has failed, or a Btrfs file system is full; the whole"
+        " store will be checked at the next startup",
         extra={"file": store / DATA_FILE},
     )
     drain_log()
@@ -213,7 +215,7 @@ async def _run(
             main.cancel()
 
     def orphaned() -> None:
-        log.info("standard input ended")
+        log.info("standard input closed; shutting down")
         stop()
 
     loop = asyncio.get_running_loop()
@@ -230,7 +232,7 @@ async def _run(
                 + (f", Redis on {config.redis_address}" if config.redis_port else "")
             )
             await node.wait_until_removed()
-            print_line(f"node {config.node_id} holds nothing any more and has left the cluster")
+            print_line(f"node {config.node_id} has transferred all its data and left the cluster")
     except asyncio.CancelledError:
         log.info("stopped")
         return False
@@ -242,7 +244,7 @@ def _client_budget() -> ClientFileBudget:
     budget = client_budget(files)
     if files < FILES_WANTED:
         log.warning(
-            "the system allows few open files, so fewer clients can connect (ulimit -n)",
+            "open file limit is low, which limits client connections; raise it with ulimit -n",
             extra={"files": files, "wanted": FILES_WANTED, "clients": budget.connections_max},
         )
     return budget
@@ -312,7 +314,9 @@ async def _end(task: asyncio.Task[None]) -> None:
     task.cancel()
     await asyncio.wait([task])
     if not task.cancelled():
-        log.error("a task failed", exc_info=task.exception(), extra={"task": task.get_name()})
+        log.error(
+            "background task failed", exc_info=task.exception(), extra={"task": task.get_name()}
+        )
 
 
 async def _node(
@@ -357,7 +361,9 @@ def _new_local_password(directory: Path) -> str:
     try:
         write_local_admin(directory, password)
     except OSError as error:  # a full disk must not keep the node from serving reads
-        log.warning("local-admin cannot log in at this node", extra={"reason": str(error)})
+        log.warning(
+            "local-admin authentication is unavailable on this node", extra={"reason": str(error)}
+        )
         return ""
     return password
 
@@ -388,8 +394,8 @@ async def log_why_not_joined(node: Node) -> None:
     message = "still waiting to join the cluster"
     if node.view.ring.placement is None and seeds and seeds[0] != me:
         message += (
-            f": start a seed or correct [node] seeds; a new cluster needs {seeds[0]}, since the"
-            " seed with the lowest id founds it"
+            f": start a seed node or correct [node] seeds; a new cluster requires {seeds[0]},"
+            " because the seed with the lowest ID creates it"
         )
     log.warning(message, extra={"seeds": "; ".join(answers)})
 
@@ -399,7 +405,7 @@ async def _try_seed(node: Node, seed: NodeId) -> str:
         await node.links.peers.call(seed, Heartbeat(), node.config.replica_timeout_s)
     except DynamoError as error:
         return str(error)
-    return f"{seed} answers"
+    return f"{seed} is reachable"
 
 
 def _warn_of_size(node: Node) -> None:

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Lets cron on this machine dump the cluster each night. Run it as root.
+# Installs a cron job on this machine that dumps the cluster every night. Run it as root.
 set -eu
 cd "$(dirname "$0")"
 
 if ! command -v cron >/dev/null && ! command -v crond >/dev/null; then
-  echo "Error: cron is missing: apt-get install cron" >&2
+  echo "Error: cron is not installed; run: apt-get install cron" >&2
   exit 1
 fi
 if ! command -v prometheus-node-exporter >/dev/null && ! command -v node_exporter >/dev/null; then

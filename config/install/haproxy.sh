@@ -1,10 +1,10 @@
 #!/bin/sh
-# Makes this machine a load balancer of the cluster. Run it as root. This folder holds no secret.
+# Sets up this machine as a load balancer. Run it as root. This directory contains no secrets.
 set -eu
 cd "$(dirname "$0")"
 
 if ! [ -d /etc/haproxy ]; then
-  echo "Error: HAProxy is missing: apt-get install haproxy" >&2
+  echo "Error: HAProxy is not installed; run: apt-get install haproxy" >&2
   exit 1
 fi
 if [ -e haproxy.cfg.new ]; then

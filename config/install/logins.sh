@@ -1,6 +1,7 @@
 #!/bin/sh
-# Waits for the new cluster, and adds a user for each login in this folder. It needs SSH to a node,
-# where the settings file replaces a login. A user that exists keeps its password.
+# Waits for the new cluster, then adds a user for each login file in this directory. Requires SSH
+# access to a node, where it authenticates with the settings file. Existing users keep their
+# passwords.
 set -eu
 cd "$(dirname "$0")"
 
@@ -15,7 +16,7 @@ add() {
   on_node user show "$user" >/dev/null 2>&1 || echo "$password" | on_node user add "$user" --choose "$@"
 }
 
-echo "Waiting for the nodes. If one does not come, see \`journalctl -u dynamo\` on its machine."
+echo "Waiting for the nodes. If one does not start, check \`journalctl -u dynamo\` on its machine."
 on_node status --wait-s 60
 
 add admin --admin

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Installs the node of this folder on this machine, and starts it. Run it as root.
-# A node that runs is not restarted: it takes up new certificates, but not new settings.
+# Installs and starts the node in this directory on this machine. Run it as root. A running node is
+# not restarted: it reloads its certificates, but not its settings.
 set -eu
 cd "$(dirname "$0")"
 
 if ! [ -x /opt/dynamo/bin/dynamo ]; then
-  echo "Error: there is no /opt/dynamo/bin/dynamo; install it on this machine first." >&2
+  echo "Error: /opt/dynamo/bin/dynamo not found; install it on this machine first." >&2
   exit 1
 fi
 /opt/dynamo/bin/python - <<'END'
@@ -29,29 +29,29 @@ try:
 except ConfigError as error:
     sys.exit(f"Error: {error}")
 except OSError:
-    sys.exit(f"Error: this folder is for {host}, which is no address of this machine.")
+    sys.exit(f"Error: this directory is for {host}, which is not an address of this machine.")
 if host != address[0] and all(ipaddress.ip_address(it[-1][0]).is_loopback for it in found):
     sys.exit(
-        f"Error: on this machine {host} is {address[0]}, which no other can reach. Give it the"
-        " machine's address in /etc/hosts."
+        f"Error: {host} resolves to {address[0]} here, which other machines cannot reach. Map it to"
+        " this machine's address in /etc/hosts."
     )
 installed = Path("/etc/dynamo/node.toml")
 if installed.exists() and authority("/etc/dynamo") != authority("."):
     sys.exit(
-        "Error: /etc/dynamo has a node that was prepared in another directory. To replace it, stop"
-        " it, and move /etc/dynamo away; for a new cluster, also empty /var/lib/dynamo."
+        "Error: the node in /etc/dynamo was prepared in another directory. To replace it, stop"
+        " it and rename /etc/dynamo; for a new cluster, also empty /var/lib/dynamo."
     )
-with suppress(ConfigError):  # wrong settings are there to be replaced
+with suppress(ConfigError):  # invalid settings are about to be replaced
     if (other := load(installed).node.node_id) != node.node_id:
         sys.exit(
-            f"Error: this folder is for {node.node_id}, and this machine has another node, {other}."
-            " If that has left the cluster, move /etc/dynamo away, and empty /var/lib/dynamo."
+            f"Error: this directory is for {node.node_id}, but node {other} is installed here. If"
+            f" {other} has left the cluster, rename /etc/dynamo and empty /var/lib/dynamo."
         )
 END
 
 id dynamo >/dev/null 2>&1 || useradd --system --user-group --shell /usr/sbin/nologin dynamo
 install -d -m 750 -g dynamo /etc/dynamo
-for file in *.pem */*.pem; do # also those of `dynamo serve --processes`
+for file in *.pem */*.pem; do # including those for `dynamo serve --processes`
   if [ -f "$file" ]; then install -CD -m 640 -g dynamo "$file" "/etc/dynamo/$file"; fi
 done
 install -Cv --backup=numbered -m 644 node.toml /etc/dynamo/

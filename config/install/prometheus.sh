@@ -1,11 +1,11 @@
 #!/bin/sh
-# Lets the Prometheus of this machine watch the cluster, and nothing else. Run it as root.
-# For a Prometheus that has other jobs, add the job in prometheus.yml and these files by hand.
+# Configures Prometheus on this machine to monitor only this cluster. Run it as root. If Prometheus
+# has other jobs, add the job from prometheus.yml and copy these files manually instead.
 set -eu
 cd "$(dirname "$0")"
 
 if ! [ -d /etc/prometheus ]; then
-  echo "Error: Prometheus is missing: apt-get install prometheus" >&2
+  echo "Error: Prometheus is not installed; run: apt-get install prometheus" >&2
   exit 1
 fi
 password=$(cut -d: -f2- ../logins/prometheus.login)

@@ -70,7 +70,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
     """
     is_cluster = (source / MARKER).exists()
     if not is_cluster and not (source / FORMAT_FILE).exists():
-        raise StorageError(f"{source} is neither a node's data directory nor a local cluster's")
+        raise StorageError(f"{source} is not the data directory of a node or a local cluster")
     if any(is_own_pid_in_use(source / node / ENGINE) for node in _nodes_in(source)):
         flags = ["--compact"] if compact else []
         options = ["--data-dir", source, *flags, "--", copy]
@@ -80,13 +80,13 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
     try:
         copy.mkdir(DIRECTORY_MODE, exist_ok=True)
         if os.listdir(copy):
-            raise StorageError(f"{copy} is not empty; a backup needs a directory of its own")
+            raise StorageError(f"{copy} is not empty; back up to an empty or new directory")
     except OSError as error:
-        raise StorageError(f"cannot make a backup in {copy}: {error.strerror}") from error
+        raise StorageError(f"cannot create a backup in {copy}: {error.strerror}") from error
 
     def say_unreadable() -> None:
         _empty_directory(copy)
-        sys.stderr.write(f"Error: cannot copy {source}: a page of its data cannot be read\n")
+        sys.stderr.write(f"Error: cannot copy {source}: the store contains an unreadable page\n")
         sys.stderr.flush()
 
     try:
@@ -157,8 +157,8 @@ def _require_current(node: Path) -> None:
     lineage = LineageFile(node).read()
     if lineage is not None and lineage.shut_out:
         raise StorageError(
-            f"{node} was refused by its cluster ({lineage.shut_out}), and a backup of it could"
-            " bring deleted keys back; to copy it anyway, run `dynamo detach` on it first"
+            f"{node} was rejected by its cluster ({lineage.shut_out}), so a backup of it could"
+            " resurrect deleted keys; to back it up anyway, run `dynamo detach` on it first"
         )
 
 
@@ -170,8 +170,9 @@ def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> LmdbSnapshot:
             held.enter_context(lock_for_reading(node))
         except BlockingIOError as error:
             raise StorageError(
-                f"{node} is read-only here and its node runs, which would overwrite what is being"
-                " copied; mount it read-write and run as the node's user, or stop the node"
+                f"cannot back up {node} from a read-only mount while the node is running, because"
+                " the node could overwrite data during the copy; mount it read-write and run as"
+                " the node's user, or stop the node"
             ) from error
     return held.enter_context(LmdbSnapshot(node / ENGINE, compact=compact, is_idle=is_read_only))
 
@@ -184,7 +185,8 @@ def _copy_nodes(
     free_bytes = shutil.disk_usage(copy).free
     if free_bytes < bytes_max:  # refuse before filling a disk that the nodes may use
         raise StorageError(
-            f"{copy} has {decimal(free_bytes)} free, and {decimal(bytes_max)} may be needed"
+            f"not enough space in {copy}: {decimal(free_bytes)} free, but the backup may need"
+            f" {decimal(bytes_max)}"
         )
     columns = TextColumn("copying"), BarColumn(), DownloadColumn(), TimeRemainingColumn()
     with Progress(*columns, console=console, disable=not console.is_terminal) as bar:

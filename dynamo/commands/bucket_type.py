@@ -73,7 +73,7 @@ class BucketTypeStatus:
 def _type_name(ctx: click.Context, param: click.Parameter, name: str) -> str:
     """Click callback that refuses names that cannot be part of a URL path."""
     if name in ("", ".", "..") or not name.isprintable():
-        raise click.BadParameter(f"a bucket type cannot have the name {name!r}")
+        raise click.BadParameter(f"{name!r} is not a valid bucket type name")
     return name
 
 
@@ -182,8 +182,8 @@ async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
     async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         await client.create_bucket_type(name, properties, allow_unknown=True)
     click.echo(
-        f"{name} created; `{suggested_command_line('bucket-type', 'activate', name)}`"
-        " makes it usable"
+        f"{name} created; activate it with"
+        f" `{suggested_command_line('bucket-type', 'activate', name)}`"
     )
     return ExitStatus.DONE
 
@@ -191,7 +191,7 @@ async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
 async def _activate(urls: Sequence[str], name: str) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         is_new = await client.activate_bucket_type(name)
-    click.echo(f"{name} has been activated" if is_new else f"{name} is active already")
+    click.echo(f"{name} has been activated" if is_new else f"{name} is already active")
     return ExitStatus.DONE
 
 
@@ -200,7 +200,7 @@ async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
         try:
             await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
-            raise BadRequest(f"{name} is not updated: {refusal_reason_of(refused)}") from refused
+            raise BadRequest(f"cannot update {name}: {refusal_reason_of(refused)}") from refused
     click.echo(f"{name} updated")
     return ExitStatus.DONE
 
@@ -232,11 +232,13 @@ def _describe(seen: BucketTypeStatus) -> str:
     if seen.active:
         return f"{seen.name} is active"
     if not seen.created:
-        return f"{seen.name} is in the settings, with active = false"
+        return f"{seen.name} is defined in the settings file with active = false"
     if not seen.unaware:
         return f"{seen.name} has been created and may be activated"
     nodes = "; ".join(f"{node} ({why})" for node, why in sorted(seen.unaware.items()))
-    return f"{seen.name} has been created, but cannot be activated yet: not known by {nodes}"
+    return (
+        f"{seen.name} has been created, but cannot be activated until it has propagated to {nodes}"
+    )
 
 
 async def _list(urls: Sequence[str], *, as_json: bool) -> ExitStatus:

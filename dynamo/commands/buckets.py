@@ -31,8 +31,8 @@ def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str
     has_type = ctx.get_parameter_source("bucket_type") is ParameterSource.COMMANDLINE
     if not has_type and any(name == database.bucket.decode() for database in DATABASES):
         click.echo(
-            f"Warning: this is bucket {name} of the type default."
-            f" For Redis database {name}, give --type redis.",
+            f"Warning: using bucket {name} of the default bucket type. For Redis database {name},"
+            " pass --type redis.",
             err=True,
         )
     return name
@@ -80,9 +80,9 @@ def keys(
     """
     entries = [(field, term) for field, terms in indexes.items() for term in terms]
     if len(entries) + (prefix is not None) > 1:
-        raise click.UsageError("give either --prefix or one --index")
+        raise click.UsageError("specify either --prefix or a single --index")
     if last is not None and not entries:
-        raise click.UsageError("--to needs --index FIELD=TERM, which begins the range")
+        raise click.UsageError("--to requires --index FIELD=TERM as the start of the range")
     with SyncClient(urls, **given_credential_options()) as client:
         asked = client.bucket(name, bucket_type=bucket_type)
         if entries:
@@ -161,7 +161,7 @@ def update(
             changed.set_properties(properties, allow_unknown=True)
         except Refused as refused:
             raise BadRequest(
-                f"{as_one_line(name)} is not updated: {refusal_reason_of(refused)}"
+                f"cannot update {as_one_line(name)}: {refusal_reason_of(refused)}"
             ) from refused
     click.echo(f"{as_one_line(name)} updated")
 
@@ -177,7 +177,7 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
     """
     with SyncClient(urls, **given_credential_options()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
-    click.echo(f"{as_one_line(name)} has the properties of its type")
+    click.echo(f"{as_one_line(name)} reset to the properties of its bucket type")
 
 
 @bucket.command(
@@ -215,9 +215,14 @@ def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
         flushed = client.bucket(name, bucket_type=bucket_type)
         if not yes:
             if not (sys.stdin and sys.stdin.isatty()):
-                click.echo("There is no terminal; give --yes to flush without asking.", err=True)
+                click.echo(
+                    "Standard input is not a terminal; pass --yes to flush without confirmation.",
+                    err=True,
+                )
             click.confirm(
-                f"Remove all keys of {named} for good, in every region that shares it?", abort=True
+                f"Permanently delete all keys in {named}, in every region that it is replicated"
+                " to?",
+                abort=True,
             )
         flushed.flush()
-    click.echo(f"{named} is flushed; its space is freed in the background")
+    click.echo(f"flushed {named}; disk space will be reclaimed in the background")

@@ -58,7 +58,9 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
     if long := [node for node in wanted if not is_node_id(process_node_id(node, processes))]:
         raise click.BadParameter(f"{long[0]!r} is too long for --processes", param_hint="NODE")
     if not (wanted or (directory / CA_FILE).exists()):
-        raise click.UsageError(f"{directory} has no certificates to renew: name the nodes")
+        raise click.UsageError(
+            f"no certificates to renew in {directory}; specify the nodes to create them for"
+        )
     try:
         authority = CertificateAuthority(directory, cluster, datetime.now(UTC))
         issued = wanted or {node: [] for node in authority.nodes()}
@@ -66,31 +68,41 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
             named = hosts or authority.hosts_of(node)
             until = authority.issue(node, named, processes)
             click.echo(
-                f"{directory / node}: for {', '.join([*named, 'localhost'])}, until {until:%F}"
+                f"{directory / node}: valid for {', '.join([*named, 'localhost'])} until {until:%F}"
             )
         _warn(authority, wanted)
     except OSError as error:
         raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
-    how = f"and run its {INSTALL}" if any(directory.glob(f"*/{INSTALL}")) else "as its certs_dir"
-    click.echo(f"Copy each of these folders to its node, {how}.")
+    how = (
+        f"and run its {INSTALL} there"
+        if any(directory.glob(f"*/{INSTALL}"))
+        else "and set certs_dir to its path"
+    )
+    click.echo(f"Copy each directory to its node, {how}.")
     if authority.is_new:
-        click.echo(f"Give clients {directory / CA_FILE}.")
-        click.echo(f"Keep {directory / CA_KEY_FILE} off the nodes: whoever has it can add a node.")
+        click.echo(f"Distribute {directory / CA_FILE} to clients.")
+        click.echo(
+            f"Do not copy {directory / CA_KEY_FILE} to the nodes: anyone who has it can add a node."
+        )
     elif authority.replaced_until:
         others = ", ".join(node for node in authority.nodes() if node not in issued)
         click.echo(
-            f"The authority was renewed too. Give {f'{others} and ' if others else ''}all clients"
-            f" the new {directory / CA_FILE}: theirs expires on {authority.replaced_until:%F}."
+            f"The CA certificate was also renewed. Distribute the new {directory / CA_FILE} to"
+            f" {f'{others} and ' if others else ''}all clients: the old one expires on"
+            f" {authority.replaced_until:%F}."
         )
         click.echo(
-            "Linked regions take it up by themselves. One that runs 0.3.0 needs a new card, from"
-            " `dynamo region card`."
+            "Linked regions pick it up automatically, except that regions running 0.3.0 need a new"
+            " card from `dynamo region card`."
         )
 
 
 def _warn(authority: CertificateAuthority, issued: Iterable[str]) -> None:
     if flaw := why_invalid_cluster_name(authority.cluster):
-        click.echo(f"Warning: {flaw}; show them another with [node] http_cert.", err=True)
+        click.echo(
+            f"Warning: {flaw}; set [node] http_cert to present a different certificate to clients.",
+            err=True,
+        )
     hosts = {node: set(authority.hosts_of(node)) for node in authority.nodes()}
     for node in issued:
         others = [named for other, named in hosts.items() if other != node]
@@ -98,9 +110,9 @@ def _warn(authority: CertificateAuthority, issued: Iterable[str]) -> None:
         # least two other certificates: a host in only one may be that node's own address.
         if len(others) > 1 and (lacking := set.intersection(*others) - hosts[node]):
             click.echo(
-                f"Warning: all other certificates are also for {', '.join(sorted(lacking))}. If"
-                f" clients reach {node} by that, as through a load balancer, run this again with"
-                f" {node}={','.join(sorted(hosts[node] | lacking))}",
+                f"Warning: all other certificates also include {', '.join(sorted(lacking))}. If"
+                f" clients connect to {node} that way, for example through a load balancer, rerun"
+                f" this command with {node}={','.join(sorted(hosts[node] | lacking))}",
                 err=True,
             )
 
@@ -108,7 +120,7 @@ def _warn(authority: CertificateAuthority, issued: Iterable[str]) -> None:
 def _node(given: str) -> tuple[str, list[str]]:
     node, equals, listed = given.partition("=")
     if not is_node_id(node):
-        raise click.BadParameter(f"{node!r} is not the name of a node", param_hint="NODE")
+        raise click.BadParameter(f"{node!r} is not a valid node ID", param_hint="NODE")
     hosts = listed.split(",") if equals else []
     for host in hosts:
         subject_alt_name_of(host)

@@ -39,7 +39,7 @@ def _split_commas(given: Sequence[str]) -> list[str]:
 
 def _parse_node(name: str) -> str:
     if not is_node_id(name):
-        raise click.BadParameter(f"{name!r} is not the name of a node")
+        raise click.BadParameter(f"{name!r} is not a valid node ID")
     return name
 
 
@@ -50,7 +50,9 @@ def _parse_pairs(
     for pair in _split_commas(given):
         node, equals, value = pair.partition("=")
         if not equals or node in pairs or not value.isprintable():
-            raise click.BadParameter(f"needs {option.metavar} once for each node, got {pair!r}")
+            raise click.BadParameter(
+                f"expected {option.metavar}, at most once per node, got {pair!r}"
+            )
         pairs[_parse_node(node)] = value
     return pairs
 
@@ -151,7 +153,9 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
     if plan is None:
         answer = _ask(urls, lambda client: client.plan_changes(changes))
     elif any(changes.values()):
-        raise click.UsageError("--commit takes the changes from its plan: leave the others out")
+        raise click.UsageError(
+            "--commit cannot be combined with other changes; the plan already lists them"
+        )
     else:
         answer = _ask(urls, lambda client: client.commit_plan(plan))
     preview = parse_report(answer, PlanPreview)
@@ -160,7 +164,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
     elif plan is None:
         print_plan_preview(preview, _suggested_command("change", "--commit", preview.plan))
     else:
-        click.echo(f"plan {plan} has begun; to follow it: {_suggested_command('status')}")
+        click.echo(f"plan {plan} started; follow its progress with: {_suggested_command('status')}")
 
 
 @cluster.command()
@@ -196,9 +200,7 @@ def abort(urls: list[str]) -> None:
     """
     now = parse_report(_ask(urls, Client.abort_move), MoveStatus)
     click.echo(
-        with_connection_options(
-            "the move is given up; `dynamo cluster change` plans to even out the shares"
-        )
+        with_connection_options("rebalance aborted; run `dynamo cluster change` to plan a new one")
     )
     print_move_status(now)
 

@@ -39,7 +39,7 @@ def compact(data_dir: Path) -> None:
     homes += other_process_directories(data_dir).values()
     nodes = [node for node in homes if (node / FORMAT_FILE).exists()]
     if not nodes:
-        raise StorageError(f"{data_dir} has no data of a node; give a node's data_dir")
+        raise StorageError(f"no node data found in {data_dir}; specify a node's data_dir")
     for node in nodes:
         data = node / ENGINE / DATA_FILE
         try:
@@ -51,4 +51,4 @@ def compact(data_dir: Path) -> None:
             raise StorageError(f"cannot compact {data}: {error.strerror}") from error
         except StartupError as error:
             raise StorageError(f"cannot compact: {error}") from error
-        click.echo(f"compacted {node}: {decimal(before_bytes)} before, {decimal(after_bytes)} now")
+        click.echo(f"compacted {node} from {decimal(before_bytes)} to {decimal(after_bytes)}")

@@ -218,7 +218,7 @@ def update(
     """
     changes = _nest_changes(_map_changes(given))
     if not changes:
-        raise click.UsageError("give at least one change, such as --assign FIELD TEXT")
+        raise click.UsageError("specify at least one change, such as --assign FIELD TEXT")
     with _open_bucket(target) as bucket:
         bucket.map(target.key).update(changes, **put_options_of_flags(w, ttl_s))
 
@@ -242,6 +242,8 @@ def _nest_changes(changes: Iterator[tuple[str, object]]) -> dict[str, Any]:
         for step in outer:
             inside = inside.setdefault(step, {}) if isinstance(inside, dict) else None
         if not isinstance(inside, dict) or name in inside:
-            raise click.UsageError(f"the field {field!r} is changed twice; use two commands")
+            raise click.UsageError(
+                f"field {field!r} is changed more than once; use separate commands"
+            )
         inside[name] = change
     return root

@@ -34,7 +34,7 @@ def detach(data_dir: Path, console: Console) -> None:
     nodes += other_process_directories(data_dir).values()
     nodes = [node for node in nodes if (node / FORMAT_FILE).exists()]
     if not nodes:
-        raise StorageError(f"{data_dir} has no data of a node")
+        raise StorageError(f"no node data found in {data_dir}")
     with ExitStack() as idle:
         for node in nodes:  # lock all before changing any
             idle.enter_context(lock_directory(node))
@@ -42,4 +42,4 @@ def detach(data_dir: Path, console: Console) -> None:
             lineage = LineageFile(node)
             lineage.write(detached_lineage(lineage.read(), os.urandom(ID_BYTES)))
     more = "" if is_cluster else "; detach the copies of the other nodes as well"
-    console.print(f"{data_dir} is detached from its original{more}", soft_wrap=True)
+    console.print(f"detached {data_dir} from its original cluster{more}", soft_wrap=True)

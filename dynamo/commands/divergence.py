@@ -66,31 +66,33 @@ def _print_divergence(seen: Divergence, console: Console) -> None:
     console.print(f"{len(everything)} partitions: {counts}")
     for node in sorted({node for found in seen.partitions for node in found.silent}):
         missed = {found.partition for found in seen.partitions if node in found.silent}
-        console.print(f"no answer from {node}, which holds {len(missed)} of them")
+        console.print(f"no response from {node}, which replicates {len(missed)} of them")
     alone = {
         found.partition
         for found in seen.partitions
         if found.silent and len(found.primaries) - len(found.silent) < 2
     }
     if alone:
-        console.print(f"of {len(alone)} no two replicas answered, so nothing was compared")
+        console.print(
+            f"{len(alone)} could not be compared at all, because fewer than two replicas responded"
+        )
     if unequal:
         console.print(_table_of_unequal(seen.partitions))
     if not seen.keys:
         return
-    table = new_table("partition", "type", "bucket", "key", "digests of what is held")
+    table = new_table("partition", "type", "bucket", "key", "digest on each replica")
     for key in seen.keys:
-        held = " ".join(f"{node}: {digest or 'nothing'}" for node, digest in key.digests.items())
+        held = " ".join(f"{node}: {digest or 'missing'}" for node, digest in key.digests.items())
         name = map(escape_unprintable, (key.bucket_type, key.bucket, key.key))
         table.add_row(str(key.partition), *name, held)
     console.print(table)
     if seen.keys_left_out:
-        console.print("and more keys")
+        console.print("(more keys not shown)")
 
 
 def _table_of_unequal(partitions: Sequence[ComparedPartition]) -> Table:
     """The differing partitions, grouped by the nodes that hold them."""
-    table = new_table("differ", "n_val", "replicas on", "partitions")
+    table = new_table("divergent", "n_val", "replicas", "partitions")
     by_holders: dict[tuple[int, str], list[int]] = {}
     for found in partitions:
         if not found.equal:

@@ -128,20 +128,22 @@ def dump(
         size_bytes = _to_file(file, write, written, resume=resume)
         to = f" to {file}, {size_bytes / 1e6:.1f} MB"
     elif resume:
-        raise click.UsageError("a dump into a pipe cannot be resumed: name a file")
+        raise click.UsageError("--resume requires a file; a dump to a pipe cannot be resumed")
     else:
         with open_stream(file) as out:
             if out.isatty():
-                raise click.UsageError("a dump is not for a terminal: use a pipe, or name a file")
+                raise click.UsageError(
+                    "cannot write a dump to a terminal; use a pipe or specify a file"
+                )
             write(out)
         to = ""
     if written.may_lack:
         ProgressLine.print_message(
-            "warning: too few nodes answered, so acknowledged writes may be missing"
+            "warning: too few nodes responded, so acknowledged writes may be missing"
         )
     if not written.keys and selection.encoded_key_prefix():
         ProgressLine.print_message(
-            "warning: no key has this --type, --bucket and --prefix; check the names"
+            "warning: no keys match --type, --bucket and --prefix; check the names"
         )
     ProgressLine.print_message(
         f"dumped {pluralize(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT
@@ -149,8 +151,8 @@ def dump(
     if written.consistent_keys and written.consistent_keys.problem:
         raise click.ClickException(
             f"dump verification failed: {written.consistent_keys.problem}. The dump is complete,"
-            " but restores only with --keep-properties, into a cluster in which that bucket type"
-            " is not consistent."
+            " but can only be restored with --keep-properties, into a cluster in which that bucket"
+            " type is not consistent."
         )
 
 
@@ -160,9 +162,11 @@ def _to_file(
     """Write FILE.partial and rename it to FILE. Returns its size in bytes."""
     partial = partial_path_of(path)
     if os.path.lexists(path):
-        raise click.ClickException(f"{path} exists already: remove it, or choose another name")
+        raise click.ClickException(f"{path} already exists; remove it or choose a different name")
     if resume and not partial.exists():
-        raise click.ClickException(f"there is no {partial} to resume: leave out --resume")
+        raise click.ClickException(
+            f"cannot resume: {partial} does not exist; omit --resume to start a new dump"
+        )
     with open_atomic_file(path) as out:
         if resume:
             _resume_partial_file(out, written)
@@ -222,8 +226,8 @@ async def _dump(
         header, behind = written.header or begun.header, begun.behind
         if (header.origin, header.selection) != (begun.header.origin, selection):
             raise BadRequest(
-                "the partial dump is of another cluster, or was begun with another --type, --bucket"
-                " or --prefix: give the same, or leave out --resume"
+                "the partial dump is from a different cluster, or was started with a different"
+                " --type, --bucket or --prefix; use the same options, or omit --resume"
             )
         if written.has_stale_end:
             out.truncate()

@@ -82,7 +82,7 @@ def key_selection_of(
     if "" in (bucket_type, bucket):
         raise click.UsageError("--type and --bucket cannot be empty")
     if prefix is not None and bucket is None:
-        raise click.UsageError("--prefix needs --bucket")
+        raise click.UsageError("--prefix requires --bucket")
     of_type = name_bytes(bucket_type or (DEFAULT_BUCKET_TYPE if bucket else b""))
     selection = KeySelection(of_type, name_bytes(bucket or b""), name_bytes(prefix or b""))
     selection.encoded_key_prefix()
@@ -132,8 +132,9 @@ class KeysInConflict(click.ClickException):
 
     def __init__(self, count: int) -> None:
         super().__init__(
-            f"{pluralize(count, 'key is', 'keys are')} in conflict, and unchanged. To overwrite the"
-            f" cluster's values with the file's, run:\n  {current_command_with_option('--replace')}"
+            f"{pluralize(count, 'key was', 'keys were')} left unchanged because of conflicts. To"
+            " overwrite the cluster's values with those in the file, run:\n"
+            f"  {current_command_with_option('--replace')}"
         )
 
 
@@ -172,7 +173,7 @@ async def retry_request(attempt: Callable[[bool], Awaitable[_T]], retry_s: float
             if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
                 raise
             if failures >= _QUIET_PAUSES and last_report != (last_report := str(error)):
-                ProgressLine.print_message(f"{last_report}; trying again for up to {retry_s:g} s")
+                ProgressLine.print_message(f"{last_report}; retrying for up to {retry_s:g} s")
         await asyncio.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
         failures += 1
 
@@ -196,7 +197,7 @@ class ProgressLine:
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
             line = (
-                f"{self._label}: {100 * partition // self._partitions} %, {pluralize(keys, 'key')}"
+                f"{self._label}: {100 * partition // self._partitions}%, {pluralize(keys, 'key')}"
             )
             shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
             click.echo(shown, unescaped_stream(sys.stderr), nl=False)

@@ -126,7 +126,7 @@ def _opinion_table(nodes: Sequence[NodeId], reports: _Reports) -> Table:
     table = new_table("", *nodes)
     for node, report in reports.items():
         cells = {one.node: _opinion_text(one, report.now_ms) for one in report.members}
-        table.add_row(f"{node} believes", *(cells.get(other, "-") for other in nodes))
+        table.add_row(f"seen by {node}", *(cells.get(other, "-") for other in nodes))
     return table
 
 
@@ -142,10 +142,10 @@ def _opinion_summary(reports: _Reports) -> str:
     for node, report in reports.items():
         lost = _in_order(one.node for one in report.members if one.opinion != "up")
         description = f"{len(report.members) - len(lost)} of {len(report.members)} up"
-        exceptions = f", but not {','.join(lost)}" if lost else ""
+        exceptions = f" (unreachable: {','.join(lost)})" if lost else ""
         sides.setdefault(description + exceptions, []).append(node)
     return "\n".join(
-        f"{','.join(side) if len(sides) > 1 else 'all that report'}: {description}"
+        f"{','.join(side) if len(sides) > 1 else 'all reporting nodes'}: {description}"
         for description, side in sides.items()
     )
 
@@ -204,13 +204,19 @@ def _notes(nodes: Sequence[NodeId], reports: _Reports) -> Iterator[str]:
     for node, report in reports.items():
         groups.setdefault(report.digest, []).append(node)
     if old := groups.pop("", None):
-        yield f"The release of {','.join(old)} is too old to report changes, or to ask other nodes."
+        yield (
+            f"The release running on {','.join(old)} is too old to report changes or query other"
+            " nodes."
+        )
     if len(groups) > 1:
-        yield f"These know different changes: {' | '.join(map(','.join, groups.values()))}."
+        yield (
+            "These groups of nodes have received different changes:"
+            f" {' | '.join(map(','.join, groups.values()))}."
+        )
     elif groups:
-        yield "All nodes that report know the same changes."
+        yield "All reporting nodes have received the same changes."
     if silent := [node for node in nodes if node not in reports]:
         yield (
-            f"No report from {','.join(silent)}. Add the URL of a node to --node if it is only cut"
-            " off, or runs an older release."
+            f"No report from {','.join(silent)}. If a node is only partitioned from the others or"
+            " runs an older release, add its URL to --node."
         )

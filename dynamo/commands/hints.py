@@ -48,7 +48,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     """
     if ctx.invoked_subcommand is not None:
         if as_json or typed_connection_options():
-            raise click.UsageError(f"options go after `{ctx.invoked_subcommand}`")
+            raise click.UsageError(f"options must come after `{ctx.invoked_subcommand}`")
         return
     each = asyncio.run(_ask(urls))
     if as_json:
@@ -77,7 +77,7 @@ async def _hints_of_node(url: str) -> Hints | None:
 
 
 def _print(each: _HintsByNode) -> None:
-    table = new_table("held by", "for", "hints", "bytes", "oldest", "target is")
+    table = new_table("node", "target", "hints", "bytes", "oldest", "target status")
     for node, of in each.items():
         if of is None:
             continue
@@ -87,12 +87,12 @@ def _print(each: _HintsByNode) -> None:
             table.add_row(node, row.target, str(row.hints), str(row.size_bytes), oldest, opinion)
     silent = [node for node, of in each.items() if of is None]
     heard = each.keys() - silent
-    none = "no hints are held"
+    none = "no pending hints"
     # Name the nodes that answered, since "no hints" may not be true of the whole cluster: some may
     # be silent, and a node that has not joined reports only on itself.
     if silent or len(heard) == 1:
         none = (
-            f"{subject_and_verb(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
+            f"{subject_and_verb(heard, 'holds', 'hold')} no hints" if heard else "no node responded"
         )
     plain_console().print(table if table.row_count else none)
     warn_of_silent_nodes(silent)
@@ -121,11 +121,11 @@ def wait(urls: list[str], timeout_s: float) -> None:
         for node, counts in left.items()
         for target, count in (counts or {}).items()
     ]:
-        click.echo(f"hints are left: {', '.join(held)}", err=True)
+        click.echo(f"hints still pending: {', '.join(held)}", err=True)
     warn_of_silent_nodes([node for node, counts in left.items() if counts is None])
     if left:
         raise SystemExit(ExitStatus.UNSETTLED)
-    click.echo("all hints are delivered")
+    click.echo("all hints delivered")
 
 
 async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts | None]:

@@ -104,7 +104,7 @@ def put(
     If a condition fails, nothing is changed and the command exits with status 7.
     """
     if if_absent and if_match is not None:
-        raise click.UsageError("give either --if-match or --if-absent")
+        raise click.UsageError("--if-match cannot be combined with --if-absent")
     if value == "-" and file is None:
         body, guessed = read_value(sys.stdin.buffer), None
     elif value is not None and file is None:
@@ -112,7 +112,7 @@ def put(
     elif value is None and file is not None:
         body, guessed = read_value(file), guess_content_type(file.name)
     else:
-        raise click.UsageError("give either VALUE (`-` for standard input) or --file")
+        raise click.UsageError("specify either VALUE (`-` for standard input) or --file")
     work = key_requests.put(
         target,
         body,

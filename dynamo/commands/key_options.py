@@ -41,7 +41,9 @@ def _parse_seconds(ctx: click.Context, param: click.Parameter, given: str | None
     if given is None:
         return None
     if (duration := _DURATION.fullmatch(given)) is None:
-        raise click.BadParameter(f"{given!r} is not a time such as 90, 1.5s, 30m, 12h or 7d.")
+        raise click.BadParameter(
+            f"{given!r} is not a valid duration, such as 90, 1.5s, 30m, 12h or 7d."
+        )
     return float(duration[1]) * _UNIT_S[duration[2]]
 
 
@@ -53,7 +55,8 @@ def _parse_index_entries(
         field, _, term = entry.partition("=")
         if not term or not field.lower().endswith(("_bin", "_int", "$key")):
             raise click.BadParameter(
-                f"{entry!r} is not like user_bin=ann (text) or age_int=42 (an integer)."
+                f"{entry!r} is not a valid index entry, such as user_bin=ann (text) or age_int=42"
+                " (integer)."
             )
         entries.setdefault(field.lower(), []).append(term)
     return entries

@@ -87,11 +87,17 @@ class KeyTarget:
         if not (lost := [one.node for one in primaries if one.opinion != "up"]):
             return
         names = ", ".join(one.node for one in primaries)
-        yield f"The key's primaries are {names}; the asked node cannot reach {', '.join(lost)}."
-        yield "Ask a node that reaches more of them (--node), or wait until they are back."
+        yield (
+            f"The key's primaries are {names}; the node you connected to cannot reach"
+            f" {', '.join(lost)}."
+        )
+        yield (
+            "Use --node to connect to a node that can reach more of them, or wait for them to"
+            " recover."
+        )
         given = {"--strict": self.sloppy is False, "--pr": self.pr, "--pw": self.pw}
         if flags := " and ".join(flag for flag in given if given[flag]):
-            yield f"Or leave out {flags} to let stand-ins count; reads may then miss writes."
+            yield f"Alternatively, omit {flags} to count stand-ins; reads may then miss writes."
 
 
 async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitStatus:
@@ -108,8 +114,8 @@ async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitS
     located = parse_report(report, Located)
     console.print(f"partition {located.partition}")
     if located.coordinator is not None:
-        console.print(f"{located.coordinator} coordinates it, in term {located.term}")
-    table = new_table("node", "holds it as", "HTTP", "the asked node thinks it")
+        console.print(f"coordinator {located.coordinator}, term {located.term}")
+    table = new_table("node", "role", "HTTP", "status")
     for holder in located.primaries:
         table.add_row(*_row(holder, "primary"))
     for holder in located.stand_ins:
@@ -165,8 +171,11 @@ def exit_status_of_read(siblings: int, *, reached_primary: bool) -> ExitStatus:
 
 def warn_of_stand_ins(*, has_value: bool) -> None:
     """Warn that a read reached no primary, so its result may be stale."""
-    what = "there may be a newer value" if has_value else "the key may exist anyway"
-    click.echo(f"no primary of the key could be reached, only stand-ins: {what}", err=True)
+    what = "there may be a newer value" if has_value else "the key may still exist"
+    click.echo(
+        f"only stand-ins responded, because none of the key's primaries could be reached: {what}",
+        err=True,
+    )
 
 
 def _print_siblings(target: KeyTarget, found: Found) -> None:
@@ -316,9 +325,10 @@ async def delete(
 
 
 def _exit_for_condition(*, expects_value: bool) -> ExitStatus:
-    cause = "is missing or has another version" if expects_value else "has a value already"
+    cause = "is missing or its ETag does not match" if expects_value else "already exists"
     click.echo(
-        f"nothing was changed: the key {cause}; `dynamo get --json` shows its ETag for --if-match",
+        f"nothing was changed: the key {cause}; use `dynamo get --json` to get its ETag for"
+        " --if-match",
         err=True,
     )
     return ExitStatus.CONDITION_FAILED

@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.commands.printing import escape_unprintable, new_table
 from dynamo.core.rebalancing.report import MoveStatus, NodeShare, PlanPreview, State
-from dynamo.core.reports.wording import format_duration, group_by_machine
+from dynamo.core.reports.wording import format_duration, group_by_machine, pluralize
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import suggested_command_line, with_connection_options
 
@@ -16,42 +16,48 @@ _PARTITIONS_SHOWN_MAX: Final = 12
 
 def print_plan_preview(preview: PlanPreview, commit: str) -> None:
     """Print what a planned membership change would move, and the command that starts it."""
-    headline = f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} copies move"
+    headline = (
+        f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} replicas to transfer"
+    )
     if preview.copies_moving:
         headline += (
-            f": {decimal(preview.moving_bytes)}, about {format_duration(preview.duration_s)}"
-            f" if each node takes {decimal(preview.assumed_bytes_per_s)} a second"
-            f"{', as in earlier moves' if preview.is_pace_measured else ''}"
+            f": {decimal(preview.moving_bytes)}, about {format_duration(preview.duration_s)} at"
+            f" {decimal(preview.assumed_bytes_per_s)}/s per"
+            f" node{', as in earlier rebalances' if preview.is_pace_measured else ''}"
         )
-    notes = [("less safe", risk) for risk in preview.risks]
+    notes = [("risk", risk) for risk in preview.risks]
     notes += [("note", note) for note in preview.notes]
-    _print(headline, preview.nodes, [*notes, ("to do it", commit)])
+    _print(headline, preview.nodes, [*notes, ("to commit", commit)])
 
 
 def print_move_status(status: MoveStatus) -> None:
     """Print the progress of rebalancing, and any problems that need an operator."""
     notes = [
-        ("waits", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
+        ("waiting", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
         for wait in status.waits
-        for held_up in [f" with {wait.partitions} partitions"]
+        for held_up in [f" ({pluralize(wait.partitions, 'partition')})"]
     ]
     if any(wait.reason == "does not answer" for wait in status.waits):
         dead = suggested_command_line("cluster", "change", "--dead", "NODE")
         notes.append(("", f"if a node will never return: {dead}"))
     needed, reached = status.majority.needed, status.majority.reached
     if reached < needed:
-        notes.append(("no majority", f"changes need {needed} members, and {reached} answer"))
+        notes.append(
+            ("no majority", f"changes require {needed} members, but only {reached} responded")
+        )
     if not status.moves and (leaving := ",".join(_nodes_in_state(status, "leaving"))):
-        notes.append(("leaving", f"{leaving}: until all new replicas have confirmed the copies"))
+        notes.append(
+            ("leaving", f"{leaving}: waiting for all new replicas to confirm the transfer")
+        )
         if silent := ",".join(node.node for node in status.nodes if node.bytes_now is None):
-            notes.append(("", f"no answer from {silent}"))
+            notes.append(("", f"no response from {silent}"))
     if waiting := ",".join(sorted({*status.waiting} - {*_nodes_in_state(status, "joining")})):
         join = suggested_command_line("cluster", "change", "--join", waiting)
-        notes.append(("not taken in", f"{waiting}: {join}"))
+        notes.append(("not joined", f"{waiting}: {join}"))
     if shared := status.zones_shared:
         shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))
         more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
-        notes.append(("less safe", f"{len(shared)} partitions lack a zone: {shown}{more}"))
+        notes.append(("risk", f"{len(shared)} partitions lack a replica in a zone: {shown}{more}"))
     notes += [("note", note) for note in status.notes]
     _print(f"epoch {status.epoch}   {move_progress_line(status)}", status.nodes, notes)
 
@@ -59,13 +65,14 @@ def print_move_status(status: MoveStatus) -> None:
 def move_progress_line(status: MoveStatus) -> str:
     """The progress of rebalancing, in one line."""
     if not status.moves:
-        return "a new n_val is not placed yet" if status.resize_due else "nothing moves"
+        return "an n_val change is pending" if status.resize_due else "no rebalance in progress"
     if not status.copies_moving:
-        return f"the replicas of {len(status.moves)} partitions are being compared"
+        return f"comparing the replicas of {len(status.moves)} partitions"
     copies = status.copies_done + status.copies_moving
     estimate = "" if status.left_s is None else f", about {format_duration(status.left_s)}"
     return (
-        f"{status.copies_done} of {copies} copies done, {decimal(status.bytes_left)} left{estimate}"
+        f"{status.copies_done} of {copies} replicas transferred, {decimal(status.bytes_left)}"
+        f" left{estimate}"
     )
 
 
@@ -95,8 +102,8 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
 
 def _state_text(node: NodeShare) -> str:
     if node.bytes_now is None and node.state in ("member", "leaving"):
-        return f"{node.state}, no answer"
-    return f"{node.state}, refilling" if node.refills else node.state
+        return f"{node.state}, no response"
+    return f"{node.state}, rebuilding" if node.refills else node.state
 
 
 def _zone_lines(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:

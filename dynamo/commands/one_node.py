@@ -44,7 +44,7 @@ class ReportingNode(NamedTuple):
             return await self.client.each(report)
         except DynamoError as error:
             own = await getattr(self.client, report)()
-            click.echo(f"{self.members.node} could not ask the other nodes: {error}", err=True)
+            click.echo(f"{self.members.node} could not query the other nodes: {error}", err=True)
             return {one.node: None for one in self.members.present_members} | {
                 self.members.node: own
             }
@@ -73,4 +73,4 @@ async def connect_to_one_node(urls: Sequence[str]) -> AsyncIterator[ReportingNod
 def warn_of_silent_nodes(nodes: Sequence[str]) -> None:
     """Warn that a report is incomplete because these nodes did not answer."""
     if nodes:
-        click.echo(f"no answer from {', '.join(nodes)}: what is held there is not known", err=True)
+        click.echo(f"no response from {', '.join(nodes)}; the results are incomplete", err=True)

@@ -55,12 +55,12 @@ def _headline(what: str, account: QuorumTrace) -> str:
     if account.forwarded_by is not None:
         by += f" for {account.forwarded_by}"
     if account.met_ms is None:
-        return f"{by}, its quorum was not met"
-    return f"{by}, its quorum met after {account.met_ms:g} ms"
+        return f"{by}, quorum not met"
+    return f"{by}, quorum met after {account.met_ms:g} ms"
 
 
 def _table_of_answers(account: QuorumTrace) -> Table:
-    table = new_table("node", "as", "answer", "version", "ms")
+    table = new_table("node", "role", "result", "version", "ms")
     for answer in account.replicas:
         role = f"stand-in for {answer.stands_in_for}" if answer.stands_in_for else "primary"
         # A receipt does not repeat the version for the replicas that stored it.

@@ -30,13 +30,15 @@ def parse_properties(ctx: click.Context, param: click.Parameter, given: str) -> 
         document = json.loads(_read_file(given[1:]) if given.startswith("@") else given)
     except (ValueError, RecursionError) as error:
         where = given if given.startswith("@") else "it"
-        raise click.BadParameter(f"{where.removeprefix('@')} is not JSON: {error}") from error
+        raise click.BadParameter(f"{where.removeprefix('@')} is not valid JSON: {error}") from error
     if isinstance(document, dict) and "props" in document:
         if len(document) > 1:
-            raise click.BadParameter('an object with "props" may have no other names')
+            raise click.BadParameter(
+                'an object that contains "props" must not contain other fields'
+            )
         document = document["props"]
     if not isinstance(document, dict):
-        raise click.BadParameter('it must be a JSON object like {"props":{"n_val":2}}')
+        raise click.BadParameter('expected a JSON object such as {"props":{"n_val":2}}')
     return document
 
 
@@ -68,11 +70,11 @@ def check_property_names(properties: JsonObject) -> None:
     for name, suspected in unknown.items():
         if suspected is not None:
             raise click.UsageError(
-                f"the property {json.dumps(name)} is unknown. Did you mean {suspected}?"
-                " With --allow-unknown it is stored, without effect"
+                f"unknown property {json.dumps(name)}. Did you mean {suspected}? Pass"
+                " --allow-unknown to store it anyway, with no effect"
             )
     for name in unknown:
-        click.echo(f"Warning: the property {json.dumps(name)} has no effect here", err=True)
+        click.echo(f"Warning: unknown property {json.dumps(name)} has no effect", err=True)
 
 
 def print_properties(properties: Mapping[str, object]) -> None:
@@ -99,7 +101,7 @@ def refusal_reason_of(refused: Refused) -> str:
     if isinstance(document, dict):
         return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in document.items()))
     words = {
-        "not_active": "it is not active; create and activate it first",
+        "not_active": "the bucket type is not active; create and activate it first",
         "no_default_update": "this node's release only reads the default type from the setting"
         " bucket_defaults; upgrade the node to 0.7.0 or later",
     }

@@ -12,7 +12,8 @@ def validate_region_name(
     """Click callback that validates a region name."""
     if not is_node_id(name):
         raise click.BadParameter(
-            f"{name!r:.80} is no name: 1 to 64 of a-z 0-9 . _ -, a letter or digit first"
+            f"{name!r:.80} is not a valid region name: use 1 to 64 characters from a-z 0-9 . _ -,"
+            " starting with a letter or digit"
         )
     return name
 
@@ -23,5 +24,5 @@ def validate_region_names(
     """Click callback that validates a comma-separated list of region names."""
     names = [validate_region_name(ctx, param, name.strip()) for name in text.split(",")]
     if not 2 <= len(set(names)) == len(names) <= REGIONS_MAX:
-        raise click.BadParameter(f"name 2 to {REGIONS_MAX} different regions, such as eu,us")
+        raise click.BadParameter(f"specify 2 to {REGIONS_MAX} different regions, such as eu,us")
     return names

@@ -14,16 +14,20 @@ from dynamo.terminal.options import with_connection_options
 def print_region_status(report: Regions) -> None:
     """Print the tables, and below them what needs attention."""
     console = plain_console()
-    no_region = "this cluster is no region; `dynamo region card NAME` makes it one"
-    console.print(f"this is {report.name}" if report.name else with_connection_options(no_region))
-    regions = new_table("region", "state", "lag", "queued keys", "compared")
+    no_region = "this cluster is not a region; run `dynamo region card NAME` to make it one"
+    console.print(
+        f"local region: {report.name}" if report.name else with_connection_options(no_region)
+    )
+    regions = new_table("region", "state", "lag", "queued keys", "last compared")
     for one in report.regions:
         state = "unreachable" if one.problem else one.state
         lag = "unknown" if one.lag_ms is None else f"{one.lag_ms / 1000:,.2f} s"
         ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
         figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
         regions.add_row(one.name, state, *figures)
-    shares = new_table("share", "among", "claims", "deletes", "stage", "keys received", "dead keys")
+    shares = new_table(
+        "share", "regions", "claims", "deletes", "stage", "keys received", "dead keys"
+    )
     for it in report.shares:
         counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
         shares.add_row(
@@ -50,8 +54,9 @@ def warn_of_delete_policy_mismatch(share: ShareStatus) -> None:
     """Warn if another region is known to have a different `--deletes` for a shared bucket."""
     if share.other_deletes:
         warning = (
-            f"Warning: {share.name} has a different --deletes in {', '.join(share.other_deletes)}."
-            " Unless you want that, run `dynamo region share` with the same --deletes everywhere."
+            f"Warning: {share.name} has a different --deletes policy in"
+            f" {', '.join(share.other_deletes)}. If this is not intended, run `dynamo region share`"
+            " with the same --deletes in every region."
         )
         click.echo(escape_unprintable(warning), err=True)
 
@@ -62,7 +67,7 @@ def _notes(report: Regions) -> Iterator[str]:
             yield f"{one.name} is behind: {one.waits_for}"
         if (slow := one.slow_key) and not slow.problem:
             part = f"{slow.arrived_bytes / max(slow.size_bytes, 1):.0%}"
-            yield f"{one.name} has {part} of {_describe_slow_key(slow)}"
+            yield f"{one.name} has received {part} of {_describe_slow_key(slow)}"
     for it in report.shares:
         if it.other_deletes:
             others = ", ".join(it.other_deletes)
@@ -78,24 +83,33 @@ def _describe_slow_key(slow: SlowKey) -> str:
 def region_problem_messages(report: Regions) -> list[str]:
     """The problems in a status report, one message for each."""
     found = [*report.fenced]
-    found += [f"{node} does not answer, so the lag is unknown" for node in report.silent]
+    found += [
+        f"{node} is not responding, so the replication lag is unknown" for node in report.silent
+    ]
     for one in report.regions:
         if one.problem:
             found.append(f"{one.name} cannot be reached: {one.problem}")
             if report.waiting_dead_key_count(one.name) >= PAUSE_KEYS_MIN:
-                found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
+                found.append(
+                    f"deleted keys are accumulating; run `dynamo region pause {one.name}` to limit"
+                    " them"
+                )
         if one.slow_key and one.slow_key.problem:
             found.append(
-                f"{one.name} lacks {_describe_slow_key(one.slow_key)}: {one.slow_key.problem}"
+                f"{one.name} has not received {_describe_slow_key(one.slow_key)}:"
+                f" {one.slow_key.problem}"
             )
         found += [
             f"{it.sentence} {it.to_do}" for it in clock_and_authority_findings(report.name, one)
         ]
     found += [
-        f"{name} does not share the channels {shared.prefix!r}: run `dynamo region share"
+        f"{name} does not replicate the channels {shared.prefix!r}: run `dynamo region share"
         " --channels` there, or `unshare` here"
         for shared in report.channels
         for name in shared.refused_by
     ]
     unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
-    return found + [f"{it.name}: {it.problem or 'it answers 503 until filled'}" for it in unsettled]
+    return found + [
+        f"{it.name}: {it.problem or 'requests fail with 503 until the initial sync completes'}"
+        for it in unsettled
+    ]

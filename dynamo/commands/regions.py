@@ -38,7 +38,7 @@ _T = TypeVar("_T")
 def _not_empty(_ctx: click.Context, _param: click.Parameter, name: str | None) -> str:
     """Refuse an empty name, so that an unset shell variable cannot share a whole bucket type."""
     if name == "":
-        raise click.BadParameter("it is empty: give a name, or leave the option out")
+        raise click.BadParameter("must not be empty; specify a name or omit the option")
     return name or ""
 
 
@@ -87,8 +87,8 @@ def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -
         if error.status != 401:
             raise
         raise click.ClickException(
-            f"{error}\nChanges of regions need an administrator even while logins are off. On the"
-            " machine of a node, give --config with its settings file."
+            f"{error}\nChanging regions requires an administrator, even when authentication is"
+            " off. On a node's machine, pass --config with the node's settings file."
         ) from error
 
 
@@ -106,10 +106,10 @@ def _confirm_change(
     for before in (one for one in report.shares if one.name == name):
         if left := [one for one in before.among if one not in (here, *among)]:
             risk = unshare_warning(name, here, left, is_ended=not among)
-            risks["leaving"] = f"{risk} Stop sharing {name} with {' and '.join(left)}?"
+            risks["leaving"] = f"{risk} Stop replicating {name} to {' and '.join(left)}?"
         paused = [one.name for one in report.regions if one.state == "paused" and one.name in among]
         if paused and before.claims != claims == here:
-            risks["takeover"] = f"{conditional_takeover_warning(paused)} Take the claims over?"
+            risks["takeover"] = f"{conditional_takeover_warning(paused)} Take over the claims?"
     for question in risks.values():
         click.confirm(escape_unprintable(question), abort=True)
     return {*risks}
@@ -152,26 +152,29 @@ def add(urls: list[str], file: BinaryIO) -> None:
     try:
         theirs = msgspec.json.decode(read_text(file, CARD_BYTES_MAX), type=Card)
     except (msgspec.DecodeError, RecursionError, NotTextError) as error:
-        why = f"that is no card ({error!s:.100}); `dynamo region card` prints one"
+        why = f"not a valid region card ({error!s:.100}); create one with `dynamo region card`"
         raise click.ClickException(why) from error
     here = _ask(urls, lambda regions: regions.add(theirs)).name
     click.echo(
-        f"{here} has added {theirs.name}; the link works once {theirs.name} has added {here}"
+        f"added {theirs.name} to {here}; the link becomes active once {theirs.name} has also added"
+        f" {here}"
     )
 
 
 def _shared_bucket_type(bucket_type: str, bucket: str) -> str:
     if not (bucket_type or bucket):
-        raise click.UsageError("give --type, --bucket, or both; or --channels")
+        raise click.UsageError("specify --type, --bucket or both, or --channels")
     return bucket_type or "default"
 
 
 def _share_channels(urls: Sequence[str], prefix: str, among: Sequence[str], *rest: object) -> None:
     if any(rest):
-        raise click.UsageError("--channels goes without --type, --bucket, --claims and --deletes")
+        raise click.UsageError(
+            "--channels cannot be combined with --type, --bucket, --claims or --deletes"
+        )
     here = _ask(urls, lambda regions: regions.share_channels(prefix, among=among)).name
     others = ", ".join(name for name in among if name != here) or "no other region"
-    click.echo(f"{here} shares these channels with {others}; each region needs this command")
+    click.echo(f"{here} replicates these channels to {others}; run this command in every region")
 
 
 def _share_name(bucket_type: str, bucket: str) -> str:
@@ -256,7 +259,8 @@ def share(
     others = ", ".join(name for name in among if name != here)
     click.echo(
         with_connection_options(
-            f"{here} shares it with {others}; `dynamo region status` shows when all regions do"
+            f"replication enabled from {here} to {others}; run `dynamo region status` to check"
+            " that all regions have enabled it"
         )
     )
 
@@ -283,10 +287,11 @@ def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bo
     _warn(report, confirmed)
     if report.name:
         click.echo(
-            f"{report.name} does not share it any more; in the others, unshare it or change --among"
+            f"replication stopped in {report.name}; in the other regions, run unshare or change"
+            " --among"
         )
     else:
-        click.echo("it belongs to this cluster alone now, and takes writes")
+        click.echo("replication stopped; the data is now local to this cluster and accepts writes")
 
 
 @region.command(epilog=help_examples("dynamo region pause us"))
@@ -298,7 +303,7 @@ def pause(urls: list[str], name: str) -> None:
     Pausing allows new tombstones to be collected, and does not lose any writes. Run this command in
     all other regions.
     """
-    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} has paused {name}")
+    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} paused its link to {name}")
 
 
 @region.command(epilog=help_examples("dynamo region resume us"))
@@ -309,7 +314,7 @@ def resume(urls: list[str], name: str) -> None:
 
     Both regions catch up automatically.
     """
-    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'linked')).name} has resumed {name}")
+    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'linked')).name} resumed its link to {name}")
 
 
 @region.command(epilog=help_examples("dynamo region remove us --yes"))
@@ -322,9 +327,9 @@ def remove(urls: list[str], yes: bool, name: str) -> None:
     Run this command in all remaining regions.
     """
     if not yes:
-        click.echo(f"Writes that only {name} has are lost, and it can never be linked again.")
+        click.echo(f"Writes stored only in {name} will be lost, and it can never be linked again.")
         click.confirm(f"Remove {name}?", abort=True)
-    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'removed')).name} has removed {name}")
+    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'removed')).name} removed the region {name}")
 
 
 @region.command(epilog=help_examples("dynamo region wait us --timeout 600"))
@@ -346,7 +351,7 @@ def wait(urls: list[str], timeout_s: int, name: str) -> None:
     this region must be up.
     """
     here = _ask(urls, lambda regions: regions.wait(name, timeout_s)).name
-    click.echo(f"{name} has all that was acknowledged in {here}")
+    click.echo(f"{name} has received all writes acknowledged in {here}")
 
 
 @region.command(epilog=help_examples("dynamo region status", "dynamo region status --json"))

@@ -44,9 +44,12 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
     """
     asyncio.run(_warn_of_loss(urls, node))
     if not yes:
-        click.confirm(f"Remove {node} for good?", abort=True)
+        click.confirm(f"Permanently remove {node}?", abort=True)
     asyncio.run(_remove(urls, node, even_if_up=force))
-    click.echo(f"{node} is removed; others take its part, and copy it from the replicas left")
+    click.echo(
+        f"removed {node}; other nodes will take over its partitions and rebuild them from the"
+        " remaining replicas"
+    )
 
 
 async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
@@ -56,17 +59,19 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
             status = parse_report(await client.cluster(), MoveStatus)
             partitions = parse_report(await client.stats(), _RingReport).ring_num_partitions
     except DynamoError:
-        click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
+        click.echo(
+            f"could not determine whether {node} holds the last replica of any keys", err=True
+        )
         return
     if last := sum(share.last_copies for share in status.nodes if share.node == node):
-        message = f"in {pluralize(last, 'partition')}, {node} has the last replica of the keys"
-        click.echo(f"{message} with the lowest n_val: they are lost if it is removed", err=True)
+        message = f"in {pluralize(last, 'partition')}, {node} holds the last replica of the keys"
+        click.echo(f"{message} with the lowest n_val; removing it will lose those keys", err=True)
     members = {share.node for share in status.nodes if share.state not in ("waiting", "dead")}
     replicas, left = status.copies // partitions, len(members) - 1
     if node in members and left < replicas:
         click.echo(
-            f"{pluralize(left, 'member')} will be left, fewer than n_val: keys lose a replica, and"
-            f" requests that need {replicas} nodes fail until you add a node",
+            f"{pluralize(left, 'member')} will remain, fewer than n_val: keys will lose a replica,"
+            f" and requests that require {replicas} nodes will fail until you add a node",
             err=True,
         )
 

@@ -38,16 +38,21 @@ from dynamo.errors import CodecError, DynamoError
 from dynamo.terminal.options import RepeatableCommand, suggested_command_line, with_node_options
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
-    "kept": ("key has this value or a newer one", "keys have these values or newer ones"),
-    "expired": ("key has expired since", "keys have expired since"),
+    "kept": (
+        "key already has the same or a newer value",
+        "keys already have the same or newer values",
+    ),
+    "expired": ("key has expired since the dump", "keys have expired since the dump"),
     "deleted": (
-        "key was deleted since; --undelete brings it back",
-        "keys were deleted since; --undelete brings them back",
+        "key was deleted after the dump; pass --undelete to restore it",
+        "keys were deleted after the dump; pass --undelete to restore them",
     ),
 }
 
-_MAY_LACK: Final = "warning: the dump was made with --best-effort, and may lack acknowledged writes"
-_NONE_SELECTED: Final = "it has no key of this --type, --bucket and --prefix"
+_MAY_LACK: Final = (
+    "warning: the dump was taken with --best-effort and may be missing acknowledged writes"
+)
+_NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix"
 
 
 @click.command(
@@ -99,7 +104,7 @@ def restore(
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
     if file.isatty():
-        raise click.UsageError("`-` needs a pipe: name a file")
+        raise click.UsageError("cannot read a dump from a terminal; use a pipe or specify a file")
     if check or file.seekable():
         start = 0 if check else file.tell()
         with _name_file_in_errors(file, "Nothing was restored."):
@@ -120,7 +125,8 @@ def restore(
     except (DynamoError, click.ClickException):
         if outcomes:
             ProgressLine.print_message(
-                f"stopped after {pluralize(outcomes.total(), 'key')}; it can be run again"
+                f"stopped after {pluralize(outcomes.total(), 'key')}; it is safe to run the"
+                " command again"
             )
         raise
     if may_lack and not file.seekable():  # for a seekable file, the check has already warned
@@ -136,7 +142,7 @@ def restore(
 @contextmanager
 def _name_file_in_errors(file: BinaryIO, consequence: str) -> Iterator[None]:
     """Name the file in the errors of reading it."""
-    name = "the input" if file is sys.stdin.buffer else file.name
+    name = "standard input" if file is sys.stdin.buffer else file.name
     try:
         yield
     except (CodecError, OSError) as error:
@@ -152,7 +158,10 @@ def _open_reader(file: BinaryIO) -> FrameReader:
         nonlocal start
         data = file.read(size)
         if not start and (start := data).startswith(COMPRESSED):
-            raise CodecError("it is compressed: unpack it, as in `zcat FILE | dynamo restore -`")
+            raise CodecError(
+                "the file is compressed; decompress it first, for example `zcat FILE | dynamo"
+                " restore -`"
+            )
         return data
 
     return FrameReader(read)
@@ -174,12 +183,12 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     if prefix and not keys:
         raise CodecError(_NONE_SELECTED)
     if not keys:
-        ProgressLine.print_message("warning: the dump has no keys")
+        ProgressLine.print_message("warning: the dump contains no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
-        f"the dump is whole: {pluralize(keys, 'key')} of the cluster"
-        f" {escape_unprintable(header.origin.name)},"
-        f" {began_at:%Y-%m-%d %H:%M} UTC" + (f"\n{_MAY_LACK}" if may_lack else "")
+        f"dump verified: {pluralize(keys, 'key')} from cluster"
+        f" {escape_unprintable(header.origin.name)}, {began_at:%Y-%m-%d %H:%M} UTC"
+        + (f"\n{_MAY_LACK}" if may_lack else "")
     )
 
 
@@ -239,11 +248,12 @@ def _print_notes(prepared: RestoreNotes) -> None:
         raise click.ClickException(
             "\n".join(
                 [
-                    "nothing was restored, because reads would not return what was dumped:",
+                    "nothing was restored, because reads would not return the dumped values:",
                     *(f"  {escape_unprintable(conflict)}" for conflict in prepared.conflicts),
-                    f"Change that with `{suggested_command_line('bucket-type', 'update')}` or"
-                    f" `{suggested_command_line('bucket', 'update')}`, or accept it with"
-                    " --keep-properties.",
+                    "Change the properties with"
+                    f" `{suggested_command_line('bucket-type', 'update')}` or"
+                    f" `{suggested_command_line('bucket', 'update')}`, or pass --keep-properties"
+                    " to restore anyway.",
                 ]
             )
         )

@@ -32,7 +32,9 @@ def tombstones(urls: list[str], as_json: bool) -> None:
         return
     table = new_table("node", "tombstones", "to collect", "waiting", "reason", "example key")
     for node, report in each.items():
-        numbers = (node, str(report.held), str(report.owned)) if report else (node, "no answer", "")
+        numbers = (
+            (node, str(report.held), str(report.owned)) if report else (node, "no response", "")
+        )
         first, *others = (report and [*_wait_reason_rows(report)]) or [()]
         table.add_row(*numbers, *map(escape_unprintable, first))
         for row in others:
@@ -43,7 +45,9 @@ def tombstones(urls: list[str], as_json: bool) -> None:
 async def _ask(urls: Sequence[str]) -> JsonObject:
     async with connect_to_one_node(urls) as asked:
         if asked.is_old_release:
-            message = f"{asked.members.node} runs version 0.1.0: its answer may be 15 s old"
+            message = (
+                f"{asked.members.node} runs version 0.1.0, so its report may be up to 15 s old"
+            )
             click.echo(message, err=True)
         return await asked.reports_by_member("tombstones")
 
@@ -55,4 +59,7 @@ def _wait_reason_rows(report: Tombstones) -> Iterator[tuple[str, ...]]:
         example = [f"{key.bucket_type}/{key.bucket}/{key.key}" for key in wait.keys[:1]]
         yield str(wait.count), wait.reason + more, *example
     if report.expired.keys:
-        yield str(report.expired.keys), f"expired; {report.expired.obstacle or 'collected soon'}"
+        yield (
+            str(report.expired.keys),
+            f"expired; {report.expired.obstacle or 'will be collected soon'}",
+        )

@@ -115,7 +115,9 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
         await cluster.stop()
     for line in left:
         console.print(line)
-    console.print(f"all {'others ' if left else ''}stopped; the data stays in {cluster.data_dir}")
+    console.print(
+        f"all {'other ' if left else ''}nodes stopped; the data remains in {cluster.data_dir}"
+    )
     return status
 
 
@@ -124,7 +126,8 @@ async def _left_running(cluster: LocalCluster) -> list[str]:
     died = [node for node in cluster.nodes.values() if node.state is ProcessState.DIED]
     now = await _observe(cluster, died)
     return [
-        f"{node.node_id} still runs{_pid_suffix(pid)}; it was started by hand, so stop it by hand"
+        f"{node.node_id} is still running{_pid_suffix(pid)}; it was started manually, so you must"
+        " stop it yourself"
         for node in died
         if (pid := now[node.node_id].other_pid) is not None
     ]
@@ -144,7 +147,9 @@ def _print_advice(cluster: LocalCluster, console: Console) -> None:
     if any(
         is_readable_by_others(cluster.data_dir / node / DATA / ENGINE) for node in cluster.nodes
     ):
-        console.print(f"Warning: every account can read the data; run chmod 700 {cluster.data_dir}")
+        console.print(
+            f"Warning: the data is readable by all local users; run chmod 700 {cluster.data_dir}"
+        )
 
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:
@@ -163,7 +168,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             ):
                 del now[node.node_id]
                 console.print(
-                    f"{node.node_id} is no member any more; {node.log_path.parent} can be deleted"
+                    f"{node.node_id} is no longer a member; {node.log_path.parent} can be deleted"
                 )
             if is_last:
                 return 0
@@ -177,7 +182,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             if live is not None:
                 live.update(node_table(cluster, now, console), refresh=True)
             if all(view.process_state == ProcessState.DIED for view in now.values()):
-                console.print("no node is left")
+                console.print("no nodes are running")
                 return 1
             before = now
             await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
@@ -247,10 +252,10 @@ def state_change_lines(
     lines = []
     if now.state is ProcessState.DIED and (before is None or before.state is not now.state):
         ending = _describe_exit(node.exit_status)
-        lines.append(f"{node.node_id} died, {ending}; last in its log: {node.last_log_line()}")
-        lines.append(f"  start it again with: dynamo serve --config {node.settings_path}")
+        lines.append(f"{node.node_id} died ({ending}); last log line: {node.last_log_line()}")
+        lines.append(f"  restart it with: dynamo serve --config {node.settings_path}")
     if now.other_pid is not None and (before is None or before.other_pid is None):
-        lines.append(f"{node.node_id} serves again{_pid_suffix(now.other_pid)}, started by hand")
+        lines.append(f"{node.node_id} was restarted manually{_pid_suffix(now.other_pid)}")
     if now.asked and now.peer_status != ("up" if before is None else before.peer_status):
         lines.append(f"{node.node_id} is {now.peer_status}")
     return lines
@@ -258,7 +263,7 @@ def state_change_lines(
 
 def _describe_exit(exit_status: int | None) -> str:
     if exit_status is not None and exit_status < 0:
-        return f"ended by {signal.Signals(-exit_status).name}"
+        return f"killed by {signal.Signals(-exit_status).name}"
     return f"exit status {exit_status}"
 
 
@@ -287,7 +292,7 @@ def _node_table(
     with_load: bool,
 ) -> Table:
     table = Table(box=None, pad_edge=False)
-    for title in ("node", "HTTP", *(["pid"] if with_pid else []), "process", "others say"):
+    for title in ("node", "HTTP", *(["pid"] if with_pid else []), "process", "peer view"):
         table.add_column(title, no_wrap=True, overflow="fold")
     if with_load:
         for title in ("reads/min", "writes/min"):

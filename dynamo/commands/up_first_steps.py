@@ -29,10 +29,11 @@ def print_first_steps(cluster: LocalCluster, console: Console) -> None:
     _print_redis_ports(cluster, [node.config for node in nodes], console)
     if cluster.founder_count < min(N_VAL_DEFAULT, len(cluster.nodes)):
         console.print(
-            f"The default n_val stays {cluster.founder_count}, the number of nodes at the first"
-            " start, unless the settings name one; raise it in the properties of a bucket or type."
+            f"The default n_val remains {cluster.founder_count}, the initial number of nodes,"
+            " unless the settings override it. You can raise it in the properties of a bucket or"
+            " bucket type."
         )
-    console.print("\nCtrl-C stops all nodes.")
+    console.print("\nPress Ctrl-C to stop all nodes.")
 
 
 def _print_redis_ports(cluster: LocalCluster, configs: list[NodeConfig], console: Console) -> None:
@@ -44,20 +45,24 @@ def _print_redis_ports(cluster: LocalCluster, configs: list[NodeConfig], console
                 f' redis-cli --tls --cacert "$DYNAMO_CA_FILE" --user {ADMIN}'
             )
         console.print(
-            f"Redis clients connect to port {', '.join(ports)}: {cli} -p {ports[0]} set k hello"
+            f"Redis clients can connect to port {', '.join(ports)}: {cli} -p {ports[0]} set k hello"
         )
         name = next(iter(cluster.nodes.values())).settings.cluster.name
-        console.print(f"For failover, give them these ports as Sentinels of the master {name}.")
+        console.print(
+            f"For failover, configure these ports as Sentinels, with the master name {name}."
+        )
     for config in configs:
         if not config.redis_port:
             port = config.http_port + REDIS_PORT_OFFSET
-            console.print(f"{config.node_id} serves no Redis clients: port {port} is not available")
+            console.print(f"Redis is disabled on {config.node_id}: port {port} is not available")
 
 
 def _print_requests(urls: list[str], console: Console) -> None:
     first, last = urls[0], urls[-1]
-    through = " through one node and a read through another" if first != last else " and a read"
-    console.print(f"\nTry, in another terminal, a write{through}:")
+    through = (
+        " through one node and read it through another" if first != last else " and read it back"
+    )
+    console.print(f"\nIn another terminal, write a key{through}:")
     console.print(
         "  curl -X PUT -H 'Content-Type: text/plain' -d hello " + f"{first}/buckets/b/keys/k"
     )
@@ -71,8 +76,8 @@ def _print_login(cluster: LocalCluster, urls: list[str], console: Console) -> No
     directory = cluster.data_dir.absolute()
     login, ca = (shlex.quote(str(directory / name)) for name in (ADMIN_LOGIN, f"{CERTS}/{CA_FILE}"))
     console.print(
-        f"\nThe cluster needs a login. The user {ADMIN} may do everything, and its password is in"
-        f" {login}. In another terminal:"
+        f"\nThe cluster requires authentication. The user {ADMIN} has all permissions, and its"
+        f" password is in {login}. In another terminal, run:"
     )
     console.print(f"  export DYNAMO_NODES={urls[0]}")
     console.print(f"  export DYNAMO_LOGIN_FILE={login}")
@@ -83,4 +88,4 @@ def _print_login(cluster: LocalCluster, urls: list[str], console: Console) -> No
         f"{urls[-1]}/buckets/b/keys/k"
     )
     console.print("  dynamo user add shop")
-    console.print(f"\nThe console is at {urls[0]}/console; from this machine also with http://")
+    console.print(f"\nThe console is at {urls[0]}/console (http:// also works from this machine)")

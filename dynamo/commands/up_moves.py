@@ -28,7 +28,9 @@ class MoveReporter:
         if not report.moves:
             # A move of little data may begin and end between two reports.
             has_ended = was_moving or before not in (None, aim)
-            return [f"nothing moves any more; {len(aim)} nodes hold the data"] if has_ended else []
+            return (
+                [f"rebalance complete; the data is stored on {len(aim)} nodes"] if has_ended else []
+            )
         is_new = not was_moving or aim != before
         lines = _plan_lines(report) if is_new else []
         line = _progress(report)
@@ -45,11 +47,12 @@ def _plan_lines(report: MoveStatus) -> list[str]:
             alike[share.copies_now, share.copies_then].append(share.node)
     planned = report.copies_done + report.copies_moving
     return [
-        f"{planned} of {report.copies} copies of partitions move; requests go on",
-        *(f"  {' '.join(nodes)}: {now} now, then {then}" for (now, then), nodes in alike.items()),
+        f"transferring {planned} of {report.copies} partition replicas; the cluster remains"
+        " available",
+        *(f"  {' '.join(nodes)}: {now} now, {then} after" for (now, then), nodes in alike.items()),
     ]
 
 
 def _progress(report: MoveStatus) -> str:
-    waits = [f"; {wait.partitions} partitions wait for {wait.node}" for wait in report.waits]
-    return f"moving: {move_progress_line(report)}{''.join(waits)}"
+    waits = [f"; {wait.partitions} partitions waiting for {wait.node}" for wait in report.waits]
+    return f"rebalancing: {move_progress_line(report)}{''.join(waits)}"

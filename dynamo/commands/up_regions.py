@@ -36,7 +36,7 @@ def up_regions(
     """Check the options of `dynamo up --regions`, and run it. Returns the exit status."""
     names = validate_region_names(None, None, regions)
     if (nodes or 0) > NODES_MAX:
-        raise click.UsageError(f"a region on this machine has at most {NODES_MAX} nodes")
+        raise click.UsageError(f"a local region can have at most {NODES_MAX} nodes")
     cluster = partial(cluster, nodes=nodes or NODES_DEFAULT)
     return asyncio.run(_run(data_dir, names, base_port, cluster, delay_ms / 1000, console))
 
@@ -51,7 +51,7 @@ async def _run(
 ) -> int:
     """Start the regions, and report nodes that die. Stops and returns like `run_up`."""
     stopping, regions = make_stop_signal_event(), dict[str, LocalCluster]()
-    console.print(f"starting the regions {', '.join(names)} in {data_dir}")
+    console.print(f"starting regions {', '.join(names)} in {data_dir}")
     async with AsyncExitStack() as running:
 
         async def start() -> None:
@@ -66,11 +66,11 @@ async def _run(
             for name, node in [one for one in alive if one[1].state is ProcessState.DIED]:
                 alive.remove((name, node))
                 console.print(
-                    f"{node.node_id} of {name} died; last in its log: {node.last_log_line()}"
+                    f"{node.node_id} in region {name} died; last log line: {node.last_log_line()}"
                 )
-                console.print(f"  start it again with: dynamo serve --config {node.settings_path}")
-        console.print("stopping all nodes" if alive else "no node is left")
-    console.print(f"all stopped; the data stays in {data_dir}")
+                console.print(f"  restart it with: dynamo serve --config {node.settings_path}")
+        console.print("stopping all nodes" if alive else "no nodes are running")
+    console.print(f"all nodes stopped; the data remains in {data_dir}")
     return 0 if alive else 1
 
 
@@ -81,10 +81,12 @@ def _print_first_steps(regions: Mapping[str, LocalCluster], console: Console) ->
         console.print(f"{name}: HTTP on {', '.join(cluster.urls)}; Redis on port {redis}")
     nodes = [*map(first_node_of, regions.values())]
     configs = [f"--config {shlex.quote(str(node.settings_path))}" for node in nodes]
-    console.print("\nThe regions are linked. In another terminal, share a bucket and write to it:")
+    console.print(
+        "\nThe regions are linked. In another terminal, replicate a bucket and write to it:"
+    )
     for config in configs:
         console.print(f"  dynamo region share --bucket b --among {','.join(regions)} {config}")
     console.print(f"  dynamo put b k hello {configs[0]}")
     console.print(f"  dynamo region wait {[*regions][-1]} {configs[0]}")
     console.print(f"  dynamo get b k {configs[-1]}")
-    console.print("\nCtrl-C stops all nodes.")
+    console.print("\nPress Ctrl-C to stop all nodes.")

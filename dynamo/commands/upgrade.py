@@ -29,25 +29,33 @@ def upgrade(urls: list[str], yes: bool) -> None:
     status = _ask(urls, Client.check_upgrade)
     if status.level_max < LEVEL_MAX:
         click.echo(
-            f"warning: the node that was asked runs an earlier version, which has no level"
-            f" {LEVEL_MAX}: restart every node with {VERSION} first",
+            "warning: the node you connected to runs an earlier version that does not support"
+            f" feature level {LEVEL_MAX}; restart every node with {VERSION} first",
             err=True,
         )
     if status.level >= status.level_max:
-        click.echo(f"the cluster is at level {status.level} already, the highest of its version")
+        click.echo(
+            f"the cluster is already at feature level {status.level}, the highest that its version"
+            " supports"
+        )
         return
     if status.obstacles:
         raise click.ClickException(
-            f"the cluster stays at level {status.level}:"
+            f"cannot upgrade from feature level {status.level}:"
             f" {describe_upgrade_blockers(status.obstacles)}"
         )
-    click.echo(f"All nodes can go from level {status.level} to level {status.level_max}.")
+    click.echo(
+        f"All nodes are ready to upgrade from feature level {status.level} to {status.level_max}."
+    )
     for warning in status.warnings:
         click.echo(f"warning: {warning}")
-    click.echo("There is no way back: older versions cannot join, nor open the data directories.")
+    click.echo(
+        "This cannot be undone: older versions will be unable to join the cluster or open its data"
+        " directories."
+    )
     if not yes:
         click.confirm("Upgrade the cluster?", abort=True)
-    click.echo(f"the cluster is at level {_ask(urls, Client.upgrade).level}")
+    click.echo(f"the cluster is now at feature level {_ask(urls, Client.upgrade).level}")
 
 
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> UpgradeStatus:
@@ -61,5 +69,5 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
         if error.status != 404:
             raise
         raise click.ClickException(
-            f"the node that was asked runs version 0.1.0: restart every node with {VERSION} first"
+            f"the node you connected to runs version 0.1.0; restart every node with {VERSION} first"
         ) from error

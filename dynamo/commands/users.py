@@ -75,7 +75,7 @@ def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str
     with _users_client(urls) as users:
         changed = users.add(name, password=chosen, permissions=Permission if admin else ())
     _output_password(name, changed, chosen, save)
-    _report_change(f"{name} is added", changed, save)
+    _report_change(f"added user {name}", changed, save)
 
 
 @user.command(
@@ -102,16 +102,18 @@ def password(
 ) -> None:
     """Change a user's password."""
     if drop_old and (choose or save or keep_old):
-        raise click.UsageError("--drop-old sets no password: leave out the other options")
+        raise click.UsageError("--drop-old cannot be combined with --choose, --save or --keep-old")
     chosen = _prepare_password(choose, save)
     with _users_client(urls) as users:
         if drop_old:
-            _report_change(f"{name} has one password", users.drop_old_password(name))
+            _report_change(f"dropped the old password of {name}", users.drop_old_password(name))
             return
         changed = users.set_password(name, chosen, keep_old=keep_old)
     _output_password(name, changed, chosen, save)
     _report_change(
-        f"{name} has a new password{'; the old one still works' if keep_old else ''}", changed, save
+        f"changed the password of {name}{'; the old one still works' if keep_old else ''}",
+        changed,
+        save,
     )
 
 
@@ -134,7 +136,7 @@ def limit(urls: list[str], name: str, requests: int) -> None:
 def remove(urls: list[str], name: str) -> None:
     """Remove a user, including the user's passwords and grants."""
     with _users_client(urls) as users:
-        _report_change(f"{name} is removed", users.remove(name))
+        _report_change(f"removed user {name}", users.remove(name))
 
 
 @user.command("list", epilog=help_examples("dynamo user list"))
@@ -151,9 +153,7 @@ def list_users(urls: list[str], as_json: bool) -> None:
     for one in found:
         table.add_row(one.name, str(len(one.grants)), str(one.requests_per_s or "no limit"))
     plain_console().print(
-        table
-        if found
-        else with_connection_options("there are no users; `dynamo user add NAME` adds one")
+        table if found else with_connection_options("no users; add one with `dynamo user add NAME`")
     )
 
 
@@ -216,7 +216,7 @@ def _parse_grant(words: Sequence[str], preposition: str) -> tuple[str, list[str]
         ):
             return name, permissions.split(","), [] if scope == ["any"] else scope
     raise click.UsageError(
-        f"write it like this: riak_kv.get,riak_kv.put on default carts {preposition} shop"
+        f"invalid syntax; for example: riak_kv.get,riak_kv.put on default carts {preposition} shop"
     )
 
 
@@ -226,7 +226,10 @@ def _users_client(urls: Sequence[str]) -> Iterator[SyncUsers]:
         with SyncClient(urls, **given_credential_options()) as client:
             yield client.users
     except Denied as error:
-        error.add_note("On the machine of a node, --config with its settings file needs no login.")
+        error.add_note(
+            "On a node's machine, you can authenticate by passing --config with the node's"
+            " settings file."
+        )
         raise
 
 
@@ -257,7 +260,8 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
         chosen = trim_password(chosen, "standard input")
     if not CHOSEN_CHARS_MIN <= len(chosen) <= CHOSEN_CHARS_MAX:
         raise click.UsageError(
-            f"a password has {CHOSEN_CHARS_MIN} to {CHOSEN_CHARS_MAX} characters"
+            f"the password must be between {CHOSEN_CHARS_MIN} and {CHOSEN_CHARS_MAX} characters"
+            " long"
         )
     return chosen
 
@@ -273,12 +277,13 @@ def _output_password(
             write_login_file(save, name, chosen or changed.password or "")
         except OSError as error:
             raise click.ClickException(
-                f"the password of {name} is set, but {save} cannot be written: {error.strerror};"
-                f" set another with `{suggested_command_line('user', 'password', name)}`"
+                f"the password of {name} was set, but {save} could not be written:"
+                f" {error.strerror}; set a new one with"
+                f" `{suggested_command_line('user', 'password', name)}`"
             ) from error
-        click.echo(f"the login is in {save}", err=True)
+        click.echo(f"credentials saved to {save}", err=True)
     elif changed.password:
-        click.echo("the password, which cannot be shown again:", err=True)
+        click.echo("password (it will not be shown again):", err=True)
         click.echo(changed.password)
 
 
@@ -289,8 +294,8 @@ def _report_change(done: str, changed: UserChanged, save: Path | None = None) ->
         click.echo(f"Warning: {escape_unprintable(warning)}", err=True)
     if changed.unaware:
         click.echo(
-            f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"
-            " there until the other nodes get through",
+            f"no response from {', '.join(changed.unaware)}: the old passwords and grants may"
+            " remain valid there until the connection is restored",
             err=True,
         )
         raise SystemExit(ExitStatus.UNSETTLED)
@@ -298,9 +303,9 @@ def _report_change(done: str, changed: UserChanged, save: Path | None = None) ->
 
 def _describe_user(info: UserInfo | None) -> str:
     if info is None:
-        return "the user was removed meanwhile"
+        return "the user has since been removed"
     old = ", and its old password still works" if info.has_old_password else ""
-    lines = [f"{info.name} has {_limit_text(info.requests_per_s)}{old}. Its grants:"]
+    lines = [f"{info.name} has {_limit_text(info.requests_per_s)}{old}. Grants:"]
     for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
         grants = list(group)
         on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
@@ -309,8 +314,4 @@ def _describe_user(info: UserInfo | None) -> str:
 
 
 def _limit_text(requests_per_s: int) -> str:
-    return (
-        f"a limit of {requests_per_s} requests/s at each node"
-        if requests_per_s
-        else "no rate limit"
-    )
+    return f"a limit of {requests_per_s} requests/s per node" if requests_per_s else "no rate limit"

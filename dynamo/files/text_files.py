@@ -52,7 +52,7 @@ def decode_text(content: bytes) -> str:
         return content.decode(encoding).lstrip(MARK).rstrip(END_OF_FILE)
     except UnicodeDecodeError as error:
         line = content[: error.start].decode(encoding).count("\n") + 1
-    raise NotTextError(f"line {line} is not {encoding[:6].upper()} text; save the file as UTF-8")
+    raise NotTextError(f"line {line} is not valid {encoding[:6].upper()}; save the file as UTF-8")
 
 
 def read_text(file: IO[bytes], bytes_max: int = FILE_BYTES_MAX) -> str:
@@ -65,6 +65,6 @@ def read_text(file: IO[bytes], bytes_max: int = FILE_BYTES_MAX) -> str:
     content = file.read(bytes_max + 1)
     if len(content) > bytes_max:
         raise NotTextError(
-            f"it has more than {bytes_max:,} bytes, so it is probably the wrong file"
+            f"the file is larger than {bytes_max:,} bytes; check that it is the right file"
         )
     return decode_text(content)

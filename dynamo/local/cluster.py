@@ -211,13 +211,15 @@ class LocalCluster:
         Raises:
             StartupError: not in time; the text says what is missing.
         """
-        why = "no node answered"
+        why = "no node responded"
         try:
             async with asyncio.timeout(timeout_s):
                 while why := await self._why_unsettled():  # noqa: ASYNC110  polls the nodes
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
-            raise StartupError(f"the cluster is not settled after {timeout_s:g} s: {why}") from None
+            raise StartupError(
+                f"the cluster did not settle within {timeout_s:g} s: {why}"
+            ) from None
         await self.stop_removed_nodes(await ask_for_removed_nodes(self._serving_nodes()[:1]))
 
     async def stop_removed_nodes(self, removed: Set[str]) -> list[NodeProcess]:
@@ -239,7 +241,7 @@ class LocalCluster:
             self._directory = None
 
     def _locked_directory(self) -> ClusterDirectory:
-        assert self._directory is not None, "the cluster does not run"
+        assert self._directory is not None, "the cluster is not running"
         return self._directory
 
     def _serving_nodes(self) -> list[NodeProcess]:
@@ -271,7 +273,7 @@ class LocalCluster:
             await self.wait_until_connected(CONNECTED_S_MAX)
 
     def _prepare(self) -> None:
-        assert self._directory is None, "the cluster runs already"
+        assert self._directory is None, "the cluster is already running"
         directory = ClusterDirectory(self.data_dir, nodes=self._count, fresh=self._fresh)
         self._directory = directory
         self.is_secure |= (directory.path / ADMIN_LOGIN).exists()
@@ -294,8 +296,8 @@ class LocalCluster:
         for settings in of_nodes:
             config = settings.node
             self._locked_directory().require_node_not_running(config.node_id)
-            for port, whom in ((http_port(config), "HTTP"), (rpc_port(config), "the peers")):
-                purpose = f"{whom} of {config.node_id}"
+            for port, whom in ((http_port(config), "HTTP clients"), (rpc_port(config), "peers")):
+                purpose = f"{config.node_id}'s {whom}"
                 port._replace(purpose=purpose, port_setting="--base-port").require_free()
 
     def _make_node(self, settings: Settings) -> NodeProcess:
@@ -315,8 +317,8 @@ class LocalCluster:
         highest = self._base_port + RPC_PORT_OFFSET + count - 1
         if self._base_port < 1 or highest > 65535:
             raise ConfigError(
-                f"the base port is {self._base_port}, but with {count} nodes it must be from 1 to"
-                f" {65535 - highest + self._base_port}"
+                f"with {count} nodes, the base port must be between 1 and"
+                f" {65535 - highest + self._base_port}, got {self._base_port}"
             )
         seeds = tuple(map(self._seed, known))
         cluster = _limit_replicas(self._shared_settings.cluster, directory.founder_count)

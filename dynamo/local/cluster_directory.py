@@ -166,10 +166,10 @@ class ClusterDirectory:
                 if theirs != ours:
                     setting = "name" if name == "cluster" else name
                     raise StartupError(
-                        f"{self.path} has the data of a cluster with {setting} ="
-                        f" {json.dumps(theirs)}, but the settings have {json.dumps(ours)}; set"
-                        f" {setting} = {json.dumps(theirs)} under [cluster] in a file given with"
-                        " --config, use another --data-dir, or delete the data with --fresh"
+                        f"{self.path} contains a cluster with {setting} = {json.dumps(theirs)},"
+                        f" but the settings specify {json.dumps(ours)}; set {setting} ="
+                        f" {json.dumps(theirs)} under [cluster] in the --config file, use a"
+                        " different --data-dir, or delete the data with --fresh"
                     )
 
     def require_node_not_running(self, node_id: NodeId) -> None:
@@ -187,8 +187,8 @@ class ClusterDirectory:
         except BlockingIOError:
             holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
             raise StartupError(
-                f"{node_id} of {self.path} runs already, as process {holder}, which was started"
-                f" by hand; stop it first (kill {holder})"
+                f"{node_id} in {self.path} is already running as process {holder}, which was"
+                f" started manually; stop it first (kill {holder})"
             ) from None
         finally:
             os.close(fd)
@@ -209,8 +209,8 @@ class ClusterDirectory:
         names = os.listdir(self.path)
         if names and MARKER not in names:
             raise StartupError(
-                f"{self.path} is not empty and not the directory of a local cluster;"
-                " choose an empty directory or a new one"
+                f"{self.path} is not empty and does not contain a local cluster; choose an empty"
+                " or new directory"
             )
 
     def _lock(self) -> int:
@@ -220,7 +220,7 @@ class ClusterDirectory:
         except BlockingIOError:
             os.close(fd)
             raise StartupError(
-                f"{self.path} is in use by{self._lock_holder()} or nodes of it that still run"
+                f"{self.path} is in use by{self._lock_holder()} or by nodes that it left running"
                 f" (see: pgrep -af {self.path})"
             ) from None
         return fd
@@ -270,7 +270,9 @@ class ClusterDirectory:
             raise StartupError(f"{self.path / HISTORY} is damaged: {error}") from error
         node_ids = [node for node in _ids(highest) if node not in history.removed]
         if not node_ids:
-            raise StartupError(f"all nodes of {self.path} were removed; begin anew with --fresh")
+            raise StartupError(
+                f"all nodes in {self.path} have been removed; start a new cluster with --fresh"
+            )
         return history, node_ids
 
     def _save(self, history: _ClusterHistory) -> None:
@@ -282,9 +284,9 @@ class ClusterDirectory:
     def _resize(self, nodes: int) -> None:
         if nodes < self.node_count:
             raise StartupError(
-                f"{self.path} has {self.node_count} nodes that hold data, so it cannot run with"
-                f" {nodes}; start {self.node_count}, then run `dynamo cluster change --leave"
-                f" {','.join(self.node_ids[nodes:])}`, or delete the data with --fresh"
+                f"the cluster in {self.path} stores data on {self.node_count} nodes and cannot"
+                f" start with {nodes}; start all {self.node_count} and run `dynamo cluster change"
+                f" --leave {','.join(self.node_ids[nodes:])}`, or delete the data with --fresh"
             )
         if nodes > self.node_count:
             self.add(self.next_node_ids(nodes - self.node_count))
@@ -299,7 +301,7 @@ def _as_startup_error(path: Path) -> Iterator[None]:
     try:
         yield
     except FileNotFoundError as error:
-        raise StartupError(f"cannot use {path}: there is no directory {path.parent}") from error
+        raise StartupError(f"cannot use {path}: directory {path.parent} does not exist") from error
     except (FileExistsError, NotADirectoryError) as error:
         raise StartupError(f"cannot use {path}: it is not a directory") from error
     except OSError as error:

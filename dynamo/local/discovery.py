@@ -38,7 +38,7 @@ def only_running_cluster(under: Path = Path()) -> Path | None:
     found = running_clusters(under)
     if len(found) > 1:
         raise ConfigError(
-            f"several local clusters run here, in {', '.join(map(str, found))}: change into the"
+            f"several local clusters are running ({', '.join(map(str, found))}); change to the"
             " directory of one of them"
         )
     return found[0] if found else None

@@ -148,7 +148,7 @@ class NodeProcess(ServerProcess):
         Raises:
             StartupError: the data cannot be deleted.
         """
-        assert self.pid is None, f"{self.node_id} runs"
+        assert self.pid is None, f"{self.node_id} is still running"
         try:
             with suppress(FileNotFoundError):
                 shutil.rmtree(self._data_dir)

@@ -62,16 +62,16 @@ def _config_of_process(config: NodeConfig, number: int) -> NodeConfig:
 
 def _check_fit(config: NodeConfig, processes: int) -> None:
     if not is_node_id(last := process_node_id(config.node_id, processes)):
-        raise ConfigError(f"[node] node_id is too long: {last} has more than 64 characters")
+        raise ConfigError(f"[node] node_id is too long: {last} exceeds 64 characters")
     ports = {name: port for name in _PORTS if (port := getattr(config, name))}
-    need = f"{processes} processes need {processes} ports from each on"
+    need = f"{processes} processes require {processes} consecutive ports"
     for name, port in (*ports.items(), ("redis_advertise_port", config.redis_advertise_port)):
         if port + processes - 1 > 65535:
-            raise ConfigError(f"[node] {name} is {port}, but {need}, and the last port is 65535")
+            raise ConfigError(f"[node] {name} is {port}, but {need}, and the highest port is 65535")
     for one, other in combinations(ports, 2):
         if 0 < abs(ports[one] - ports[other]) < processes:
             raise ConfigError(
-                f"[node] {one} is {ports[one]} and {other} is {ports[other]}, but {need}:"
+                f"[node] {one} is {ports[one]} and {other} is {ports[other]}, but {need} for each;"
                 " set them further apart"
             )
 
@@ -86,8 +86,8 @@ def require_enough_processes(config: NodeConfig, processes: int) -> None:
     if left_out := [number for number in found if number > processes]:
         names = ",".join(process_node_id(config.node_id, number) for number in left_out)
         raise StartupError(
-            f"{config.data_dir} has the data of {max(left_out)} processes: start it with"
-            f" --processes {max(left_out)}. To run fewer, first retire the others with `dynamo"
-            f" cluster change --leave {names}`, and when they have left, delete"
+            f"{config.data_dir} contains the data of {max(left_out)} processes; start with"
+            f" --processes {max(left_out)}. To run fewer, first decommission the extra nodes with"
+            f" `dynamo cluster change --leave {names}`, and after they have left, delete"
             f" {', '.join(str(found[number]) for number in left_out)}"
         )

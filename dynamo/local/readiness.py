@@ -60,15 +60,17 @@ async def why_still_rebalancing(nodes: Iterable[NodeProcess], expected: Set[str]
                     decode_routing_table(await client.placement()),
                 )
         except DynamoError as error:
-            return f"{node.node_id} does not answer: {error}"
+            return f"{node.node_id} is not responding: {error}"
         if table.moving:
-            return f"{table.moving} partitions move"
+            return f"{table.moving} partitions are being transferred"
         if gone := removed_nodes_in([report]) & set().union(*table.replicas):
-            return f"the partitions of {min(gone)} have not moved"
+            return f"the partitions of {min(gone)} have not been reassigned"
         members = {one.node for one in report.members if one.state == "member"}
         if missing := {*expected, *table.members} - (members & table.members.keys()):
-            return f"{node.node_id} does not know {min(missing)} as a member"
+            return f"{node.node_id} does not list {min(missing)} as a member"
         if leaving := [one.node for one in report.members if one.state == "leaving"]:
             return f"{leaving[0]} is leaving"
         epochs.add(table.epoch)
-    return "" if len(epochs) == 1 else f"the nodes know the epochs {sorted(epochs)}"
+    return (
+        "" if len(epochs) == 1 else f"the nodes report different placement epochs: {sorted(epochs)}"
+    )

@@ -51,9 +51,9 @@ class DelayProxy:
         try:
             server = await asyncio.start_server(lambda *ends: self._relay(target, *ends), *address)
         except OSError as error:
-            raise Port(address, "the delay", "[node] rpc_host", "--base-port").explain_listen_error(
-                error
-            ) from error
+            raise Port(
+                address, "the link delay proxy", "[node] rpc_host", "--base-port"
+            ).explain_listen_error(error) from error
         try:
             yield address
         finally:

@@ -73,4 +73,4 @@ async def ensure_admin_login(directory: Path, node: NodeProcess) -> None:
                 made = await client.users.add(ADMIN, permissions=Permission)
         write_login_file(directory / ADMIN_LOGIN, ADMIN, made.password or "")
     except (DynamoError, OSError) as error:
-        raise StartupError(f"cannot make the user {ADMIN} for --secure: {error}") from error
+        raise StartupError(f"cannot create the user {ADMIN} for --secure: {error}") from error

@@ -92,7 +92,7 @@ class ServerProcess(ABC):
         Raises:
             StartupError: its files cannot be written, or the process cannot be created.
         """
-        assert self.pid is None, f"{self.name} runs already"
+        assert self.pid is None, f"{self.name} is already running"
         try:
             log_fd = os.open(self.log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, FILE_MODE)
             try:
@@ -117,8 +117,8 @@ class ServerProcess(ABC):
                     pause_s = min(_POLL_GROWTH * pause_s, _POLL_S_MAX)
         except TimeoutError:
             raise StartupError(
-                f"{self.name} does not serve on {self.url} after {timeout_s:.3g} s;"
-                f" its log is {self.log_path}"
+                f"timed out after {timeout_s:.3g} s waiting for {self.name} to respond on"
+                f" {self.url}; see {self.log_path}"
             ) from None
         # Check that our process is still alive: the answer may have come from another process on
         # the same port.

@@ -109,7 +109,7 @@ class Supervisor:
             for node in self._commands:
                 group.create_task(self._keep_running(node))
         if self._all_failed_to_start:
-            raise StartupError("no process could start; their messages are above")
+            raise StartupError("all processes failed to start; see the errors above")
 
     async def _keep_running(self, node: NodeId) -> None:
         clock_s, pause_s = asyncio.get_running_loop().time, 0.0
@@ -118,7 +118,9 @@ class Supervisor:
             try:
                 status = await self._run_once(self._commands[node])
             except OSError as error:
-                log.error("a process cannot be made", extra={"member": node, "reason": str(error)})
+                log.error(
+                    "failed to spawn node process", extra={"member": node, "reason": str(error)}
+                )
                 status = None
             if self._stopping.is_set():
                 return
@@ -126,12 +128,12 @@ class Supervisor:
             if self._all_failed_to_start:
                 self.stop()
             if status == REMOVED_STATUS:
-                log.warning("a node has left, and is not started again", extra={"member": node})
+                log.warning("node left the cluster; not restarting it", extra={"member": node})
                 return
             if not self._stopping.is_set():
                 pause_s = next_restart_delay_s(pause_s, clock_s() - started_s)
                 log_fields = {"member": node, "status": status, "pause_s": pause_s}
-                log.error("a process has exited, and is started again", extra=log_fields)
+                log.error("node process exited; restarting it", extra=log_fields)
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._stopping.wait(), pause_s)
 
@@ -162,5 +164,5 @@ class Supervisor:
             os.kill(process.pid, signal.SIGTERM)
             os.kill(process.pid, signal.SIGCONT)  # a paused process gets SIGTERM only after this
             await asyncio.sleep(STOP_S_MAX)
-            log.error("a process does not stop, and is killed", extra={"pid": process.pid})
+            log.error("node process did not stop in time; killing it", extra={"pid": process.pid})
             os.kill(process.pid, signal.SIGKILL)

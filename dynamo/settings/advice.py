@@ -16,17 +16,17 @@ def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterato
     """A warning for each questionable setting, with cause and remedy."""
     if node.replica_timeout_s > cluster.stragglers_s_max:
         yield (
-            f"[node] replica_timeout_s is {node.replica_timeout_s:g}, but"
-            f" {cluster.stragglers_s_max:g} is used, since no message may be older than [cluster]"
-            " stragglers_s_max; lower the first, or raise the second on all nodes"
+            f"[node] replica_timeout_s is {node.replica_timeout_s:g}, but is capped at [cluster]"
+            f" stragglers_s_max ({cluster.stragglers_s_max:g}), the maximum age of a message;"
+            " lower replica_timeout_s, or raise stragglers_s_max on all nodes"
         )
     if "~" in node.data_dir.parts:
         yield (
-            f"[node] data_dir is {node.data_dir}, in a directory that is named ~;"
-            " write the full path for the home directory"
+            f"[node] data_dir is {node.data_dir}, but ~ is not expanded; use the full path of the"
+            " home directory"
         )
     if any("*" in name for name in node.http_names):
-        yield "[node] http_names has a *, which matches no host; list each name in full"
+        yield "[node] http_names does not support the wildcard *; list each name in full"
     yield from _warnings_about_addresses(node)
     yield from _warnings_about_quorums(cluster)
     yield from _warnings_about_types(cluster)
@@ -36,13 +36,13 @@ def warnings_about_open_ports(node: NodeConfig) -> Iterator[str]:
     """A sentence for each port that other machines can use without proving who they are."""
     if node.has_open_client_port:
         yield (
-            f"anybody who reaches {node.http_address} can read and delete everything;"
-            ' `dynamo cert create`, `dynamo user add` and [node] logins = "required" change that'
+            f"anyone who can reach {node.http_address} can read and delete all data; to secure it,"
+            ' run `dynamo cert create` and `dynamo user add`, and set [node] logins = "required"'
         )
     if node.has_open_peer_port:
         yield (
-            f"anybody who reaches {node.rpc_address} can pose as a node;"
-            ' `dynamo cert create`, [node] certs_dir and peer_tls = "require" change that'
+            f"anyone who can reach {node.rpc_address} can impersonate a node; to secure it, run"
+            ' `dynamo cert create`, and set [node] certs_dir and peer_tls = "require"'
         )
 
 
@@ -56,7 +56,7 @@ def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:
             if isinstance(count := properties[name], int) and count > n_val:
                 yield (
                     f"[cluster.{title}] {name} is {count}, but n_val is {n_val}, so requests that"
-                    f" use this default are refused; lower {name}, or raise n_val"
+                    f" use this default will be rejected; lower {name} or raise n_val"
                 )
 
 
@@ -80,24 +80,24 @@ def _warnings_about_addresses(node: NodeConfig) -> Iterator[str]:
     if remote and is_loopback(node.rpc_host):
         yield (
             f"[node] rpc_host is {node.rpc_host}, which other machines cannot reach, but seeds or"
-            f" advertise_host name {remote[0]}; set rpc_host to this machine's address"
+            f" advertise_host refers to {remote[0]}; set rpc_host to this machine's address"
         )
     elif remote and node.advertise_host and is_loopback(node.advertise_host):
         yield (
             f"[node] advertise_host is {node.advertise_host}, which other machines cannot reach,"
-            f" but seeds name {remote[0]}; set it to this machine's address"
+            f" but seeds includes {remote[0]}; set advertise_host to this machine's address"
         )
     used = dict(node.seeds)
     for seed, address in node.seeds:
         if address != used[seed]:
             yield (
-                f"[node] seeds has {seed} at {address} and at {used[seed]}, and only the last is"
-                " used; give each seed its own node_id"
+                f"[node] seeds lists {seed} at both {address} and {used[seed]}, and only the last"
+                " address is used; give each seed its own node_id"
             )
     if node.node_id in used and used[node.node_id].port != node.rpc_port:
         yield (
-            f"[node] seeds has this node at {used[node.node_id]}, but rpc_port is {node.rpc_port};"
-            " each seed needs the node_id and the rpc_port of its node"
+            f"[node] seeds lists this node at {used[node.node_id]}, but rpc_port is"
+            f" {node.rpc_port}; each entry must match its node's node_id and rpc_port"
         )
 
 
@@ -109,7 +109,7 @@ def warnings_about_cluster_size(nodes: int, defaults: Properties) -> Iterator[st
         return
     if nodes < (needed := max(quorum.required_acks, quorum.pw)):
         yield (
-            f"writes fail until more nodes join: they need {needed} nodes (n_val is {quorum.n}),"
-            f" and the cluster has {nodes}; start more nodes with this one in [node] seeds, or set"
-            f" [cluster] bucket_defaults and type_defaults to {{ n_val = {nodes} }}"
+            f"writes will fail until more nodes join: they require {needed} nodes (n_val is"
+            f" {quorum.n}), but the cluster has {nodes}; start more nodes with this one in [node]"
+            f" seeds, or set [cluster] bucket_defaults and type_defaults to {{ n_val = {nodes} }}"
         )

@@ -55,23 +55,26 @@ LogFormat = Literal["text", "json"]
 # Error messages continue with these descriptions: "... but must be ...".
 _NAME = msgspec.Meta(
     pattern=r"\A[a-z0-9][a-z0-9._-]{0,63}\Z",
-    description="1 to 64 of a-z 0-9 . _ - with a letter or digit first",
+    description="1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit",
 )
 _Name = Annotated[str, _NAME]
 _NodeId = Annotated[NodeId, _NAME]
-_Zone = Annotated[str, msgspec.Meta(max_length=64, description="a text of up to 64 characters")]
+_Zone = Annotated[str, msgspec.Meta(max_length=64, description="a string of up to 64 characters")]
 _Host = Annotated[
-    str, msgspec.Meta(pattern=r"\A[^\s/@]{1,253}\Z", description="a host name or address, no port")
+    str,
+    msgspec.Meta(
+        pattern=r"\A[^\s/@]{1,253}\Z", description="a host name or address without a port"
+    ),
 ]
 _AdvertiseHost = Annotated[
     str,
     msgspec.Meta(
-        pattern=r"\A[^\s/@]{0,253}\Z", description='a host name or address, no port, or ""'
+        pattern=r"\A[^\s/@]{0,253}\Z", description='a host name or address without a port, or ""'
     ),
 ]
 _HostNames = Annotated[
     tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^\s/@:]{1,253}\Z")], ...],
-    msgspec.Meta(description="a list of host names, no ports"),
+    msgspec.Meta(description="a list of host names without ports"),
 ]
 # An origin must be spelled exactly as browsers send it, or it would match no request.
 _ORIGIN = (
@@ -81,42 +84,44 @@ _ORIGIN = (
 _Origins = Annotated[
     tuple[Annotated[str, msgspec.Meta(pattern=_ORIGIN)], ...],
     msgspec.Meta(
-        description='a list of origins such as "http://localhost:5173": in lower case, without a'
-        " wildcard, a final slash or a default port"
+        description='a list of lowercase origins such as "http://localhost:5173", without'
+        " wildcards, trailing slashes or default ports"
     ),
 ]
-_Port = Annotated[
-    int, msgspec.Meta(ge=1, le=65535, description="a port, a whole number from 1 to 65535")
-]
+_Port = Annotated[int, msgspec.Meta(ge=1, le=65535, description="a port from 1 to 65535")]
 _OptionalPort = Annotated[
     int, msgspec.Meta(ge=0, le=65535, description="a port from 1 to 65535, or 0 for none")
 ]
-_Weight = Annotated[int, msgspec.Meta(ge=0, le=1000, description="a whole number from 0 to 1000")]
+_Weight = Annotated[int, msgspec.Meta(ge=0, le=1000, description="an integer from 0 to 1000")]
 _Bytes = Annotated[
     int,
     msgspec.Meta(
-        ge=2**20, le=2**46, description="a whole number of bytes, 1 MiB (1048576) to 64 TiB"
+        ge=2**20, le=2**46, description="an integer number of bytes, from 1 MiB (1048576) to 64 TiB"
     ),
 ]
 _ByteRate = Annotated[
-    int, msgspec.Meta(ge=0, le=2**40, description="a whole number of bytes a second, 0 to 1 TiB")
+    int,
+    msgspec.Meta(
+        ge=0, le=2**40, description="an integer number of bytes per second, from 0 to 1 TiB"
+    ),
 ]
 _WaveBytes = Annotated[
-    int, msgspec.Meta(ge=1, le=2**46, description="a whole number of bytes, 1 to 64 TiB")
+    int,
+    msgspec.Meta(ge=1, le=2**46, description="an integer number of bytes, from 1 byte to 64 TiB"),
 ]
 _StateBytes = Annotated[
     int,
     msgspec.Meta(
         ge=2**20,
         le=STATE_BYTES_MAX,
-        description=f"a whole number of bytes, 1 MiB (1048576) to {STATE_BYTES_MAX}",
+        description=f"an integer number of bytes, from 1 MiB (1048576) to {STATE_BYTES_MAX}",
     ),
 ]
 _Rate = Annotated[
-    int, msgspec.Meta(ge=0, le=2**46, description="a whole number of bytes, or 0 for no limit")
+    int, msgspec.Meta(ge=0, le=2**46, description="an integer number of bytes, or 0 for no limit")
 ]
 _Count = Annotated[
-    int, msgspec.Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1000000")
+    int, msgspec.Meta(ge=1, le=1_000_000, description="an integer from 1 to 1000000")
 ]
 _Seconds = Annotated[
     float, msgspec.Meta(ge=0.01, le=3600, description="a number of seconds from 0.01 to 3600")
@@ -125,7 +130,10 @@ _OptionalSeconds = Annotated[
     float, msgspec.Meta(ge=0, le=3600, description="a number of seconds from 0.01 to 3600, or 0")
 ]
 _Age = Annotated[
-    float, msgspec.Meta(ge=1, le=10 * 365 * 86400, description="a number of seconds from 1 on")
+    float,
+    msgspec.Meta(
+        ge=1, le=10 * 365 * 86400, description="a number of seconds from 1 to 315360000 (ten years)"
+    ),
 ]
 _ClockOffset = Annotated[
     float,
@@ -149,7 +157,7 @@ _Properties = Annotated[
 ]
 _BucketTypes = Annotated[
     Mapping[str, Mapping[str, object]],
-    msgspec.Meta(description="a table of tables: bucket type, its properties"),
+    msgspec.Meta(description="a table that maps bucket type names to tables of properties"),
 ]
 
 
@@ -210,18 +218,18 @@ class ClusterConfig:
             )
         if own := sorted({"active", "claimant"} & self.type_defaults.keys()):
             raise ConfigError(
-                f"[cluster] type_defaults cannot hold {own[0]}: each type has its own"
+                f"[cluster] type_defaults must not contain {own[0]}, which is set per bucket type"
             )
         for name in self.bucket_types:
             if name in ("default", "any"):
                 raise ConfigError(
-                    f"[cluster] bucket_types cannot hold {name!r}: that name is reserved"
+                    f"[cluster] bucket_types must not contain {name!r}: that name is reserved"
                     + ("; set bucket_defaults instead" if name == "default" else "")
                 )
             if not 0 < len(name.encode()) <= BUCKET_TYPE_BYTES_MAX:
                 raise ConfigError(
-                    f"[cluster] bucket_types holds the name {name!r:.80},"
-                    f" but a type's name has 1 to {BUCKET_TYPE_BYTES_MAX} bytes"
+                    f"[cluster] bucket_types contains {name!r:.80}, but bucket type names must be"
+                    f" between 1 and {BUCKET_TYPE_BYTES_MAX} bytes long"
                 )
 
     @property
@@ -437,20 +445,25 @@ class NodeConfig:
         for name in ("http_host", "rpc_host", "advertise_host", "redis_advertise_host"):
             if not _is_host(host := getattr(self, name)):
                 raise ConfigError(
-                    f"[node] {name} is {host!r}, but must be a host name or address without port"
-                    " or brackets; http_port and rpc_port set the ports"
+                    f"[node] {name} is {host!r}, but must be a host name or address without a port"
+                    " or brackets; set ports with http_port and rpc_port"
                 )
         has_wildcard = not WILDCARD_HOSTS.isdisjoint((self.rpc_host, self.http_host))
         if has_wildcard and not self.advertise_host:
             raise ConfigError(
-                "[node] advertise_host is empty, but must be set to what others can dial,"
-                " as rpc_host or http_host is a wildcard"
+                "[node] advertise_host is required when rpc_host or http_host is a wildcard; set"
+                " it to an address that other machines can reach"
             )
         for name in ("advertise_host", "redis_advertise_host"):
             if (host := getattr(self, name)) in WILDCARD_HOSTS:
-                raise ConfigError(f"[node] {name} is {host!r}, but must be what others can dial")
+                raise ConfigError(
+                    f"[node] {name} is {host!r}, but must be an address that other machines can"
+                    " reach"
+                )
         if (self.redis_advertise_host or self.redis_advertise_port) and not self.redis_port:
-            raise ConfigError("[node] a Redis address is advertised, but redis_port is not set")
+            raise ConfigError(
+                "[node] redis_advertise_host and redis_advertise_port require redis_port"
+            )
         if self.rpc_port == self.http_port and (has_wildcard or self.rpc_host == self.http_host):
             raise ConfigError(f"[node] rpc_port is {self.rpc_port}, but must differ from http_port")
         if self.redis_port and self.redis_port in (self.http_port, self.rpc_port):
@@ -480,13 +493,14 @@ class NodeConfig:
 
     def _check_locks(self) -> None:
         if self.peer_tls != "require" and not self.certs_dir:
-            raise ConfigError(f"[node] peer_tls is {self.peer_tls!r}, but needs certs_dir")
+            raise ConfigError(f"[node] peer_tls is {self.peer_tls!r}, which requires certs_dir")
         if self.http_key and not self.http_cert:
-            raise ConfigError("[node] http_key is set, but needs http_cert")
+            raise ConfigError("[node] http_key requires http_cert")
         if self.logins == "required" and self.has_open_peer_port:
             raise ConfigError(
-                '[node] logins is "required", but needs certs_dir and peer_tls = "require":'
-                f" whoever reaches {self.rpc_address} could pose as a node, and make a user"
+                '[node] logins = "required" also requires certs_dir and peer_tls = "require";'
+                f" otherwise anyone who can reach {self.rpc_address} could impersonate a node and"
+                " create a user"
             )
 
     @property

@@ -84,7 +84,10 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     except ConfigError as error:
         for variable, setting in given.items():
             if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
-                error.add_note(f"{setting.name} is from the variable {variable}, not the file.")
+                error.add_note(
+                    f"{setting.name} was set by the environment variable {variable}, not by the"
+                    " file."
+                )
         raise
     variables.check_data_dir(environment, settings.node.data_dir)
     return settings
@@ -98,7 +101,8 @@ def _node_settings(path: Path, tables: Mapping[str, _Raw]) -> Settings:
         if given := getattr(node, name):
             if (path.parent / given).resolve().is_relative_to(node.data_dir.resolve()):
                 raise ConfigError(
-                    f"{path}: [node] {name} is in data_dir, so backups would have keys"
+                    f"{path}: [node] {name} must be outside data_dir, or backups would contain"
+                    " private keys"
                 )
             node = replace(node, **{name: str(path.parent / given)})  # type: ignore[arg-type]
     return Settings(cluster=cluster, node=node)
@@ -113,7 +117,9 @@ def load_shared(path: Path) -> Settings:
     tables = _read(path)
     for name in OWN:
         if name in tables["node"]:
-            raise ConfigError(f"{path}: [node] {name} cannot be shared: each node has its own")
+            raise ConfigError(
+                f"{path}: [node] {name} is specific to each node and cannot be set in a shared file"
+            )
     node = {"node_id": "n1", "data_dir": "data"} | tables["node"]
     return Settings(
         cluster=_cluster(path, tables["cluster"]),
@@ -196,15 +202,15 @@ def read_toml(path: Path) -> tuple[str, dict[str, object]]:
         with path.open("rb") as file:
             text = read_text(file)
     except OSError as error:
-        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
+        raise ConfigError(f"{path}: cannot read the file: {error.strerror}") from error
     except NotTextError as error:
         raise ConfigError(f"{path}: {error}") from error
     try:
         return text, tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: is not TOML: {error}{_odd_character(text, error)}") from error
+        raise ConfigError(f"{path}: invalid TOML: {error}{_odd_character(text, error)}") from error
     except RecursionError as error:
-        raise ConfigError(f"{path}: is nested too deeply") from error
+        raise ConfigError(f"{path}: values are nested too deeply") from error
 
 
 def _read(path: Path) -> dict[str, _Raw]:
@@ -214,13 +220,13 @@ def _read(path: Path) -> dict[str, _Raw]:
     for title, table in raw.items():
         if title not in tables:
             what = "table" if isinstance(table, dict) else "setting"
-            raise ConfigError(f'{path}: the {what} "{title}" is unknown; {_nearest(title)}')
+            raise ConfigError(f'{path}: unknown {what} "{title}"; {_nearest(title)}')
         if not isinstance(table, dict):
             raise ConfigError(f"{path}: {title} is {_shown(table)}, but must be a table [{title}]")
         for name in table:
             if name not in _names(_TABLES[title]):
                 raise ConfigError(
-                    f'{path}: the setting "{name}" in [{title}] is unknown; {_nearest(name)}'
+                    f'{path}: unknown setting "{name}" in [{title}]; {_nearest(name)}'
                 )
         tables[title] = table
     return tables
@@ -232,7 +238,7 @@ def _odd_character(text: str, error: tomllib.TOMLDecodeError) -> str:
         line, column = map(int, found.groups())
         at = text.replace("\r\n", "\n").split("\n")[line - 1][column - 1 : column]
         if at and not at.isascii():
-            return f": there is a {unicodedata.name(at, repr(at))}"
+            return f": unexpected character {unicodedata.name(at, repr(at))}"
     return ""
 
 
@@ -253,8 +259,8 @@ def _check_properties(
     for name in given:
         if name not in known_property_names():
             raise ConfigError(
-                f"{where} the property {_shown(name)} is unknown;"
-                f" the nearest known is {nearest_property_name(name)}"
+                f"{where} unknown property {_shown(name)}; did you mean"
+                f" {nearest_property_name(name)}?"
             )
     good, reasons = coerce_properties(given)
     for name in reasons | non_riak_property_errors(good):
@@ -270,9 +276,9 @@ def _check_properties(
         if made.get("consistent"):
             raise ConfigError(f"{where} {name} is {_shown(made[name])}: {reason}")
         right = {
-            "dvv_enabled": "false where last_write_wins is true",
-            "allow_mult": "true where there is a datatype",
-            "datatype": "left out where write_once is true" if made["write_once"] else None,
+            "dvv_enabled": "false when last_write_wins is true",
+            "allow_mult": "true when datatype is set",
+            "datatype": "omitted when write_once is true" if made["write_once"] else None,
         }.get(name)
         allowed = right or describe_allowed_values(name)
         raise ConfigError(f"{where} {name} is {_shown(made[name])}, but must be {allowed}")
@@ -281,12 +287,12 @@ def _check_properties(
 def _nearest(name: str) -> str:
     """The known setting or table most similar to a mistyped one, as a phrase for the error."""
     if name in known_property_names() and name not in _names(ClusterConfig):
-        return "a bucket property belongs in [cluster.bucket_defaults] or in a bucket type"
-    known = {title: f"the nearest known is the table [{title}]" for title in _TABLES}
+        return "bucket properties belong in [cluster.bucket_defaults] or in a bucket type"
+    known = {title: f"did you mean the table [{title}]?" for title in _TABLES}
     for title, cls in _TABLES.items():
-        known |= {n: f"the nearest known is {n} in [{title}]" for n in _names(cls)}
+        known |= {n: f"did you mean {n} in [{title}]?" for n in _names(cls)}
         if name in _names(cls):
-            return f"it is in the wrong table: write {name} in [{title}]"
+            return f"move {name} to [{title}]"
     (nearest,) = difflib.get_close_matches(name, known, n=1, cutoff=0.0)
     return known[nearest]
 
@@ -298,7 +304,9 @@ def _names(cls: type[_T]) -> list[str]:
 def _convert(path: Path, title: str, table: _Raw, cls: type[_T]) -> _T:
     for f in fields(cls):
         if f.default is MISSING and f.default_factory is MISSING and f.name not in table:
-            raise ConfigError(f"{path}: [{title}] {f.name} is missing: {_wanted(cls, f.name)}")
+            raise ConfigError(
+                f"{path}: [{title}] {f.name} is required, and must be {_wanted(cls, f.name)}"
+            )
     try:
         return msgspec.convert(_parsed(table), cls, dec_hook=_path_from_text)
     except ConfigError as error:
@@ -349,7 +357,7 @@ def _item(name: str, item: object, parse: Callable[[str], object]) -> object:
     except ValueError:
         pass
     raise ConfigError(
-        f"[node] {name} holds {_shown(item)}, but must be {_wanted(NodeConfig, name)}"
+        f"[node] {name} contains {_shown(item)}, but must be {_wanted(NodeConfig, name)}"
     )
 
 

@@ -23,11 +23,11 @@ _CLIENT_VARIABLES: Final = frozenset(
 
 _QUOTES: Final = "\"'`\u2018-\u201f\u00ab\u00bb"
 _LEFTOVERS: Final = {
-    "quotes around it": re.compile(rf"\A[{_QUOTES}]|[{_QUOTES}]\Z"),
-    "a blank or a line end around it": re.compile(r"\A\s|\s\Z"),
+    "surrounding quotes": re.compile(rf"\A[{_QUOTES}]|[{_QUOTES}]\Z"),
+    "leading or trailing whitespace": re.compile(r"\A\s|\s\Z"),
     "an invisible character": re.compile(r"[\x00-\x1f\x7f\u200b-\u200f\ufeff]"),
-    "a comment behind it": re.compile(r"\s#"),
-    "a ~ or $ that was not expanded": re.compile(r"\A~|\$[({A-Za-z_]"),
+    "a trailing comment": re.compile(r"\s#"),
+    "an unexpanded ~ or $": re.compile(r"\A~|\$[({A-Za-z_]"),
 }
 """Patterns for shell syntax that `docker run --env-file` or a template leaves in a value."""
 
@@ -80,7 +80,7 @@ def parse_variable(variable: str, text: str) -> object:
         ConfigError: the value is not valid UTF-8.
     """
     if text.encode(errors="replace").decode() != text:
-        raise ConfigError(f"the variable {variable} is not UTF-8 text")
+        raise ConfigError(f"environment variable {variable} is not valid UTF-8")
     setting = VARIABLES[variable]
     hint = get_type_hints(ClusterConfig if setting.table == "cluster" else NodeConfig)[setting.name]
     kind = get_origin(hint) or hint
@@ -108,7 +108,9 @@ def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
         with suppress(OSError):
             if any(directory.iterdir()):
                 return
-        raise ConfigError(f"{warning}; the node would start on an empty directory, so remove that")
+        raise ConfigError(
+            f"{warning}; correct the value, or the node would start with an empty data directory"
+        )
 
 
 def _warning_about(variable: str, text: str) -> str:
@@ -117,7 +119,7 @@ def _warning_about(variable: str, text: str) -> str:
     items = (value or [text]) if isinstance(value, list) else [value]
     for leftover, pattern in _LEFTOVERS.items():
         if any(isinstance(item, str) and pattern.search(item) for item in items):
-            return f"the variable {variable} is {text!r:.200}, with {leftover}"
+            return f"environment variable {variable} is {text!r:.200}, which contains {leftover}"
     return ""
 
 
@@ -130,10 +132,13 @@ def variable_warnings(environment: Mapping[str, str]) -> Iterator[str]:
     for name in VARIABLES:
         text = environment.get(name, "")
         if _is_service_link(name, text):
-            yield f"the variable {name} is ignored: it is the address of a Kubernetes service"
+            yield (
+                f"ignoring environment variable {name}, which is the address of a Kubernetes"
+                " service"
+            )
         elif warning := _warning_about(name, text):
-            yield f"{warning}; it is used as it is"
+            yield f"{warning}; using the value unchanged"
     for name in sorted(environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES):
         if name.startswith(_PREFIX):
             [nearest] = difflib.get_close_matches(name, VARIABLES, n=1, cutoff=0.0)
-            yield f"the variable {name} is unknown and ignored; the nearest known is {nearest}"
+            yield f"ignoring unknown environment variable {name}; did you mean {nearest}?"

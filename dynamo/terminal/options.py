@@ -30,7 +30,7 @@ URL_DEFAULT = "http://127.0.0.1:8098"
 
 STANDARD_OUTPUT = Path("-")
 
-_START_CLUSTER_ADVICE = "`dynamo demo` or `dynamo up` starts a local cluster."
+_START_CLUSTER_ADVICE = "To start a local cluster, run `dynamo demo` or `dynamo up`."
 
 # Keys of `Context.meta`.
 _ARGUMENTS_META_KEY = "dynamo.arguments"
@@ -91,7 +91,9 @@ def validate_quorum(ctx: click.Context, param: click.Parameter, given: str | Non
         return given
     if given in ("one", "quorum", "all", "default"):
         return given
-    raise click.BadParameter(f"{given!r} is neither a number nor one, quorum, all or default.")
+    raise click.BadParameter(
+        f"{given!r} is not a valid quorum; expected a number, one, quorum, all or default."
+    )
 
 
 def parse_node_urls(given: Sequence[str]) -> list[str]:
@@ -129,16 +131,19 @@ def connection_advice(error: str) -> list[str]:
     There is advice if `error` says that the default node, or a name such as `n3`, is unreachable.
     """
     if error.startswith(f"cannot connect to {URL_DEFAULT}:"):
-        advice = ["If that node is down, ask another with --node URL."]
+        advice = ["If that node is down, connect to a different one with --node URL."]
         if len(clusters := running_clusters()) > 1:
-            advice.append(f"Or change into one of {', '.join(map(str, clusters))}, which run.")
+            advice.append(
+                f"Or change to the directory of a running cluster: {', '.join(map(str, clusters))}."
+            )
         return advice if clusters else [*advice, _START_CLUSTER_ADVICE]
     if named := re.match(r"cannot connect to http://(n\d+):? ", error):
         if names := dict.fromkeys(name for one in running_clusters() for name in node_urls(one)):
-            return [f"{named[1]} is not a local node. Those are {', '.join(names)}."]
+            return [f"{named[1]} is not a local node. The local nodes are {', '.join(names)}."]
         return [
-            f"No local cluster runs in this directory, so {named[1]} was taken for a host.",
-            f"Change to where you started it. {_START_CLUSTER_ADVICE}",
+            f"No local cluster is running in this directory, so {named[1]} was treated as a host"
+            " name.",
+            f"Change to the directory in which you started the cluster. {_START_CLUSTER_ADVICE}",
         ]
     return []
 
@@ -163,7 +168,9 @@ def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str])
     source = ctx.get_parameter_source("urls")
     if source is ParameterSource.COMMANDLINE:
         if _LOCAL_URL in ctx.meta:
-            raise click.UsageError("--config names the node to ask: leave out --node")
+            raise click.UsageError(
+                "--node cannot be combined with --config, which already selects the node"
+            )
         _remember_option(ctx, param, ",".join(given))
     if _LOCAL_URL in ctx.meta:
         return [ctx.meta[_LOCAL_URL]]
@@ -241,7 +248,7 @@ def _store_credential(ctx: click.Context, param: click.Parameter, given: str | P
     kept = ctx.meta.setdefault(_CREDENTIALS, {})
     _remember_option(ctx, param, given)
     if param.name != "ca_file" and kept.keys() & {"user", "login_file"}:
-        raise click.UsageError("give only one of --user, --login-file and --config")
+        raise click.UsageError("specify only one of --user, --login-file and --config")
     if param.name == "config":
         from dynamo.local.admin_login import local_admin_of
 

@@ -37,7 +37,7 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
         plain = {"Content-Type": "text/plain"}
         assert (await session.put(key, data=b"1", headers=plain)).status == 404
         assert await run_command(n3, "activate", "carts") == "carts has been activated\n"
-        assert await run_command(n1, "activate", "carts") == "carts is active already\n"
+        assert await run_command(n1, "activate", "carts") == "carts is already active\n"
         assert (await session.put(key, data=b"1", headers=plain)).status == 204
         refused = await run_command(n1, "create", "carts", status=1)
         assert refused == "Error: carts is active already; it can be updated, not created anew\n"
@@ -57,7 +57,9 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
     await last.kill()
     await run_command(n1, "create", "logs")
     status = await run_command(n1, "status", "logs", status=ExitStatus.UNSETTLED)
-    assert "logs has been created, but cannot be activated yet: not known by n3 (" in status
+    assert (
+        "logs has been created, but cannot be activated until it has propagated to n3 (" in status
+    )
     refused = await run_command(n1, "activate", "logs", status=1)
     assert refused.startswith("Error: logs cannot be activated yet: not every node knows it. n3: ")
     assert "Bring these nodes back, or remove those that are gone for good" in refused

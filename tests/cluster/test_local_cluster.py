@@ -319,7 +319,7 @@ async def test_shared_settings_persist_until_replaced(tmp_path: Path) -> None:
     assert await types_of(shared(two=1)) == (["two"], "json")
     assert await types_of(None) == (["two"], "json")
     default = NodeConfig(node_id=N1, data_dir=Path("data"))
-    with pytest.raises(StartupError, match=r'set name = "other" under \[cluster\] in a file given'):
+    with pytest.raises(StartupError, match=r'set name = "other" under \[cluster\] in the --config'):
         await types_of(Settings(cluster=ClusterConfig(), node=default))
     assert await types_of(None) == (["two"], "json")
 

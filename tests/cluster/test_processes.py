@@ -81,10 +81,10 @@ async def test_process_count_can_be_raised_and_lowered(tmp_path):
         assert (await run("backup", tmp_path / "copy", "--data-dir", tmp_path / "a"))[0] == 0
         assert (tmp_path / "copy/processes/3/format.json").exists()
         await client.commit_plan((await client.plan_changes({"leave": ["a-3"]}))["plan"])
-        await supervisor.says("a-3 holds nothing any more", within_s=120)
+        await supervisor.says("a-3 has transferred all its data", within_s=120)
         await eventually(lambda: is_port_free(port + 2), within_s=30, what="a-3 exits")
         assert await supervisor.ends(signal.SIGINT) == 0
-        assert "is started again" not in await supervisor.errors()
+        assert "exited; restarting" not in await supervisor.errors()
     status, output = await run("serve", "--config", path, "--processes", 2)
     assert (status, "processes/3" in output) == (1, True)
     shutil.rmtree(tmp_path / "a/processes/3")

@@ -17,7 +17,7 @@ async def test_commands_printed_for_two_secure_regions_work(tmp_path):
     base_port = free_base_port(2 * PORTS_APART)
     options = "--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path, "--secure"
     async with dynamo("up", "--regions", "eu,us", "--delay-ms", 40, *options) as up:
-        await up.says("Ctrl-C stops")
+        await up.says("Ctrl-C to stop")
         for line in re.findall(r"^  dynamo (.*)", up.output, re.MULTILINE):
             status, output = await run(*shlex.split(line))
             assert status == 0, output

@@ -46,7 +46,7 @@ async def test_secure_up_prints_working_commands_and_leaks_no_secrets(tmp_path):
     port, directory = free_base_port(2), tmp_path / "trial"
     options = ("--nodes", 2, "--base-port", port, "--data-dir", directory)
     async with dynamo("up", "--secure", *options) as up:
-        await up.says("Ctrl-C stops")
+        await up.says("Ctrl-C to stop")
         lines = re.findall(r"^  ((?:export|dynamo put|sed) .*)$", up.output, re.MULTILINE)
         lines.insert(0, f"PATH={os.path.dirname(sys.executable)}:$PATH")
         shell = await asyncio.create_subprocess_exec(

@@ -20,7 +20,7 @@ from tests.support.processes import dynamo, eventually, free_base_port, is_alive
 
 pytestmark = pytest.mark.cluster
 
-READY = r"Ctrl-C stops all nodes\.\n"
+READY = r"Ctrl-C to stop all nodes\.\n"
 
 
 def pids_in(output: str) -> list[int]:
@@ -58,7 +58,7 @@ async def test_up_stops_all_nodes_on_signal(tmp_path: Path, number: signal.Signa
         assert len(pids) == 2
         assert await up.ends(number) == 0
         assert await up.errors() == ""
-    assert f"all stopped; the data stays in {tmp_path}\n" in up.output
+    assert f"all nodes stopped; the data remains in {tmp_path}\n" in up.output
     assert [pid for pid in pids if is_alive(pid)] == []
     assert all(is_port_free(base_port + i) for i in (0, 1, 1000, 1001))
 
@@ -97,7 +97,7 @@ async def test_up_rejects_directory_in_use(tmp_path: Path) -> None:
             assert await second.ends() == 1
             output = await second.errors()
         assert output.startswith(
-            f"Error: {tmp_path} is in use by process {up.process.pid} or nodes"
+            f"Error: {tmp_path} is in use by process {up.process.pid} or by nodes"
         )
         assert output.count("\n") == 1
         assert await up.ends(signal.SIGTERM) == 0
@@ -109,7 +109,7 @@ async def test_up_rejects_port_in_use(tmp_path: Path) -> None:
         async with dynamo("up", "--data-dir", tmp_path, "--base-port", base_port) as up:
             assert await up.ends() == 1
             assert await up.errors() == (
-                f"Error: cannot listen on 127.0.0.1:{base_port} for HTTP of n1:"
+                f"Error: cannot listen on 127.0.0.1:{base_port} for n1's HTTP clients:"
                 " another process has it; stop that process, or change --base-port\n"
             )
 
@@ -122,20 +122,20 @@ async def test_up_reports_dead_node_with_restart_command(
         await up.says(READY)
         os.kill(pids_in(up.output)[1], signal.SIGKILL)
         found = await up.says(
-            r"n2 died, ended by SIGKILL; .*\n  start it again with: dynamo (.*)\n"
+            r"n2 died \(killed by SIGKILL\); .*\n  restart it with: dynamo (.*)\n"
         )
         await up.says(r"n2 is suspected by all\n")
         async with dynamo(*shlex.split(found.group(1))) as node:
             await node.says(r"node n2 serves HTTP on ")
-            await up.says(rf"n2 serves again as process {node.process.pid}, started by hand\n")
+            await up.says(rf"n2 was restarted manually as process {node.process.pid}\n")
             await up.says(r"n2 is up\n")
             assert await up.ends(signal.SIGTERM) == 0
-            assert f"n2 still runs as process {node.process.pid}; it was started by" in up.output
+            assert f"n2 is still running as process {node.process.pid}; it was started" in up.output
             async with dynamo("up", *options) as again:
                 assert await again.ends() == 1
                 assert await again.errors() == (
-                    f"Error: n2 of {tmp_path} runs already, as process {node.process.pid}, which"
-                    f" was started by hand; stop it first (kill {node.process.pid})\n"
+                    f"Error: n2 in {tmp_path} is already running as process {node.process.pid},"
+                    f" which was started manually; stop it first (kill {node.process.pid})\n"
                 )
             assert await node.ends(signal.SIGTERM) == 0
 
@@ -147,7 +147,7 @@ async def test_up_exits_when_no_node_is_left(tmp_path: Path) -> None:
         for pid in pids_in(up.output):
             os.kill(pid, signal.SIGKILL)
         assert await up.ends() == 1
-        assert "no node is left\n" in up.output
+        assert "no nodes are running\n" in up.output
 
 
 async def test_up_shows_status_table_on_terminal(tmp_path: Path) -> None:
@@ -170,7 +170,7 @@ async def test_up_shows_status_table_on_terminal(tmp_path: Path) -> None:
         nonlocal seen
         with suppress(BlockingIOError):
             seen += os.read(ours, 65536).decode()
-        return re.search(r"others say.*n2 .*serving.*up: 1 of 1", seen, re.DOTALL) is not None
+        return re.search(r"peer view.*n2 .*serving.*up: 1 of 1", seen, re.DOTALL) is not None
 
     await eventually(table_is_there, within_s=60, what=f"a table in {seen!r}")
     assert "\\x1b" not in seen  # its own colours are not escaped
@@ -246,7 +246,7 @@ async def test_single_node_up_prints_matching_banner_and_serves(tmp_path: Path) 
     options = ("--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
         await up.says(READY)
-        assert "Try, in another terminal, a write and a read:" in up.output
+        assert "In another terminal, write a key and read it back:" in up.output
         assert "another:" not in up.output
         url = f"http://127.0.0.1:{base_port}/buckets/b/keys/k"
         async with aiohttp.ClientSession() as session:
@@ -284,10 +284,10 @@ async def test_up_grows_cluster_and_restarts_without_departed_node(tmp_path):
             await client.bucket("b").put("k", b"kept")
             assert await up.ends(signal.SIGTERM) == 0
         async with dynamo("up", "--nodes", 2, *options) as up:
-            await up.says("n_val stays 1")
-            await up.says("nothing moves any more; 2 nodes")
+            await up.says("n_val remains 1")
+            await up.says("rebalance complete; the data is stored on 2 nodes")
             await client.commit_plan((await client.plan_changes({"leave": ["n1"]}))["plan"])
-            await up.says("n1 is no member")
+            await up.says("n1 is no longer a member")
             assert await up.ends(signal.SIGTERM) == 0
             assert "died" not in up.output
         async with dynamo("up", "--nodes", 1, *options) as up:

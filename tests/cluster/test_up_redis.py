@@ -21,7 +21,7 @@ async def test_node_starts_without_redis_if_port_is_in_use(tmp_path):
     with socket.create_server(("127.0.0.1", taken)):
         async with dynamo("up", "--nodes", 2, "--base-port", base, "--data-dir", tmp_path) as up:
             await up.says(f"redis-cli -p {free} ")
-            await up.says(f"n1 serves no Redis clients: port {taken} ")
+            await up.says(f"Redis is disabled on n1: port {taken} ")
             async with connected(free) as client:
                 assert await client.pipeline(("SET", "k", 1, "NX"), ("INCR", "k")) == ["OK", 2]
             assert "redis_port" not in (tmp_path / "n1" / "node.toml").read_text()

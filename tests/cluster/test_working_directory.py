@@ -20,7 +20,7 @@ async def test_package_in_working_directory_does_not_shadow_dynamo(tmp_path, ver
         f'[node]\nnode_id = "a"\ndata_dir = "a"\nhttp_port = {port}\nrpc_port = {port + 1000}\n'
     )
     options, ready = {
-        "up": (("--nodes", 1, "--base-port", port), "Ctrl-C stops"),
+        "up": (("--nodes", 1, "--base-port", port), "Ctrl-C to stop"),
         "serve": (("--config", "a.toml", "--processes", 1), "serves HTTP"),
     }[verb]
     # Runs the installed command in `tmp_path`, instead of the harness's `python -m dynamo`.

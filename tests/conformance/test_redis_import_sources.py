@@ -48,7 +48,7 @@ async def test_import_reads_whole_cluster_from_any_node(at):
         done = await at.imports(node, login=login)
         assert (done.exit_code, done.stderr) == (0, ""), done.output
         assert "90 keys are equal" in done.stdout
-        assert "only here: 1 key (further)" in done.stdout
+        assert "only in this cluster: 1 key (further)" in done.stdout
     assert await at.new.ask("MGET", *KEYS) == KEYS
     assert await at.new.ask("TTL", KEYS[0]) == pytest.approx(600, abs=60)
 
@@ -59,7 +59,7 @@ async def test_import_rejects_partly_readable_cluster(at):
     assert await is_refused(at, first, "+cluster|slots", login="reader:secret@")
 
     await first.ask("CLUSTER", "SETSLOT", 0, "MIGRATING", await second.ask("CLUSTER", "MYID"))
-    assert await is_refused(at, third, "moving")
+    assert await is_refused(at, third, "being migrated")
     await first.ask("CLUSTER", "SETSLOT", 0, "STABLE")
 
     await third.ask("SHUTDOWN", "NOSAVE")
@@ -92,7 +92,7 @@ async def test_import_finds_master_through_sentinel_with_or_without_auth(at, old
     await old.ask("CONFIG", "SET", "requirepass", "secret")
     watch = f"sentinel monitor shop 127.0.0.1 {old.port} 1\nsentinel auth-pass shop secret\n"
     one = await at.redis("--sentinel", config=watch)
-    assert await is_refused(at, one, f"{old.port} needs a login")
+    assert await is_refused(at, one, f"{old.port} requires authentication")
     two = await at.redis("--sentinel", config=f"{watch}{watch.replace('shop', 'x')}requirepass own")
     own = "?sentinel_password=own"
     assert await is_refused(at, two, "shop, x", login=":secret@", end=own)
@@ -106,9 +106,7 @@ async def test_import_accepts_replica_only_while_in_sync(at, old):
     done = await at.imports(replica, "--dry-run")
     assert (done.exit_code, done.stderr) == (0, "")
     await replica.ask(*READER)
-    assert (
-        "may be behind" in (await at.imports(replica, "--dry-run", login="reader:secret@")).stderr
-    )
+    assert "unknown lag" in (await at.imports(replica, "--dry-run", login="reader:secret@")).stderr
 
     await replica.ask("CLIENT", "PAUSE", 60_000, "WRITE")  # the link stays up
     await old.ask("SET", "k", "new")

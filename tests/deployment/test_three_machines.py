@@ -78,7 +78,7 @@ def test_documented_deploy_grow_repair_and_link_procedures_work(machines):
 
     printed = do("operate/deployment.md", "Three machines")
     assert "cluster shop, 3 nodes, 3 answer, level 7" in printed, printed
-    assert "the dump is whole: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
+    assert "dump verified: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 3)
     master = (
         "redis.Sentinel([('10.0.0.1', 6379)], sentinel_kwargs=login).master_for('shop', **login)"

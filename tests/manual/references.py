@@ -28,15 +28,15 @@ DOCS = Path(__file__).parents[2] / "docs"
 _MADE = "<!-- Made from the code by `python -m tests.manual.references`. Do not edit. -->"
 
 _SECONDS = "a number of seconds from 0.01 to 3600"
-_BYTES = "a whole number of bytes, 1 MiB (1048576) to 64 TiB"
+_BYTES = "an integer number of bytes, from 1 MiB (1048576) to 64 TiB"
 _USUAL_VALUES = {
     _SECONDS,
     _BYTES,
     "true or false",
     "the path of a directory",
-    "a host name or address, no port",
-    'a host name or address, no port, or ""',
-    "a port, a whole number from 1 to 65535",
+    "a host name or address without a port",
+    'a host name or address without a port, or ""',
+    "a port from 1 to 65535",
     "a port from 1 to 65535, or 0 for none",
 }
 """Allowed values that the page of settings states once, or that a setting's meaning implies."""

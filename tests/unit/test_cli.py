@@ -151,7 +151,7 @@ def test_base_port_too_high_is_rejected(tmp_path: Path) -> None:
     done = run("up", "--data-dir", str(tmp_path / "d"), "--base-port", "65000", "--nodes", "3")
     assert done.exit_code == 1
     assert "65000" in done.stderr
-    assert "from 1 to 64533" in done.stderr
+    assert "between 1 and 64533" in done.stderr
 
 
 def test_unreachable_node_prints_one_line_error() -> None:

@@ -37,8 +37,8 @@ _PORT_OF: Final = {
     "link_port": "other regions",
 }
 _PARTITIONS_ADVICE: Final = (
-    "The number of partitions can never change, and linked regions need the same. Take a power of"
-    " two near 50 for each node that you expect: 256 for up to 10 nodes, 1024 for 20."
+    "The number of partitions cannot be changed later, and must be the same in linked regions."
+    " Choose a power of two close to 50 per expected node: 256 for up to 10 nodes, or 1024 for 20."
 )
 
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -47,7 +47,7 @@ _F = TypeVar("_F", bound=Callable[..., object])
 def _parse_partitions(text: object) -> int:
     number = int(click.IntRange(PARTITIONS_MIN, PARTITIONS_MAX)(text) or 0)
     if number.bit_count() != 1:
-        raise click.BadParameter(f"{number} is no power of two.")
+        raise click.BadParameter(f"must be a power of two, got {number}.")
     return number
 
 
@@ -138,8 +138,8 @@ def prepare(
     click.echo(os.fsencode("\n".join([*lines, *steps])))  # a path need not be UTF-8
     for path in written.edited:
         click.echo(
-            f"Warning: you have edited {directory / path}, so it was not changed. Merge"
-            f" {directory / path}.new into it, and delete that.",
+            f"Warning: {directory / path} has local edits and was not changed. Merge"
+            f" {directory / path}.new into it, then delete the .new file.",
             err=True,
         )
 
@@ -150,8 +150,8 @@ def _new_site(directory: Path, wish: PrepareArguments) -> PreparedCluster:
     if "partitions" in wish.fixed:
         return site
     if not (sys.stdin and sys.stdin.isatty()):
-        raise click.UsageError(f"a new cluster needs --partitions. {_PARTITIONS_ADVICE}")
-    shown = [f"{name} is a new cluster. The names of its nodes, and its own, can never change."]
+        raise click.UsageError(f"a new cluster requires --partitions. {_PARTITIONS_ADVICE}")
+    shown = [f"Preparing new cluster {name}. The cluster and node names cannot be changed later."]
     shown += [*_node_lines(site, [*site.nodes]), _PARTITIONS_ADVICE]
     click.echo("\n".join(map(click.wrap_text, shown)), err=True)
     return new_deployment(
@@ -168,26 +168,29 @@ def _node_lines(
 
 
 def _new_cluster_lines(directory: Path, site: PreparedCluster) -> Iterator[str]:
-    yield f"The cluster {site.name} is prepared, with {site.fixed['partitions']} partitions."
+    yield f"Prepared cluster {site.name} with {site.fixed['partitions']} partitions."
     yield from _node_lines(site, [*site.nodes], directory)
-    yield f"  {directory / 'logins'}: for the users {', '.join(USERS)}"
+    yield f"  {directory / 'logins'}: credentials for the users {', '.join(USERS)}"
     yield f"Ports: {', '.join(f'{site.fixed[port]} for {who}' for port, who in _PORT_OF.items())}."
-    yield f"Give applications {directory / 'logins/app.login'} and {directory / 'ca.pem'}."
-    yield f"For Redis clients in Sentinel mode, the master's name is {site.name}."
-    yield f"Keep {directory} safe, and off the nodes: its ca.key and logins open the cluster."
+    yield f"Applications need {directory / 'logins/app.login'} and {directory / 'ca.pem'}."
+    yield f"For Redis clients in Sentinel mode, the master name is {site.name}."
+    yield (
+        f"Store {directory} securely, and not on the nodes: its ca.key and credentials give full"
+        " access to the cluster."
+    )
 
 
 def _change_lines(
     directory: Path, before: PreparedCluster, site: PreparedCluster, written: WrittenFiles
 ) -> Iterator[str]:
-    yield f"The cluster {site.name} has the nodes {', '.join(site.nodes)}."
+    yield f"Nodes in cluster {site.name}: {', '.join(site.nodes)}."
     yield from _node_lines(site, written.nodes, directory)
     if written.files:
         yield f"Updated in {directory}: {', '.join(written.files)}."
     for host in site.balancers[len(before.balancers) :]:
         yield f"Install {directory / 'haproxy'} on {host}."
     if site != before or written.files or written.edited:
-        yield "The folders of the other nodes, the logins and the authority are unchanged."
+        yield "The other nodes' directories, the credentials and the CA are unchanged."
     else:
         yield "Nothing has changed."
 
@@ -216,4 +219,4 @@ def _next_steps(
         return []
     if admin not in steps:
         steps.append(admin)
-    return ["", "What is left to do, as root:", *(f"  {step}" for step in steps)]
+    return ["", "Next steps (run as root):", *(f"  {step}" for step in steps)]

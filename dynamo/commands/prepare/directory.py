@@ -81,14 +81,14 @@ def open_deployment(directory: Path) -> Iterator[PreparedCluster | None]:
 def _read_site(directory: Path) -> PreparedCluster:
     if not (path := directory / SITE_FILE).exists():
         raise ConfigError(
-            f"{directory} exists, but `dynamo prepare` did not make it: it has no {SITE_FILE}."
-            " Take another name, or run this in another directory"
+            f"{directory} exists but was not created by `dynamo prepare` ({SITE_FILE} is missing)."
+            " Choose a different name, or run the command in a different directory"
         )
     try:
         with path.open("rb") as file:
             return validate_deployment(msgspec.json.decode(read_text(file), type=PreparedCluster))
     except (msgspec.DecodeError, NotTextError, ConfigError) as error:
-        raise ConfigError(f"{path} is damaged ({error}): restore it") from error
+        raise ConfigError(f"{path} is damaged ({error}); restore it from a backup") from error
 
 
 def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenFiles:
@@ -123,7 +123,10 @@ def update_cluster_directory(
     old = [node for node in site.nodes if node in before.nodes]
     new = [node for node in site.nodes if node not in before.nodes]
     if taken := [node for node in new if os.path.lexists(directory / node)]:
-        raise ConfigError(f"{directory / taken[0]} is in the way of the new node: move it away")
+        raise ConfigError(
+            f"cannot create the new node's directory: {directory / taken[0]} already exists; move"
+            " or rename it"
+        )
     if site.balancers != before.balancers:
         _require_balancers(directory, site, old)
     cluster = _cluster_of(directory, old, site)
@@ -158,7 +161,10 @@ def _cluster_of(directory: Path, nodes: list[str], site: PreparedCluster) -> Clu
     found = [load(path).cluster for path in paths]
     for path, cluster in zip(paths, found, strict=True):
         if cluster != found[0]:
-            raise ConfigError(f"[cluster] differs between {paths[0]} and {path}: make it equal")
+            raise ConfigError(
+                f"[cluster] differs between {paths[0]} and {path}; it must be identical on all"
+                " nodes"
+            )
     return found[0] if found else ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
 
 
@@ -174,8 +180,8 @@ def _require_balancers(directory: Path, site: PreparedCluster, nodes: list[str])
             lacking.append(f"{node}={','.join(it for it in named + more if it not in LOOPBACK)}")
     if lacking:
         raise ConfigError(
-            "a further load balancer needs new certificates. Make them, install each node's folder"
-            " again, and repeat this command:\n  "
+            "adding a load balancer requires new certificates. Create them as shown below,"
+            " reinstall each node's directory, and rerun this command:\n  "
             + shlex.join(["dynamo", "cert", "create", str(directory), *lacking])
         )
 

@@ -76,8 +76,8 @@ def parse_host(text: str) -> str:
             return str(address)
     if not _HOST_NAME.fullmatch(name := text.lower().removesuffix(".")):
         raise ConfigError(
-            f"{text!r:.80} is not the IP address or host name of one machine; leave out scheme,"
-            " user and port, and separate machines by blanks"
+            f"{text!r:.80} is not a valid IP address or host name for a machine; omit the scheme,"
+            " user and port, and separate machines with spaces"
         )
     return name
 
@@ -87,8 +87,8 @@ def parse_machine(text: str) -> Machine:
     host, equals, zone = text.partition("=")
     if equals and not re.fullmatch(r"[\w-]{1,64}", zone, re.ASCII):
         raise ConfigError(
-            f"{text!r:.80} is not HOST=ZONE, as in 10.0.0.1=rack1: a zone has letters, digits, _"
-            " and -, and nodes are named n1, n2, ... by themselves"
+            f"expected HOST=ZONE, such as 10.0.0.1=rack1, got {text!r:.80}; a zone may contain"
+            " only letters, digits, _ and -, and nodes are named n1, n2, ... automatically"
         )
     return Machine(parse_host(host), zone)
 
@@ -96,13 +96,13 @@ def parse_machine(text: str) -> Machine:
 def validate_deployment(site: PreparedCluster) -> PreparedCluster:
     """Validate a deployment from a file that a user may have edited. Raises `ConfigError`."""
     if not site.nodes or site.fixed.keys() != {"partitions", *PORTS}:
-        raise ConfigError("it lacks nodes, ports or partitions")
+        raise ConfigError("nodes, ports or partitions are missing")
     if (highest := max(site.fixed[port] for port in PORTS)) > 65535:
-        raise ConfigError(f"{highest} is no port")
+        raise ConfigError(f"{highest} is not a valid port")
     if not site.nodes.keys() <= site.assigned_node_ids:
-        raise ConfigError(f"its nodes are not among the {site.named} that were named")
+        raise ConfigError(f"it lists nodes outside the {site.named} assigned node IDs")
     if not is_node_id(site.name):
-        raise ConfigError(f"{site.name!r:.80} is no name for a cluster")
+        raise ConfigError(f"{site.name!r:.80} is not a valid cluster name")
     nodes = {
         node: parse_machine(f"{it.host}={it.zone}") if it.zone else Machine(parse_host(it.host))
         for node, it in site.nodes.items()
@@ -114,13 +114,15 @@ def new_deployment(name: str, wish: PrepareArguments, partitions: int) -> Prepar
     """A new deployment. `partitions` applies unless `wish` sets it. Raises `ConfigError`."""
     if not is_node_id(name) or re.fullmatch(r"[\d.]+", name):
         raise ConfigError(
-            f"{name!r:.80} is no name for a cluster. That comes first, and has 1 to 64 of"
-            " a-z 0-9 . _ -, as in: dynamo prepare shop 10.0.0.1 10.0.0.2 10.0.0.3"
+            f"{name!r:.80} is not a valid cluster name. The first argument must be a name of 1 to"
+            " 64 characters from a-z 0-9 . _ -, for example: dynamo prepare shop 10.0.0.1 10.0.0.2"
+            " 10.0.0.3"
         )
     if len(wish.machines) < MACHINES_MIN:
         raise ConfigError(
-            f"there is no prepared cluster {name} here, and a new one needs at least"
-            f" {MACHINES_MIN} machines. To add a node, name the directory that the first run made"
+            f"no prepared cluster {name} was found here, and a new cluster requires at least"
+            f" {MACHINES_MIN} machines. To add a node, specify the directory that the first run"
+            " created"
         )
     fixed = {"partitions": partitions, **PORTS, **wish.fixed}
     if len({fixed[port] for port in PORTS}) < len(PORTS):
@@ -135,15 +137,17 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
         ConfigError: the arguments contradict the deployment or each other.
     """
     if kept := {key: site.fixed[key] for key, it in wish.fixed.items() if it != site.fixed[key]}:
-        raise ConfigError(f"{site.name} was prepared with {_options_text(kept)}, and keeps that")
+        raise ConfigError(
+            f"{site.name} was prepared with {_options_text(kept)}, which cannot be changed"
+        )
     if unknown := [node for node in wish.without if node not in site.assigned_node_ids]:
-        raise ConfigError(f"{unknown[0]!r:.80} is no node; there are {', '.join(site.nodes)}")
+        raise ConfigError(f"unknown node {unknown[0]!r:.80}; the nodes are {', '.join(site.nodes)}")
     nodes = {node: machine for node, machine in site.nodes.items() if node not in wish.without}
     if site.nodes and not nodes:
-        raise ConfigError("no node would be left")
+        raise ConfigError("cannot remove every node from the cluster")
     hosts = [machine.host for machine in wish.machines]
     if twice := [host for host in hosts if hosts.count(host) > 1]:
-        raise ConfigError(f"{twice[0]} is named twice; each node needs a machine of its own")
+        raise ConfigError(f"{twice[0]} is listed twice; each node requires its own machine")
 
     known, named = {machine.host: node for node, machine in site.nodes.items()}, site.named
     for machine in wish.machines:
@@ -152,20 +156,26 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
             named += 1
             nodes[f"n{named}"] = machine
         elif node in wish.without:
-            raise ConfigError(f"{machine.host} is {node}: leave out its address, or --without")
+            raise ConfigError(
+                f"cannot both add and remove {machine.host} ({node}); omit either the address or"
+                " --without"
+            )
         elif machine.zone not in ("", nodes[node].zone):
             raise ConfigError(
-                f"{machine.host} was prepared as {node}, with {nodes[node].zone or 'no zone'};"
-                f" `dynamo cluster change --zone {node}={machine.zone}` changes that"
+                f"{machine.host} was prepared as {node} with {nodes[node].zone or 'no zone'}; to"
+                f" change the zone, run `dynamo cluster change --zone {node}={machine.zone}`"
             )
     if len({bool(machine.zone) for machine in nodes.values()}) > 1:
         raise ConfigError(
-            "give a zone to all machines or to none, as in 10.0.0.4=rack1. If the cluster got its"
-            " zones later, give none here, and set zone in the new node's node.toml"
+            "specify a zone for all machines or for none, for example 10.0.0.4=rack1. If zones"
+            " were added to the cluster later, omit the zone here and set it in the new node's"
+            " node.toml"
         )
     balancers = tuple(dict.fromkeys([*site.balancers, *wish.balancers]))
     if both := [machine.host for machine in nodes.values() if machine.host in balancers]:
-        raise ConfigError(f"{both[0]} cannot be a node and a load balancer: they use equal ports")
+        raise ConfigError(
+            f"{both[0]} cannot be both a node and a load balancer, because they use the same ports"
+        )
     return replace(site, nodes=nodes, named=named, balancers=balancers)
 
 

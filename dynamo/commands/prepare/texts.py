@@ -45,7 +45,7 @@ def render_node_files(
         "certs_dir": ".",
         "logins": "required",
     }
-    lines = ["# `dynamo config` prints all settings. [cluster] must be equal on all nodes."]
+    lines = ["# Run `dynamo config` to see all settings. [cluster] must be identical on all nodes."]
     for title, table in (("cluster", shared), ("node", own)):
         lines += ["", f"[{title}]", *(f"{key} = {toml_value(it)}" for key, it in table.items())]
     return {

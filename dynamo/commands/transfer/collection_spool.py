@@ -54,7 +54,8 @@ def _as_storage_error() -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         raise StorageError(
-            f"a large collection needs a temporary file ({error}); set TMPDIR to a larger disk"
+            f"cannot write the temporary file for a large collection ({error}); set TMPDIR to a"
+            " directory with more free space"
         ) from error
 
 
@@ -82,7 +83,9 @@ class SpooledCollection:
     def add(self, page: RedisValue) -> None:
         """Add members, replacing earlier members of the same name. Raises `BadRequest`."""
         if isinstance(page, bytes) or _kind_of(page) is not self.kind:
-            raise BadRequest("all parts of a key are hashes, or sets, or sorted sets, or lists")
+            raise BadRequest(
+                "all parts of a key must have the same type: hash, set, sorted set or list"
+            )
         if isinstance(page, ListElements):
             numbered = enumerate(page, FIRST_POSITION + self._added)
             rows = [(position.to_bytes(POSITION_BYTES), text) for position, text in numbered]

@@ -67,7 +67,11 @@ class _InputPath(click.Path):
     def fail(
         self, message: str, param: click.Parameter | None = None, ctx: click.Context | None = None
     ) -> NoReturn:
-        text = "it is a URL. To read Redis, give --from URL." if "://" in message else message
+        text = (
+            "expected a file, got a URL. To import from Redis, use --from URL."
+            if "://" in message
+            else message
+        )
         raise click.BadParameter(text, ctx, param, param_hint="'FILE'")
 
 
@@ -80,7 +84,9 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
     try:
         io.TextIOWrapper(io.BytesIO(), given)
     except (LookupError, ValueError):
-        raise click.BadParameter(f"{given!r} is no encoding such as utf-8 or cp1252.") from None
+        raise click.BadParameter(
+            f"{given!r} is not a known text encoding, such as utf-8 or cp1252."
+        ) from None
     return given
 
 
@@ -201,11 +207,12 @@ def import_(
         of_files = (path, key, value, columns, objects or None, form, encoding, ttl_s)
         if any(one is not None for one in of_files) or bucket_type not in ("default", "redis"):
             raise click.UsageError(
-                "--from takes no FILE, --type, --ttl, --objects, or option for a file's format"
+                "--from cannot be combined with FILE, --type, --ttl, --objects or file format"
+                " options"
             )
         if importlib.util.find_spec("redis") is None:
             raise click.ClickException(
-                f"--from needs redis-py: {install_command_for_extra('redis')}"
+                f"--from requires redis-py: {install_command_for_extra('redis')}"
             )
         from dynamo.commands.transfer.from_redis.migration import import_from_redis
 
@@ -223,13 +230,17 @@ def import_(
             )
         return
     if name is None or path is None:
-        raise click.UsageError("Missing argument: give BUCKET and FILE, or --from URL.")
+        raise click.UsageError("Missing argument: specify BUCKET and FILE, or --from URL.")
     if dry_run or skip_unsupported or allow_incomplete:
-        raise click.UsageError("--dry-run, --skip-unsupported and --allow-incomplete need --from")
+        raise click.UsageError(
+            "--dry-run, --skip-unsupported and --allow-incomplete require --from"
+        )
     if value is not None and key is None:
-        raise click.UsageError("--value needs --key")
+        raise click.UsageError("--value requires --key")
     if columns is not None and (form == "jsonl" or not columns.strip(", ")):
-        raise click.UsageError("--columns names the columns of a CSV file, such as id,name")
+        raise click.UsageError(
+            "--columns requires a CSV file and a list of column names, such as id,name"
+        )
     layout = None if key is None else KeyValueFields(key, value)
     read = partial(
         read_entries,
@@ -336,7 +347,9 @@ def export(
     """
     suffix, preamble = path.suffix.lower(), b""
     if suffix in (".xlsx", ".xls", ".ods", ".gz", ".zip") and form is None:
-        raise click.UsageError(f"cannot write {suffix} files: name a .csv or .jsonl file, or `-`")
+        raise click.UsageError(
+            f"cannot write {suffix} files; specify a .csv or .jsonl file, or `-`"
+        )
     render: Callable[[Record], bytes] = encode_json_line
     if (form or _FORMATS.get(suffix)) == "csv":
         between = (separator or ("tab" if suffix == ".tsv" else ",")).replace("tab", "\t")
@@ -344,7 +357,7 @@ def export(
         preamble = (b"" if is_stream(path) else codecs.BOM_UTF8) + header_row(between)
         render = partial(encode_row, separator=between)
     elif separator is not None:
-        raise click.UsageError("--separator needs a .csv file, or --format csv")
+        raise click.UsageError("--separator requires a .csv file or --format csv")
     keys = conflicts = 0
     with (
         open_output(path) as file,
@@ -370,7 +383,8 @@ def export(
     ProgressLine.print_message(f"exported {pluralize(keys, 'key')}", err=path == STANDARD_OUTPUT)
     if conflicts:
         ProgressLine.print_message(
-            f"{pluralize(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"
+            f"{pluralize(conflicts, 'key has', 'keys have')} siblings; each sibling was exported"
+            " as a separate record"
         )
 
 

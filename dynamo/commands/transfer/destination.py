@@ -50,9 +50,11 @@ class ImportDestination:
                 raise
             properties, why = {}, f"the bucket's properties cannot be read ({error})"
         else:
-            why = "the bucket would keep only one: it needs allow_mult, and no last_write_wins"
+            why = "the bucket would keep only one; enable allow_mult and disable last_write_wins"
         if properties.get("datatype"):
-            raise BadRequest("this bucket holds data types: use `dynamo dump` and `dynamo restore`")
+            raise BadRequest(
+                "cannot import into a bucket of data types; use `dynamo dump` and `dynamo restore`"
+            )
         keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
         self._why_no_siblings = None if keeps_siblings else why
         self._limits = limits = requests.read_limits()
@@ -80,15 +82,16 @@ class ImportDestination:
 
     def _check_siblings(self, siblings: list[ImportedValue]) -> None:
         if self._why_no_siblings:
-            raise BadRequest(f"its key has siblings, and {self._why_no_siblings}")
+            raise BadRequest(f"the key has siblings, but {self._why_no_siblings}")
         if self._limits is None:
             return
         if (count := len(siblings)) > (most := self._limits.siblings_max):
-            raise BadRequest(f"its key has {count} siblings, and the nodes' siblings_max is {most}")
+            raise BadRequest(f"the key has {count} siblings, which exceeds siblings_max ({most})")
         size_bytes = sum(value_bytes(sibling.value) for sibling in siblings)
         if size_bytes > (most := self._limits.siblings_bytes_max):
             raise BadRequest(
-                f"its siblings take {size_bytes} bytes, and the nodes' siblings_bytes_max is {most}"
+                f"the key's siblings total {size_bytes} bytes, which exceeds siblings_bytes_max"
+                f" ({most})"
             )
 
     def _checked(self, sibling: ImportedValue, is_only_sibling: bool) -> ImportedValue:
@@ -97,17 +100,23 @@ class ImportDestination:
         is_collection = value.content_type in redis_values.COLLECTIONS
         if value.content_type.startswith(_DATATYPE) and not (is_redis and is_collection):
             raise BadRequest(
-                "only a Redis database takes hashes, sets, sorted sets and lists, and no bucket"
-                " other data types: use `dynamo dump` and `dynamo restore`"
+                "hashes, sets, sorted sets and lists can only be imported into a Redis database,"
+                " and other data types cannot be imported; use `dynamo dump` and `dynamo restore`"
             )
         if is_redis:
             if not is_only_sibling:
-                raise BadRequest("a Redis key has no siblings: keep one, or give --objects")
+                raise BadRequest(
+                    "a Redis key cannot have siblings; keep only one, or pass --objects"
+                )
             held = redis_values.as_redis_value(value)
             if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):
-                raise BadRequest("a sorted set needs level 3: run `dynamo cluster upgrade` first")
+                raise BadRequest(
+                    "sorted sets require feature level 3; run `dynamo cluster upgrade` first"
+                )
             if limits and limits.level < Feature.ORDERING.level and isinstance(held, ListElements):
-                raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
+                raise BadRequest(
+                    "lists require feature level 4; run `dynamo cluster upgrade` first"
+                )
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes_max(held)
             is_too_large = limits and size_bytes > limits.object_bytes_max
             has_chunks = limits and limits.allows_large_collections
@@ -117,20 +126,23 @@ class ImportDestination:
                 size_bytes = sibling.large.member_bytes_max
                 if not has_chunks or sibling.large.count > limits.members_max:
                     raise BadRequest(
-                        f"it is in parts, and no key here has {limits.why_too_many_members}"
+                        "cannot import this multi-part collection: keys in this bucket cannot have"
+                        f" {limits.why_too_many_members}"
                     )
         else:
             size_bytes = value_bytes(value)
             if at_s is not None and at_s - time.time() > TTL_S_MAX:
                 raise BadRequest(
-                    f"expires_at is {format_timestamp(at_s)}, but an object expires within ten"
-                    " years; to keep it for good, write never"
+                    f"expires_at is {format_timestamp(at_s)}, but must be within ten years; use"
+                    " never to disable expiry"
                 )
         if limits and size_bytes > limits.object_bytes_max:
             raise BadRequest(
-                f"its value takes {size_bytes} bytes, and the nodes' object_bytes_max is"
-                f" {limits.object_bytes_max}"
+                f"the value is {size_bytes} bytes, which exceeds object_bytes_max"
+                f" ({limits.object_bytes_max})"
             )
         if limits and limits.level < Feature.EXPIRY.level and (at_s is not None or sibling.ttl_s):
-            raise BadRequest("values cannot expire at level 1: run `dynamo cluster upgrade` first")
+            raise BadRequest(
+                "expiry is not supported at feature level 1; run `dynamo cluster upgrade` first"
+            )
         return sibling

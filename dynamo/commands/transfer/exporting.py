@@ -109,7 +109,7 @@ def read_all_or_raise(
     for key, found in retry_failed_items(read, keys, retry_s):
         if isinstance(found, DynamoError):
             found.add_note(
-                f"The key {as_one_line(key.decode(errors='surrogateescape'))} cannot be read."
+                f"Could not read the key {as_one_line(key.decode(errors='surrogateescape'))}."
             )
             raise found
         yield key, found

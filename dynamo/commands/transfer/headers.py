@@ -69,7 +69,7 @@ def find_header(
                 fitting.append((HeaderRow(number, names, dialect), count))
         if fitting:
             if titles:
-                note(f"the header is in line {number}; the text above it is skipped")
+                note(f"using line {number} as the header and skipping the text above it")
             header, count = max(fitting, key=lambda one: len(one[0].names))
             return header, ahead.rest(position + count)
         if line.strip(f"{SEPARATORS} \r\n") and not line.startswith("sep="):
@@ -77,8 +77,8 @@ def find_header(
     number, first = titles[0] if titles else (1, "")
     raise BadLine(
         number,
-        f"no header with {' and '.join(map(repr, wanted))} is here or below: {first!r}{advice}."
-        " If the file has no header, give --columns NAME,NAME",
+        f"no header with {' and '.join(map(repr, wanted))} found in or after this line:"
+        f" {first!r}{advice}. If the file has no header, pass --columns NAME,NAME",
     )
 
 
@@ -96,8 +96,11 @@ def header_from_column_names(
     number, _ = next(ahead.lines(0))
     fitting = [one.separator for row, one, _ in ahead.rows(0) if len(row.cells) == len(names)]
     if not fitting or (len(fitting) > 1 and len(names) > 1):
-        cause = f"both {fitting[0]!r} and {fitting[1]!r}" if fitting else "no separator"
-        raise BadLine(number, f"with {cause} it has the {len(names)} cells that --columns names")
+        cause = f"both {fitting[0]!r} and {fitting[1]!r} yield" if fitting else "none yields"
+        raise BadLine(
+            number,
+            f"cannot detect the separator: {cause} the {len(names)} cells listed in --columns",
+        )
     return HeaderRow(number, [*names], Dialect(fitting[0])), ahead.rest(0)
 
 

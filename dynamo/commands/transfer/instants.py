@@ -53,6 +53,6 @@ def parse_timestamp_s(given: str | float) -> float:
         else:
             return time.timestamp() + cycles * _CYCLE_MS / 1000
     raise ValueError(
-        f"expires_at is {text!r:.80}, but must be a time with its zone such as"
-        " 2030-01-31T18:00:00Z, a Unix time in seconds of ten digits, or never"
+        f"expires_at is {text!r:.80}, but must be a timestamp with a time zone (such as"
+        " 2030-01-31T18:00:00Z), a ten-digit Unix time in seconds, or never"
     )

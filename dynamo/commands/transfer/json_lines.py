@@ -60,8 +60,9 @@ def read_json_lines(
             raise BadLine(number, error) from None
         if note_null and isinstance(record.value, _Null) and not record.object:
             note_null(
-                f"warning: line {number} has the value null, which Redis clients will read as the"
-                ' text "null", and so may further lines. Remove such lines to leave their keys out'
+                f"warning: the value in line {number} is null, which Redis clients will read as"
+                ' the string "null". Later lines may also be affected. Remove these lines to skip'
+                " their keys"
             )
             note_null = None
         yield number, record
@@ -89,11 +90,13 @@ def split_record_fields(text: str) -> dict[str, Raw]:
         }
     if unknown := [name for name in fields if name not in Record.__struct_fields__]:
         raise ValueError(
-            f"a record has key and value, but no {unknown[0]!r:.80}. {OTHER_LAYOUT}, such as"
+            f"unknown field {unknown[0]!r:.80} in a key/value record. {OTHER_LAYOUT}, such as"
             f" --key {_quoted(_first_path(fields))}"
         )
     if sum(len(fields[name]) for name in fields.keys() - _VALUES) > SHORT_CHARS_MAX:
-        raise ValueError(f"besides its value a record has at most {SHORT_CHARS_MAX} characters")
+        raise ValueError(
+            f"a record must not exceed {SHORT_CHARS_MAX} characters, excluding its value"
+        )
     return fields
 
 
@@ -134,11 +137,13 @@ def _field_at(text: str, path: str, option: str) -> Raw:
         if not deeper or first not in fields or not _is_object(fields[first]):
             break
         within, rest = fields[first], deeper
-    message, fields = f"it has no field {path!r}", _fields(text, ())
+    message, fields = f"missing field {path!r}", _fields(text, ())
     for name, field in fields.items():
         if _is_object(field) and path in _fields(field, ()):
-            raise ValueError(f"{message}: give {option} {_quoted(f'{name}.{path}')}")
-    raise ValueError(f"{message}, only {', '.join(map(repr, fields)):.200}" if fields else message)
+            raise ValueError(f"{message}; try {option} {_quoted(f'{name}.{path}')}")
+    raise ValueError(
+        f"{message}; the record contains {', '.join(map(repr, fields)):.200}" if fields else message
+    )
 
 
 def _fields(
@@ -154,14 +159,14 @@ def _fields(
         fields: dict[str, Raw] = msgspec.structs.asdict(_only(names, forbids_others).decode(text))
         return {names[int(position[1:])]: field for position, field in fields.items() if len(field)}
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the JSON is nested too deeply") from None
     except msgspec.DecodeError as error:
-        message = f"it is not one whole JSON object ({error!s:.200})"
+        message = f"expected one complete JSON object ({error!s:.200})"
         if isinstance(text, str) and (text.startswith("[") or text == "{"):
             each = "'.[]'" if text.startswith("[") else "."
-            message += f". To get one on each line, use `jq -c {each} FILE`"
+            message += f". To convert the file to one object per line, use `jq -c {each} FILE`"
         elif "truncated" in message:
-            message += ", so the file may be cut off"
+            message += "; the file may be truncated"
         elif "unknown field" in message:
             message = f"{error!s:.200}. {OTHER_LAYOUT}"
         raise ValueError(message) from None
@@ -202,9 +207,11 @@ def _key(field: Raw) -> str:
     if written.startswith(b'"'):
         return from_json(written, _TEXT)
     if not written.removeprefix(b"-").isdigit():
-        message = f"a key must be a string or a whole number, not {written.decode()!r:.80}"
+        message = f"a key must be a string or an integer, got {written.decode()!r:.80}"
         raise ValueError(
-            f"{message}. --key FIELD.INNER names a field in it" if _is_object(field) else message
+            f"{message}. Use --key FIELD.INNER to select a nested field"
+            if _is_object(field)
+            else message
         )
     return written.decode()
 

@@ -160,7 +160,9 @@ class LargeKeyTransfer:
             )
             return is_wanted() and asyncio.run(send([last])) != ["conflict"]
         except Denied as error:
-            raise BadRequest(f"a large collection needs the grants of a restore: {error}") from None
+            raise BadRequest(
+                f"importing a large collection requires the same grants as a restore: {error}"
+            ) from None
 
     def _redis_pages(self, key: bytes) -> Iterator[RedisValue]:
         for page in self._pages(key, "redis", partial(msgspec.msgpack.decode, type=RedisKey)):
@@ -181,12 +183,14 @@ class LargeKeyTransfer:
             options = [("sloppy_quorum", False), ("continuation", continuation)]
             request = ClientRequest(method="GET", path=path, options=options)
             if is_not_found(answer := await client.send_request(request, "large collections")):
-                raise NotPresent("the key is gone")
+                raise NotPresent("the key no longer exists")
             expect_status(answer, 200, read=True)
             try:
                 return parse(answer.body)
             except msgspec.DecodeError as error:
-                raise BadAnswer(f"not a page of members: {error}", definite=True) from None
+                raise BadAnswer(
+                    f"invalid page of members in the response: {error}", definite=True
+                ) from None
 
         continuation: str | None = "0"
         with asyncio.Runner() as runner:

@@ -21,8 +21,12 @@ COMPRESSED: Final = (_GZIP, b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY&")
 """How files of gzip, zstd, xz and bzip2 begin."""
 
 _NO_TEXT: Final = {
-    (b"PK\x03\x04", b"\xd0\xcf\x11\xe0"): "this is a workbook or an archive: save the table as CSV",
-    COMPRESSED: "this is compressed: unpack it, as in `xzcat FILE | dynamo import BUCKET -`",
+    (
+        b"PK\x03\x04",
+        b"\xd0\xcf\x11\xe0",
+    ): "the file is a workbook or an archive; save the table as CSV",
+    COMPRESSED: "the file is compressed; decompress it first, for example `xzcat FILE | dynamo"
+    " import BUCKET -`",
 }
 
 _UNDECODABLE: Final = "\udfff"
@@ -53,7 +57,7 @@ def read_numbered_lines(file: io.BufferedReader, encoding: str | None) -> Iterat
         for number, line in _decoded(with_gzip, encoding):
             yield number, line
     except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-        raise BadLine(number + 1, f"the gzip file is cut off or damaged ({error})") from None
+        raise BadLine(number + 1, f"the gzip file is truncated or damaged ({error})") from None
 
 
 def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> Iterator[Line]:
@@ -66,20 +70,23 @@ def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> I
     try:
         for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):
             if len(line) == LINE_CHARS_MAX:
-                raise BadLine(number, f"it has more than {LINE_CHARS_MAX} characters")
+                raise BadLine(number, f"the line is longer than {LINE_CHARS_MAX} characters")
             if "\0" in line:
-                raise BadLine(number, "it has a NUL character, so the file is damaged or no text")
+                raise BadLine(
+                    number, "unexpected NUL character; the file is damaged or is not a text file"
+                )
             if _UNDECODABLE in line:
                 raise BadLine(
                     number,
-                    f"this is not text in {encoding}. Save the file as UTF-8, or name its encoding,"
-                    " such as --encoding cp1252 for Excel in Western Europe and America",
+                    f"the text is not valid {encoding}. Save the file as UTF-8, or specify its"
+                    " encoding, such as --encoding cp1252 for Excel in Western Europe and the"
+                    " Americas",
                 )
             if number == 1:
                 line = line.lstrip(MARK)
             yield number, line.rstrip(END_OF_FILE)
     except UnicodeError as error:  # from a codec such as idna, which takes no error handler
-        raise BadLine(1, f"a file cannot be read as {encoding} ({error})") from None
+        raise BadLine(1, f"cannot decode the file as {encoding} ({error})") from None
     finally:
         if not file.closed:
             text.detach()

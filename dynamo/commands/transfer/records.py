@@ -32,7 +32,9 @@ SIBLINGS_MAX: Final = 10_000
 ENTRY_BYTES_MAX: Final = 512 * 2**20
 """The size limit of all siblings of a key, which are held in memory together."""
 
-OTHER_LAYOUT: Final = "To store each record as JSON under one of its fields, give --key FIELD"
+OTHER_LAYOUT: Final = (
+    "To store each record as JSON, with one of its fields as the key, pass --key FIELD"
+)
 
 _TOMBSTONE: Final = Value(body=b"", deleted=True)
 
@@ -120,14 +122,16 @@ def group_records_by_key(records: Iterable[tuple[int, Record]]) -> Iterator[Impo
             break
         entry.siblings.append(sibling)
         if count > 1 and (size_bytes := size_bytes + value_bytes(sibling.value)) > ENTRY_BYTES_MAX:
-            raise BadLine(line, f"the siblings of a key have at most {ENTRY_BYTES_MAX} bytes")
+            raise BadLine(
+                line, f"a key's siblings must not exceed {ENTRY_BYTES_MAX} bytes in total"
+            )
         if len(entry.siblings) == count:
             yield entry
     if len(entry.siblings) < count:
         raise BadLine(
             entry.line,
-            f"its key has {count} siblings, but only {len(entry.siblings)} in a row. If you removed"
-            " the others on purpose, correct `siblings`",
+            f"expected {count} consecutive siblings for this key, got {len(entry.siblings)}. If"
+            " you removed the others on purpose, update `siblings`",
         )
 
 
@@ -149,21 +153,24 @@ def _all_parts(line: int, first: Record, rest: Iterator[tuple[int, Record]]) -> 
             return collection
     raise BadLine(
         line,
-        f"its key has {first.parts} parts, but fewer in a row. If you removed the others on"
-        " purpose, correct `parts`",
+        f"expected {first.parts} consecutive parts for this key, but found fewer. If you removed"
+        " the others on purpose, update `parts`",
     )
 
 
 def _sibling_of(record: Record) -> ImportedValue:
     if record.deleted:
         if record.siblings == 1:
-            raise BadRequest("only one of several siblings can be deleted; remove this record")
+            raise BadRequest(
+                "a record can be marked as deleted only if its key has other siblings; remove this"
+                " record"
+            )
         return ImportedValue(_TOMBSTONE)
     value = value_from_bulk_item(record)
     check_metadata(value, _HEADERS_CHARS_MAX, _HEADERS_ENTRIES_MAX)
     if record.ttl_s is not None:
         if record.expires_at is not None:
-            raise BadRequest("give either ttl_s or expires_at")
+            raise BadRequest("ttl_s cannot be combined with expires_at")
         if wrong := lifetime_errors({"ttl_s": record.ttl_s}):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
     at_s = None if record.expires_at is None else parse_timestamp_s(record.expires_at)

@@ -24,10 +24,10 @@ SET_TYPE: Final = "application/riak_set"
 SORTED_SET_TYPE: Final = "application/riak_zset"
 LIST_TYPE: Final = "application/riak_list"
 COLLECTIONS: Final = {
-    HASH_TYPE: "a hash is a JSON object of strings or numbers",
-    SET_TYPE: "a set is a JSON array of strings or numbers",
-    SORTED_SET_TYPE: 'a sorted set is a JSON object of numbers, "inf" or "-inf"',
-    LIST_TYPE: "a list is a JSON array of strings or numbers",
+    HASH_TYPE: "a hash must be a JSON object of strings or numbers",
+    SET_TYPE: "a set must be a JSON array of strings or numbers",
+    SORTED_SET_TYPE: 'a sorted set must be a JSON object of numbers, "inf" or "-inf"',
+    LIST_TYPE: "a list must be a JSON array of strings or numbers",
 }
 """The content types of collections, each with a description of its JSON for error messages."""
 
@@ -74,13 +74,14 @@ def as_redis_value(value: Value) -> RedisValue:
         BadRequest: the value cannot be stored as a Redis key.
     """
     if _has_metadata(value):
-        raise BadRequest("a Redis key has no metadata: remove it, or give --objects")
+        raise BadRequest("a Redis key cannot have metadata; remove it, or pass --objects")
     if value.content_type not in COLLECTIONS:
         return value.body
     if has_ambiguous_escape(value):
         raise BadRequest(
-            r"a member has a text such as \xff, which an export of release 0.2.0 also wrote for"
-            r" that byte. Export again, or write the byte as \udcff and the text as \u005cxff"
+            "a member contains an ambiguous escape such as \\xff, which release 0.2.0 exported for"
+            " both the byte and the literal text. Export again, or write the byte as \\udcff and"
+            " the text as \\u005cxff"
         )
     try:
         match value.content_type, _decoded(value.body):
@@ -95,7 +96,7 @@ def as_redis_value(value: Value) -> RedisValue:
                 return ListElements(map(_bytes, members))
     except (ValueError, RecursionError):
         pass
-    raise BadRequest(f"{COLLECTIONS[value.content_type]}, and has 1 to {MEMBERS_MAX} of them")
+    raise BadRequest(f"{COLLECTIONS[value.content_type]}, with 1 to {MEMBERS_MAX} members")
 
 
 def stored_bytes_max(held: RedisValue) -> int:

@@ -56,7 +56,9 @@ class TransferClient:
     def fetch_cluster_time_ms(self) -> int:
         """The cluster's current time in milliseconds, as a node reports it."""
         if (limits := self.read_limits()) is None or not limits.time_ms:
-            raise Unsupported("these nodes take no large collections", definite=True)
+            raise Unsupported(
+                "the cluster does not support importing large collections", definite=True
+            )
         return limits.time_ms
 
     def read_limits(self) -> BucketLimits | None:
@@ -75,7 +77,9 @@ class TransferClient:
         except Unsupported:
             return None
         except msgspec.DecodeError as error:
-            raise BadAnswer(f"not the limits of a bucket: {error}", definite=True) from None
+            raise BadAnswer(
+                f"invalid bucket limits in the response: {error}", definite=True
+            ) from None
 
     def read_redis_keys(
         self, keys: Sequence[bytes]
@@ -135,7 +139,7 @@ class TransferClient:
                 for (key, _), one in zip(page, results, strict=True)
             ]
         except (msgspec.DecodeError, ValueError) as error:
-            raise BadAnswer(f"not a result for each key: {error}") from None
+            raise BadAnswer(f"invalid response: expected one result per key: {error}") from None
 
     def _path_of(self, key: bytes) -> str:
         return key_path(Key(*self.bucket, key), "redis")

@@ -16,7 +16,7 @@ CELLS_MAX: Final = 16_384
 
 _QUOTES: Final = re.compile('"+')
 _BLANKS: Final = re.compile(" *")
-_QUOTING: Final = 'a quote is not closed, or one within a cell is not doubled as ""'
+_QUOTING: Final = 'a quote is unclosed, or a quote inside a cell is not escaped as ""'
 
 
 class BadRow(Exception):
@@ -78,7 +78,7 @@ def parse_row(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
             break
         at = end + 1
     if len(cells) > CELLS_MAX:
-        raise BadRow(f"a row has at most {CELLS_MAX} cells")
+        raise BadRow(f"a row must not have more than {CELLS_MAX} cells")
     return TableRow(first[0], last, cells, text.endswith(("\n", "\r")))
 
 
@@ -96,9 +96,9 @@ def _quoted(line: Line, at: int, more: Iterator[Line], chars_max: int) -> tuple[
         earlier = earlier or io.StringIO(newline="")
         earlier.write(text[at:])
         if earlier.tell() > chars_max:
-            raise BadRow(f"{_QUOTING}, or the row has more than {LINE_CHARS_MAX} characters")
+            raise BadRow(f"{_QUOTING}, or the row is longer than {LINE_CHARS_MAX} characters")
         if (following := next(more, None)) is None:
-            raise BadRow(f"{_QUOTING}, or the file is cut off")
+            raise BadRow(f"{_QUOTING}, or the file is truncated")
         line, at = following, 0
 
 

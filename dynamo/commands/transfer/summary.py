@@ -44,9 +44,9 @@ class ImportSummary:
             if isinstance(outcome, DynamoError):
                 self.failed += 1
                 if self.failed <= _NAMED_MAX:
-                    caveat = "" if outcome.definite else "; it may be stored anyway"
+                    caveat = "" if outcome.definite else "; it may still have been stored"
                     if len(entry.siblings) > 1:
-                        caveat = "; if only some of its siblings are stored, it needs --replace"
+                        caveat = "; if only some of its siblings were stored, retry with --replace"
                     line = f"line {entry.line}, " if entry.line else ""
                     self._errors.append(f"{line}key {key_text(entry.key)}: {outcome}{caveat}")
                 continue
@@ -66,25 +66,25 @@ class ImportSummary:
         counts = self._counts
         yield f"imported {pluralize(sum(counts[outcome] for outcome in _WRITTEN), 'key')}"
         if replaced := counts[ImportOutcome.REPLACED] + counts[ImportOutcome.RESOLVED]:
-            yield f"{pluralize(replaced, 'key')} had a value, which is replaced"
+            yield f"replaced the existing value of {pluralize(replaced, 'key')}"
         if resolved := counts[ImportOutcome.RESOLVED]:
             where = self._where(ImportOutcome.RESOLVED)
-            yield f"{pluralize(resolved, 'key')} of these had siblings: {where}"
+            yield f"{pluralize(resolved, 'key')} had siblings before being replaced: {where}"
         if self._with_siblings:
             keys_have = pluralize(self._with_siblings, "key has", "keys have")
             yield f"{keys_have} siblings, as in the file"
         if self._default_ttl_count:
             yield (
-                f"{pluralize(self._default_ttl_count, 'key')} had no expiry, and got the"
-                f" bucket's ttl_s of {self._bucket_ttl_s:g}; with --ttl 0 such keys never expire"
+                f"applied the bucket's ttl_s of {self._bucket_ttl_s:g} to"
+                f" {pluralize(self._default_ttl_count, 'key')} without an expiry; pass --ttl 0 to"
+                " disable expiry for such keys"
             )
         if counts[ImportOutcome.EQUAL]:
             yield f"skipped {pluralize(counts[ImportOutcome.EQUAL], 'key')} with the same value"
         if counts[ImportOutcome.KEPT]:
             yield (
-                f"skipped {pluralize(counts[ImportOutcome.KEPT], 'key')} with another value,"
-                " which --replace"
-                f" would overwrite: {self._where(ImportOutcome.KEPT)}"
+                f"skipped {pluralize(counts[ImportOutcome.KEPT], 'key')} with a different value"
+                f" (pass --replace to overwrite): {self._where(ImportOutcome.KEPT)}"
             )
         if counts[ImportOutcome.EXPIRED]:
             where = self._where(ImportOutcome.EXPIRED)
@@ -93,7 +93,7 @@ class ImportSummary:
     def failure_message(self) -> str:
         """The error message for a failed import: how many keys failed, and the first errors."""
         stopped = (
-            f"{pluralize(self.failed, 'key')} failed. Remove the cause, and run the import again."
+            f"{pluralize(self.failed, 'key')} failed. Fix the errors and run the import again."
         )
         return "\n".join([stopped, *self._errors])
 

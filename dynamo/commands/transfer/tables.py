@@ -34,7 +34,7 @@ COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "mor
 _KNOWN: Final = (*COLUMNS, "ttl_s")
 _TEXTS: Final = ("key", "value", "content_type")
 _FORMS: Final = {
-    "siblings": "a whole number from 1",
+    "siblings": "a positive integer",
     "ttl_s": "a number of seconds, such as 90 or 1.5",
 }
 
@@ -103,13 +103,16 @@ def read_table(
     )
     unnamed = {name for name, written in zip(names, header.names, strict=False) if not written}
     if header.dialect.is_padded:
-        note("the header has blanks at its separators, so blanks outside of quotes are dropped")
+        note(
+            "the header has spaces around its separators, so unquoted spaces around cells are"
+            " trimmed"
+        )
     for number, _, cells, _ in _without_totals(_data_rows(lines, header, len(names), note)):
         try:
             row = _by_column(cells, names, header.dialect.separator)
             row[key] = row[key].strip()  # invisible blanks would make the key hard to find
             if not row[key] and not row.get("more" if layout is None else key):
-                raise ValueError(f"it has no key: its cell in the column {key!r:.80} is empty")
+                raise ValueError(f"missing key: the cell in column {key!r:.80} is empty")
             for name in unnamed - {key, value}:
                 if not row[name].strip() or (layout is None and name == names[0]):
                     del row[name]  # an empty column, or the row numbers of pandas and R
@@ -131,16 +134,16 @@ def _column_names(
         map(normalize_column_name, column_labels(header.names)), header.names, strict=False
     ):
         if name in seen:
-            raise BadLine(header.line, f"two columns are called {name!r:.80}")
+            raise BadLine(header.line, f"duplicate column {name!r:.80}")
         if layout is None and written and name not in _KNOWN:
             raise BadLine(
                 header.line,
-                f"the column {name!r:.80} is none of {', '.join(_KNOWN)}. {OTHER_LAYOUT}",
+                f"unknown column {name!r:.80}; expected one of {', '.join(_KNOWN)}. {OTHER_LAYOUT}",
             )
         seen.add(name)
     if missing := [name for name in wanted if normalize_column_name(name) not in seen]:
         advice = "" if layout else f". {OTHER_LAYOUT}"
-        raise BadLine(header.line, f"no column is called {missing[0]!r:.80}{advice}")
+        raise BadLine(header.line, f"missing column {missing[0]!r:.80}{advice}")
     return (
         column_labels(header.names)
         if layout
@@ -163,23 +166,27 @@ def _data_rows(
             continue
         if is_first and len(header.names) > 1 and _is_rule(texts):
             has_rule = True
-            note(f"line {row.line} is a rule under the header, and is skipped")
+            note(f"skipping line {row.line}, which underlines the header")
         elif has_rule and len(texts) == 1 and _ROW_COUNT.fullmatch(texts[0]):
-            note(f"line {row.line} counts the rows, and is skipped")
+            note(f"skipping line {row.line}, which is a row count")
         elif texts == header.names:
             if (repeats := repeats + 1) <= _REPEATS_NAMED_MAX:
-                more = "; so are further ones" if repeats == _REPEATS_NAMED_MAX else ""
-                note(f"line {row.line} repeats the header, and is skipped{more}")
+                more = (
+                    "; further repeats are skipped silently"
+                    if repeats == _REPEATS_NAMED_MAX
+                    else ""
+                )
+                note(f"skipping line {row.line}, which repeats the header{more}")
         elif row.is_ended:
             yield row
         elif len(texts) < width:
             raise BadLine(
                 row.line,
-                f"the file seems cut off: its last row has {len(texts)} of {width} cells, and no"
-                " line end. If the row is whole, add a line end",
+                f"the file appears to be truncated: the last row has {len(texts)} of {width} cells"
+                " and no trailing newline. If the row is complete, add a newline",
             )
         else:
-            note(f"line {row.line} has no line end: check that the file is not cut off")
+            note(f"line {row.line} has no trailing newline; check that the file is not truncated")
             yield row
         is_first = False
 
@@ -211,7 +218,7 @@ def _without_totals(rows: Iterable[TableRow]) -> Iterator[TableRow]:
             yield row
     if held is not None:
         raise BadLine(
-            held.line, "this looks like a row of totals: remove it, or move it up to keep it"
+            held.line, "this looks like a row of totals; remove it, or move it up to import it"
         )
 
 
@@ -223,11 +230,13 @@ def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[s
             row[name] = cell
         elif cell.strip():
             raise ValueError(
-                f"{cell!r:.80} is in column {position + 1}, which has no name in the header. A cell"
-                f" that contains {separator!r} needs quotes"
+                f"{cell!r:.80} is in column {position + 1}, which has no name in the header. Cells"
+                f" that contain {separator!r} must be quoted"
             )
     if len(cells) == 1 < len(row):
-        raise ValueError(f"{cells[0]!r:.80} is no row: it lacks the separator {separator!r}")
+        raise ValueError(
+            f"{cells[0]!r:.80} is not a valid row: the separator {separator!r} is missing"
+        )
     return row
 
 
@@ -236,8 +245,8 @@ def _record(row: dict[str, str], separator: str) -> Record:
     # Spreadsheets use semicolons in locales where "1.000" means one thousand.
     if separator == ";" and _THOUSANDS.fullmatch(ttl := row.get("ttl_s", "").strip()):
         raise ValueError(
-            f"ttl_s is {ttl}, whose point may separate thousands: write {ttl.replace('.', '')},"
-            f" or {ttl}0 for the fraction"
+            f"ttl_s is {ttl}, which is ambiguous because the dot may be a thousands separator;"
+            f" write {ttl.replace('.', '')}, or {ttl}0 for a decimal fraction"
         )
     more = row.pop("more", "")
     try:
@@ -247,12 +256,12 @@ def _record(row: dict[str, str], separator: str) -> Record:
             for name, field in encoded.items()
         }
     except ValueError as error:
-        raise ValueError(f"the column more must hold a JSON object: {error}") from None
+        raise ValueError(f"column 'more' must contain a JSON object: {error}") from None
     for name, cell in row.items():
         if name not in _KNOWN:
             raise ValueError(f"{cell!r:.80} is in a column that has no name in the header")
         if cell and name in fields:
-            raise ValueError(f"{name} is in its column and also in the column more")
+            raise ValueError(f"{name} is set both in its own column and in column 'more'")
         if cell:
             fields[name] = unescape_formula(cell) if name in _TEXTS else cell.strip()
     for name in ("key", "value"):

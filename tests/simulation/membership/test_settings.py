@@ -33,10 +33,10 @@ def test_waiting_node_logs_founder_and_seed_status(caplog):
 
     in_world(1, WorldOptions(), scenario)
     (warning,) = (record for record in caplog.records if hasattr(record, "seeds"))
-    assert "needs n1" in warning.message
+    assert "requires n1" in warning.message
     first, second = warning.seeds.split("; ")
     assert "n1 at n1:" in first
-    assert second == "n2 answers"
+    assert second == "n2 is reachable"
 
 
 def test_reusing_removed_node_id_fails_at_startup():

@@ -53,7 +53,7 @@ def test_one_sided_channel_share_is_inactive_and_reported():
                 await share(globe, "eu", **mistake)
         await share(globe, "eu")
         await publish(eu, "eu2", "one-sided")
-        assert "us does not share" in region_problem_messages(await globe.status("eu"))[0]
+        assert "us does not replicate" in region_problem_messages(await globe.status("eu"))[0]
         await share(globe, "us")
         await publish(eu, "eu2", "shared")
         assert not region_problem_messages(await globe.status("eu"))

@@ -72,7 +72,7 @@ def test_trailing_newline_in_password_variable_is_stripped_or_warns(monkeypatch)
     monkeypatch.setenv("DYNAMO_PASSWORD", "dyn_generated\n")
     assert find_credentials("app") == find_credentials("app", "dyn_generated")
     monkeypatch.setenv("DYNAMO_PASSWORD", "chosen\n")
-    with pytest.warns(UserWarning, match="line feed"):
+    with pytest.warns(UserWarning, match="whitespace"):
         assert find_credentials("app") == find_credentials("app", "chosen\n")
 
 
@@ -84,7 +84,10 @@ def test_login_file_whitespace_is_stripped(tmp_path, text):
 
 @pytest.mark.parametrize(
     ("text", "password", "named"),
-    [("app:chosen \n", "chosen ", "blank"), ("app:chosen\nbob:other\n", "chosen", "first line")],
+    [
+        ("app:chosen \n", "chosen ", "whitespace"),
+        ("app:chosen\nbob:other\n", "chosen", "first line"),
+    ],
 )
 def test_suspicious_login_file_warns(tmp_path, text, password, named):
     (tmp_path / "good").write_text(text)

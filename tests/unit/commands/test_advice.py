@@ -56,4 +56,4 @@ async def test_failed_strict_request_lists_primaries(node, line, query):
     done = await run(f"{line} --strict", node.url)
     assert {*node.asked[-2][2].split("&")} >= {"sloppy_quorum=false", *query}
     assert done.exit_code == 1
-    assert all(part in done.stderr for part in ("n1, n4, n3", "reach n4, n3", "out --strict"))
+    assert all(part in done.stderr for part in ("n1, n4, n3", "reach n4, n3", "omit --strict"))

@@ -62,7 +62,7 @@ async def test_get_warns_if_not_found_without_reaching_primary(
     assert await get(node.target(), r=None, as_json=False) is ExitStatus.NOT_FOUND
     first, second = capsys.readouterr().err.splitlines()
     assert first == "not found"
-    assert "no primary" in second
+    assert "only stand-ins" in second
     await get(node.target(), r=None, as_json=True)
     assert json.loads(capsys.readouterr().out)["reached_primary"] is False
 
@@ -158,7 +158,7 @@ async def test_trace_prints_one_row_per_replica(node: FakeNode, console: Console
     await put(node.target(), b"x", content_type="a/b", context=None, w=None, trace=console)
     assert "trace=true" in node.asked[0][2].split("&")
     head, _, *rows = [" ".join(row) for row in printed(console)]
-    assert head == "write coordinated by n1 for n5, its quorum met after 1.5 ms"
+    assert head == "write coordinated by n1 for n5, quorum met after 1.5 ms"
     assert rows == [
         "n1 primary stored 00ff 1.25",
         "n2 primary no answer: n2 did not answer in time 2000",
@@ -173,7 +173,7 @@ async def test_failed_request_prints_trace(node: FakeNode, console: Console) -> 
     node.says(VALUE, status=503, body=b"R-value unsatisfied: 1/2\n", headers=headers)
     with pytest.raises(QuorumError):
         await get(node.target(), r=None, as_json=False, trace=console)
-    assert " ".join(printed(console)[0]) == "read coordinated by n1, its quorum was not met"
+    assert " ".join(printed(console)[0]) == "read coordinated by n1, quorum not met"
 
 
 async def test_malformed_trace_is_ignored(node: FakeNode, console: Console) -> None:

@@ -101,7 +101,7 @@ async def test_status_reports_required_operator_actions(node):
     answers(node, STATUS, move_status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
     done = await run(node, "status")
     assert done.exit_code == 0
-    for fact in "0 of 24", "n4 with 24", "--dead", "no majority", "--join n6":
+    for fact in "0 of 24", "n4 (24 partitions)", "--dead", "no majority", "--join n6":
         assert fact in done.output
 
 
@@ -132,7 +132,7 @@ async def test_cluster_is_unsettled_while_node_refills(node):
     nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
     answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
     done = await run(node, "status --wait-s 0")
-    assert (done.exit_code, "refilling" in done.stdout) == (ExitStatus.UNSETTLED, True)
+    assert (done.exit_code, "rebuilding" in done.stdout) == (ExitStatus.UNSETTLED, True)
 
 
 async def test_status_wait_returns_when_move_finishes(node, monkeypatch):

@@ -78,7 +78,7 @@ async def test_compact_fails_on_out_of_order_key(node):
     assert data.read_bytes() == damaged
 
 
-@pytest.mark.parametrize("cause", ["in use", "free space", "damaged", "no data"])
+@pytest.mark.parametrize("cause", ["in use", "free space", "damaged", "no node data"])
 def test_failed_compact_reports_cause_and_changes_nothing(node, monkeypatch, cause):
     data = node / "engine" / "data.mdb"
     if cause == "free space":
@@ -87,7 +87,7 @@ def test_failed_compact_reports_cause_and_changes_nothing(node, monkeypatch, cau
         os.truncate(data, 3 * 4096)
     before = data.read_bytes(), sorted(os.listdir(data.parent))
     with lock_directory(node if cause == "in use" else node.parent):
-        refused = compact(data.parent if cause == "no data" else node)
+        refused = compact(data.parent if cause == "no node data" else node)
     assert refused.exit_code == 1
     assert cause in refused.output.splitlines()[-1]
     assert (data.read_bytes(), sorted(os.listdir(data.parent))) == before

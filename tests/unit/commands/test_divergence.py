@@ -36,8 +36,8 @@ async def test_divergence_lists_differences_and_exits_unsettled(node):
     lines = words(done)
     assert lines[0][:3] == ["2", "partitions:", "1"]
     assert ["1", "2", "n1", "n2", "1"] in lines
-    assert ["1", "default", "b", "[k]\\udcff", "n1:", "00ff", "n2:", "nothing"] in lines
-    assert lines[-1] == ["and", "more", "keys"]
+    assert ["1", "default", "b", "[k]\\udcff", "n1:", "00ff", "n2:", "missing"] in lines
+    assert lines[-1] == ["(more", "keys", "not", "shown)"]
 
 
 async def test_unresponsive_node_is_listed_once(node):

@@ -31,8 +31,8 @@ async def test_gossip_combines_reports_from_both_sides_of_split(node):
     async with fake_node() as other, fake_node() as broken:
         reaches(other, report(3, {3, 4}), report(4, {3, 4}, digest="bb"))
         shown = words(await run("gossip", broken.url, node.url, other.url))
-    assert ["n2", "believes", "up", "up", "down", "down"] in shown
-    assert ["n4", "believes", "down", "down", "up", "up"] in shown
+    assert ["seen", "by", "n2", "up", "up", "down", "down"] in shown
+    assert ["seen", "by", "n4", "down", "down", "up", "up"] in shown
     assert ["news", "8", "s", "+40", "ms", "first", "known", "-"] in shown
 
 
@@ -47,7 +47,7 @@ async def test_restarted_node_is_not_reported_as_missing_older_change(node):
 
 async def test_gossip_shows_peer_status_from_older_release(node):
     knows(node, 2, n2={"opinion": "down"})
-    assert ["n1", "believes", "up", "down"] in words(await run("gossip", node.url))
+    assert ["seen", "by", "n1", "up", "down"] in words(await run("gossip", node.url))
 
 
 async def test_gossip_summarizes_hundred_nodes(node):
@@ -55,7 +55,7 @@ async def test_gossip_summarizes_hundred_nodes(node):
     reaches(node, *(report(one, up, nodes=100, learned_ms=1000 + one) for one in up))
     done = await run("gossip", node.url)
     assert ["news", "8", "s", "n1", "n99", "+98", "ms", "99", "of", "99"] in words(done)
-    assert "99 of 100 up, but not n100" in done.stdout
+    assert "99 of 100 up (unreachable: n100)" in done.stdout
     assert (len(done.stdout) < 500, len(node.asked)) == (True, 2)
 
 

@@ -30,7 +30,7 @@ async def test_hints_are_listed_by_holder_and_target(node):
         ["n2", "n3", "2", "200", "62", "s", "down"],
         ["n2", "n4", "1", "100", "?", "removed"],
     ]
-    assert (done.exit_code, "no answer from n3" in done.stderr) == (0, True)
+    assert (done.exit_code, "no response from n3" in done.stderr) == (0, True)
     shown = json.loads((await run("hints --json", node.url)).stdout)
     assert shown == {"n1": [], "n2": rows, "n3": None}
 
@@ -42,7 +42,7 @@ async def test_joining_node_reports_only_own_hints(node, known):
     node.says(f"GET {EACH}", status=503, body=b"joining\n")
     done = await run("hints", node.url)
     assert (done.exit_code, done.stdout) == (0, "n1 holds no hints\n")
-    assert ("no answer from n2" in done.stderr) == (known == 2)
+    assert ("no response from n2" in done.stderr) == (known == 2)
 
 
 async def test_wait_timeout_lists_remaining_hints_and_unresponsive_nodes(node):
@@ -51,8 +51,8 @@ async def test_wait_timeout_lists_remaining_hints_and_unresponsive_nodes(node):
     done = await run("hints wait --timeout-s 0.01", node.url)
     assert (done.exit_code, done.stdout) == (5, "")
     assert done.stderr.splitlines() == [
-        "hints are left: n2 holds 20 for n3",
-        "no answer from n3: what is held there is not known",
+        "hints still pending: n2 holds 20 for n3",
+        "no response from n3; the results are incomplete",
     ]
 
 

@@ -152,10 +152,10 @@ class Terminal(io.BytesIO):
 
 
 def test_partition_count_must_be_given_or_prompted(tmp_path):
-    assert "never change" in prepare(tmp_path / "shop", *THREE, status=2)
+    assert "cannot be changed" in prepare(tmp_path / "shop", *THREE, status=2)
     prepare(tmp_path / "shop", *THREE, "--partitions", "100", status=2, typed=Terminal())
     assert contents(tmp_path) == {}
-    assert "never change" in prepare(tmp_path / "shop", *THREE, typed=Terminal(b"100\n128\n"))
+    assert "cannot be changed" in prepare(tmp_path / "shop", *THREE, typed=Terminal(b"100\n128\n"))
     assert load(tmp_path / "shop/n1/node.toml").cluster.partitions == 128
 
 
@@ -201,7 +201,7 @@ def test_parse_machine_rejects_invalid_input(text):
 
 def test_foreign_damaged_or_locked_directory_is_not_modified(shop):
     before = contents(shop)
-    assert "did not make it" in prepare(shop / "n1", *FIRST, status=1)
+    assert "was not created by" in prepare(shop / "n1", *FIRST, status=1)
     assert "no prepared cluster" in prepare(shop / "shop", "10.0.0.4", status=1)
     descriptor = os.open(shop, os.O_RDONLY)
     fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -274,7 +274,7 @@ def test_install_rejects_directory_of_retired_node(shop, monkeypatch):
     prepare(shop, "10.0.0.2")
     installed = shutil.copytree(shop / "n4", shop.parent / "etc")
     check_before_install(shop / "n4", installed, monkeypatch, "10.0.0.2")
-    with pytest.raises(SystemExit, match="another node"):
+    with pytest.raises(SystemExit, match="node n4 is installed"):
         check_before_install(shop / "n2", installed, monkeypatch, "10.0.0.2")
 
 
@@ -282,7 +282,10 @@ def test_install_rejects_loopback_or_unresolvable_hostname(tmp_path, monkeypatch
     prepare(shop := tmp_path / "shop", "db1", "db2", "127.0.0.3", "--partitions", "8")
     check_before_install(shop / "n1", tmp_path / "etc", monkeypatch, "10.0.0.1")
     check_before_install(shop / "n3", tmp_path / "etc", monkeypatch, "127.0.0.3")
-    for resolved, message in (("127.0.1.1", "/etc/hosts"), (None, "no address of this machine")):
+    for resolved, message in (
+        ("127.0.1.1", "/etc/hosts"),
+        (None, "not an address of this machine"),
+    ):
         with pytest.raises(SystemExit, match=message):
             check_before_install(shop / "n1", tmp_path / "etc", monkeypatch, resolved)
 

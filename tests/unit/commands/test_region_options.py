@@ -17,7 +17,7 @@ def test_share_rejects_empty_name(names):
     words = ["share", "--type", names[0], "--bucket", names[1], "--among", "eu,us"]
     result = CliRunner().invoke(region, words)
     assert result.exit_code == 2
-    assert "it is empty" in result.output
+    assert "must not be empty" in result.output
 
 
 STATUS = Regions(
@@ -56,9 +56,9 @@ class Terminal(io.BytesIO):
 @pytest.mark.parametrize(
     ("line", "asks", "in_a_script"),
     [
-        ("unshare --type carts", "Stop sharing carts with asia and us?", "for good"),
-        ("share --type carts --among eu,us", "Stop sharing carts with asia?", "for good"),
-        ("share --type carts --among eu,us,asia --claims eu", "Take the claims over?", ""),
+        ("unshare --type carts", "Stop replicating carts to asia and us?", "for good"),
+        ("share --type carts --among eu,us", "Stop replicating carts to asia?", "for good"),
+        ("share --type carts --among eu,us,asia --claims eu", "Take over the claims?", ""),
     ],
 )
 def test_irreversible_change_prompts_only_on_terminal(shared, line, asks, in_a_script):

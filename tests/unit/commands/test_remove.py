@@ -44,7 +44,7 @@ async def test_lossless_remove_warns_only_if_status_is_unknown(node, is_known):
 async def test_remove_warns_if_fewer_than_n_val_members_remain(node):
     says_status(node, surveyed(born(4), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node)
-    assert "2 members will be left, fewer than n_val" in done.stderr
+    assert "2 members will remain, fewer than n_val" in done.stderr
     assert not is_removed
 
 
@@ -53,4 +53,4 @@ async def test_remove_sends_request_and_prints_result(node):
     method, path, query, _ = node.asked[-1]
     assert (method, path) == ("DELETE", "/admin/members/n4")
     assert query.startswith("force=true")
-    assert "n4 is removed" in done.stdout
+    assert "removed n4" in done.stdout

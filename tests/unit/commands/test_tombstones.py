@@ -34,7 +34,7 @@ async def test_tombstones_are_listed_by_node_and_reason(node):
         "n1 9 6 4 n2 cannot be reached default/b/[red]\\udcff",
         "2 settling, 68 s at most",
         "12 expired; n2 cannot be reached",
-        "n2 no answer",
+        "n2 no response",
         "n3 9 6",
     ]
     assert (done.exit_code, done.stderr) == (0, "")

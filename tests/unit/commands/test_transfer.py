@@ -183,7 +183,7 @@ async def test_value_with_maximum_index_entries_round_trips(tmp_path):
 async def test_import_counts_keys_that_get_bucket_ttl(at, file):
     await at.client.bucket("b").set_properties({"ttl_s": 60})
     done = await run(at, "import", "b", file("key,value,expires_at\na,1,\nb,1,never\n"))
-    assert "1 key had no expiry" in done.stdout
+    assert "1 key without an expiry" in done.stdout
     assert (await at.client.bucket("b").get("b")).ttl_s is None
 
 

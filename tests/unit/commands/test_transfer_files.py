@@ -127,7 +127,7 @@ def test_parse_error_suggests_remedy(text, layout, message):
 def test_skipped_row_and_suspicious_ending_are_reported(rest):
     notes = []
     assert pairs(f"key,value\n{rest}", note=notes.append) == [("a", "b")]
-    assert [note[:6] for note in notes] == ["line 2"]
+    assert ["line 2" in note for note in notes] == [True]
 
 
 @pytest.mark.parametrize(

@@ -86,7 +86,7 @@ async def test_import_keeps_concurrent_write(at, tmp_path, monkeypatch):
 
     monkeypatch.setattr(TransferClient, "store_redis_keys", overtaken)
     done = await imported(at, tmp_path, line("a", 1) + line("b", [1], "application/riak_set"))
-    assert "skipped 2 keys with another value" in done.stdout
+    assert "skipped 2 keys with a different value" in done.stdout
     assert await at.ask("MGET", "a", "b") == [b"first", b"first"]
 
 

@@ -40,9 +40,9 @@ def test_healthy_node_produces_no_events(node: NodeProcess) -> None:
 def test_node_death_is_reported_once_with_log_line_and_restart_command(node: NodeProcess) -> None:
     died = view(ProcessState.DIED)
     lines = state_change_lines(node, view(), died)
-    assert lines[0].startswith("n2 died, ")
-    assert lines[0].endswith("last in its log: last words")
-    assert lines[1] == f"  start it again with: dynamo serve --config {node.settings_path}"
+    assert lines[0].startswith("n2 died (")
+    assert lines[0].endswith("last log line: last words")
+    assert lines[1] == f"  restart it with: dynamo serve --config {node.settings_path}"
     assert state_change_lines(node, died, died) == []
 
 
@@ -71,9 +71,7 @@ def test_manually_restarted_node_is_shown_as_serving_elsewhere(node: NodeProcess
     died = view(ProcessState.DIED)
     again = replace(died, other_pid=77)
     assert (died.process_state, again.process_state) == ("died", "serving elsewhere")
-    assert state_change_lines(node, died, again) == [
-        "n2 serves again as process 77, started by hand"
-    ]
+    assert state_change_lines(node, died, again) == ["n2 was restarted manually as process 77"]
     assert state_change_lines(node, again, again) == []
 
 

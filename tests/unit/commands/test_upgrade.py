@@ -27,7 +27,7 @@ async def upgrade(node, *flags, typed="", level=1, obstacles=None):
 )
 async def test_upgrade_warns_and_requires_confirmation(node, flags, typed, agreed):
     done, has_switched = await upgrade(node, *flags, typed=typed)
-    assert "no way back" in done.output
+    assert "cannot be undone" in done.output
     assert "mind" in done.output
     assert (has_switched, done.exit_code) == (agreed, 0 if agreed else 1)
 

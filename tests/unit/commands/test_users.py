@@ -94,13 +94,13 @@ async def test_unacknowledged_user_change_lists_nodes(run, monkeypatch):
 async def test_usage_errors_change_nothing_and_suggest_remedy(run):
     for line, status, remedy in [
         ("user add shop --save node.toml", 1, "exists"),
-        ("user add shop --choose", 2, "8 to 256"),
-        ("user add shop --node localhost:1", 2, "leave out --node"),
+        ("user add shop --choose", 2, "between 8 and 256"),
+        ("user add shop --node localhost:1", 2, "--node cannot be combined"),
         ("user add shop --login-file local-admin", 2, "only one"),
         ("user show shop", 1, "no user"),
         ("grant get on any to shop", 1, "riak_kv.get"),
-        ("grant riak_kv.get on default '' to shop", 2, "like this"),
-        ("grant riak_kv.get on default/ to shop", 2, "like this"),
+        ("grant riak_kv.get on default '' to shop", 2, "invalid syntax"),
+        ("grant riak_kv.get on default/ to shop", 2, "invalid syntax"),
         ("revoke riak_kv.get on any to shop", 2, "from shop"),
     ]:
         assert remedy in (await run(f"{line} --config node.toml", status, "short\n")).stderr

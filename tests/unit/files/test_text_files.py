@@ -56,9 +56,9 @@ def test_prepare_record_and_ca_accept_editor_encodings(saved, tmp_path, monkeypa
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        (b"a\nsecret\xe4", "line 2 is not UTF-8"),
-        ("a\n\u0a0a\nsecret".encode("utf-16")[:-1], "line 3 is not UTF-16"),
-        (b"secret" * 20, "more than 100 bytes"),
+        (b"a\nsecret\xe4", "line 2 is not valid UTF-8"),
+        ("a\n\u0a0a\nsecret".encode("utf-16")[:-1], "line 3 is not valid UTF-16"),
+        (b"secret" * 20, "larger than 100 bytes"),
     ],
 )
 def test_not_text_error_names_cause_without_content(content, cause):

@@ -17,6 +17,6 @@ class SilentServer(ServerProcess):
 
 async def test_readiness_polling_backs_off(tmp_path):
     server = SilentServer("n1", tmp_path / "log")
-    with pytest.raises(StartupError, match="does not serve"):
+    with pytest.raises(StartupError, match="timed out"):
         await server.wait_until_ready(3)
     assert server.ping_count < 40  # 60 at the first pace

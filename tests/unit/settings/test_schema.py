@@ -83,7 +83,7 @@ def test_a_wildcard_host_requires_advertise_host(setting: str, host: str) -> Non
 
 
 def test_redis_advertise_requires_port_and_dialable_host() -> None:
-    with pytest.raises(ConfigError, match="redis_port is not set"):
+    with pytest.raises(ConfigError, match="require redis_port"):
         node(redis_advertise_port=7000)
     with pytest.raises(ConfigError, match="redis_advertise_host"):
         node(redis_port=6379, redis_advertise_host="0.0.0.0")

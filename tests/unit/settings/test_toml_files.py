@@ -223,15 +223,15 @@ def test_missing_setting_is_reported(file, text, name) -> None:
 @pytest.mark.parametrize(
     ("text", "unknown", "nearest"),
     [
-        (MINIMAL + "htpp_port = 1", "htpp_port", "http_port in [node]"),
-        (MINIMAL + "partitions = 8", "partitions", "partitions in [cluster]"),
+        (MINIMAL + "htpp_port = 1", "htpp_port", "http_port in [node]?"),
+        (MINIMAL + "partitions = 8", "partitions", "partitions to [cluster]"),
         (
             MINIMAL + "[cluster]\nn_val = 1",
             "n_val",
             "[cluster.bucket_defaults] or in a bucket type",
         ),
-        ("[nodes]\nx = 1", "nodes", "[node]"),
-        ('node_id = "n1"', "node_id", "node_id in [node]"),
+        ("[nodes]\nx = 1", "nodes", "[node]?"),
+        ('node_id = "n1"', "node_id", "node_id to [node]"),
     ],
 )
 def test_unknown_setting_suggests_closest_match(file, text, unknown, nearest) -> None:

@@ -45,8 +45,8 @@ def test_create_writes_private_keys_and_renews_with_same_hosts(tmp_path):
         ("new --cluster shop. n1", "Java"),
         ("new --cluster a..b n1", "Java"),
         ("new --cluster Shop n1", "a-z"),
-        ("new --cluster c", "name the nodes"),
-        ("new --cluster c ../n1", "name of a node"),
+        ("new --cluster c", "specify the nodes"),
+        ("new --cluster c ../n1", "valid node ID"),
         ("new --cluster c n1=host:8098", "port"),
         ("new --cluster c n1=", "host name"),
         ("made --cluster other n1", "books"),
@@ -208,11 +208,11 @@ async def test_node_is_not_ready_while_certificate_is_expired(tmp_path):
 @pytest.mark.parametrize(
     ("lines", "cause"),
     [
-        ('peer_tls = "offer"', "needs certs_dir"),
-        ('logins = "required"\nrpc_host = "10.0.0.1"', "pose as a node"),
+        ('peer_tls = "offer"', "requires certs_dir"),
+        ('logins = "required"\nrpc_host = "10.0.0.1"', "impersonate a node"),
         ('certs_dir = "data/certs"', "backups"),
         ('http_cert = "tls.crt"\nhttp_key = "data/tls.key"', "backups"),
-        ('http_key = "tls.key"', "needs http_cert"),
+        ('http_key = "tls.key"', "requires http_cert"),
     ],
 )
 def test_ineffective_security_settings_are_rejected(tmp_path, lines, cause):

@@ -88,7 +88,7 @@ class TopologyDiscovery:
             return found
         if self._url.master or self._url.sentinel_login:
             found.warnings.append(
-                f"{first.address} is no Sentinel, so the options for one have no effect"
+                f"{first.address} is not a Sentinel, so the Sentinel options have no effect"
             )
             first = self._server(first.address)
         if _mode(info) == "cluster" or (not info and _has_slots(first)):
@@ -121,7 +121,9 @@ class TopologyDiscovery:
                 if _mode(info := read_info_fields(server)) == "sentinel":
                     return server, info
                 if info:
-                    refusal.add_note("It answers without a login, so try it without one.")
+                    refusal.add_note(
+                        "The server responds without authentication; try again without credentials."
+                    )
             raise
 
     def _add(self, found: SourceTopology, shard: Shard, info: Info) -> None:
@@ -129,8 +131,8 @@ class TopologyDiscovery:
         found.runs.append(info.get("run_id"))
         if "role" not in info:
             found.warnings.append(
-                f"{shard.server.address} answers neither INFO nor HELLO with its role, so it may be"
-                " a replica that is behind"
+                f"{shard.server.address} does not report its role in INFO or HELLO, so it may be a"
+                " lagging replica"
             )
         self._check_replica(found, shard.server, info)
 
@@ -145,8 +147,8 @@ class TopologyDiscovery:
             message = f"{server.address} is a replica"
             if info.get("master_link_status", "up") != "up":
                 found.gaps.append(
-                    f"{message} without a link to its master, so its data is old or missing. Import"
-                    " from the master"
+                    f"{message} that is disconnected from its master, so its data is stale or"
+                    " incomplete. Import from the master"
                 )
                 return
             try:
@@ -165,8 +167,8 @@ class TopologyDiscovery:
                 return
             server, info = master, theirs
         found.warnings.append(
-            f"{server.address} is a replica, and may be behind: it or its master does not answer"
-            " INFO. If you can, import from the master"
+            f"{server.address} is a replica with unknown lag, because it or its master does not"
+            " reply to INFO. Import from the master if possible"
         )
 
     def _add_master_of_sentinel(self, found: SourceTopology, sentinel: SourceServer) -> None:
@@ -175,13 +177,13 @@ class TopologyDiscovery:
         name = self._url.master or (next(iter(by_name)) if len(by_name) == 1 else "")
         if not (master := by_name.get(name, {})).get("port", "").isdecimal():
             raise sentinel.make_error(
-                "it is a Sentinel, so end the URL with ?master=NAME. Its masters are:"
+                "the server is a Sentinel; append ?master=NAME to the URL. Available masters:"
                 f" {', '.join(sorted(by_name)) or 'none'}"
             )
         server = self._server(Address(master.get("ip", ""), int(master["port"])))
         found.name = f"the master {name} at {server.address}"
         if {"s_down", "o_down", "failover_in_progress"} & {*master.get("flags", "").split(",")}:
-            found.gaps.append(f"the Sentinel takes {found.name} for down. Wait for the failover")
+            found.gaps.append(f"the Sentinel reports {found.name} as down. Wait for the failover")
         self._add(found, Shard(server), read_info_fields(server))
 
     def _add_cluster(self, found: SourceTopology, first: SourceServer) -> None:
@@ -189,8 +191,8 @@ class TopologyDiscovery:
         found.name = f"the Redis Cluster at {first.address} ({pluralize(len(masters), 'master')})"
         if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):
             found.gaps.append(
-                f"{first.address} knows no master for {pluralize(len(lacking), 'hash slot')} of its"
-                " cluster. See `redis-cli --cluster check`"
+                f"{first.address} reports no master for {pluralize(len(lacking), 'hash slot')}."
+                " Run `redis-cli --cluster check`"
             )
         for node_id, (address, slots) in sorted(masters.items()):
             # For the node in the URL, keep the URL's address: behind a tunnel or NAT, its
@@ -209,8 +211,9 @@ class TopologyDiscovery:
             # A migrating slot is shown as [SLOT->-NODE]. Its keys are split between two masters.
             if not is_agreed or any(word.startswith("[") for word in own[8:]):
                 found.gaps.append(
-                    f"hash slots of the master {address} are moving, or its cluster disagrees about"
-                    " them. Wait until `redis-cli --cluster check` finds nothing"
+                    f"hash slots of the master {address} are being migrated, or the cluster"
+                    " disagrees about their owner. Wait until `redis-cli --cluster check` reports"
+                    " no problems"
                 )
             self._add(found, Shard(server, slots), info)
 

@@ -118,12 +118,14 @@ class RedisMigration:
                 if entry.siblings[0].value.body.startswith(b"HYLL"):
                     sketches.add(database, entry.key, "a HyperLogLog")
         self._total = count + unfit.count
-        _say(f"{pluralize(count, 'key')} of {name} can move")
-        sketches.print_counts("these move as strings, and there is no PFCOUNT here")
-        partly.print_counts(
-            "these move without the expiries of their fields, as there is no HEXPIRE here"
+        _say(f"{pluralize(count, 'key')} from {name} can be imported")
+        sketches.print_counts(
+            "these keys are imported as strings, because PFCOUNT is not supported"
         )
-        unfit.print_counts(f"{pluralize(unfit.count, 'key')} cannot move")
+        partly.print_counts(
+            "these keys are imported without their field TTLs, because HEXPIRE is not supported"
+        )
+        unfit.print_counts(f"{pluralize(unfit.count, 'key')} cannot be imported")
         return unfit.count + partly.count
 
     def copy_keys(self) -> None:
@@ -160,12 +162,13 @@ class RedisMigration:
                 spool_keys(spool, target.bucket)
                 for keys in read_spooled_keys(spool):
                     for key in self._source.find_missing_keys(database, keys):
-                        further.add(database, key, "only here")
+                        further.add(database, key, "only in this cluster")
         _say(f"compared: {pluralize(equal, 'key is', 'keys are')} equal")
         if allows_unfit:
-            partly.print_counts("except that the fields of these no longer expire")
+            partly.print_counts("the fields of these keys no longer expire")
         further.print_counts(
-            f"Redis does not have {pluralize(further.count, 'key')}, which an import never deletes"
+            f"found {pluralize(further.count, 'key')} not present in Redis (an import never"
+            " deletes keys)"
         )
         differing.print_counts(pluralize(differing.count, "key differs", "keys differ"))
         return differing.count
@@ -215,9 +218,9 @@ class RedisMigration:
 
     def _why_unfit(self, database: int, held: SourceKey) -> str | None:
         if database not in self._targets:
-            return "the last database here is 15"
+            return "only databases 0 to 15 are supported"
         if not 0 < len(held.key) <= KEY_BYTES_MAX:
-            return f"a name that is empty or longer than {KEY_BYTES_MAX} bytes"
+            return f"a key name that is empty or longer than {KEY_BYTES_MAX} bytes"
         if held.large is not None:
             return (
                 TOO_LARGE if held.large.member_bytes_max > self._limits.object_bytes_max else None
@@ -227,9 +230,9 @@ class RedisMigration:
         if redis_values.stored_bytes_max(held.value) > self._limits.object_bytes_max:
             return TOO_LARGE
         if self._limits.level < Feature.SORTED_SETS.level and is_sorted_set(held.value):
-            return "a sorted set, which needs level 3 (`dynamo cluster upgrade`)"
+            return "a sorted set, which requires feature level 3 (`dynamo cluster upgrade`)"
         if self._limits.level < Feature.ORDERING.level and isinstance(held.value, ListElements):
-            return "a list, which needs level 4 (`dynamo cluster upgrade`)"
+            return "a list, which requires feature level 4 (`dynamo cluster upgrade`)"
         return None
 
 
@@ -246,19 +249,23 @@ def _difference(
     """
     at_s = theirs.expires_at_s
     if not found.exists:
-        return None if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S else "missing here"
+        return (
+            None
+            if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S
+            else "missing from this cluster"
+        )
     assert theirs.redis is not None
     value, shown = found.siblings[0], redis_values.as_http_body(theirs.redis)
     is_equal = holds(theirs.large) if theirs.large else (value.content_type, value.body) == shown
     if len(found.siblings) > 1 or not is_equal:
-        return "another value here"
+        return "different value"
     ttl_s = found.ttls_s[0]
     if at_s is None or ttl_s is None:
         is_same = at_s is ttl_s
     else:
         since_s = min(at_s, NEVER_MS / 1000) - ttl_s
         is_same = began_s - EXPIRY_SLACK_S <= since_s <= ended_s + EXPIRY_SLACK_S
-    return None if is_same else "another expiry here"
+    return None if is_same else "different expiry"
 
 
 def _say(line: str) -> None:
@@ -272,16 +279,20 @@ def _warn(text: str) -> None:
 def _warn_of_empty_database(source: SourceReader, named: int) -> None:
     with suppress(SourceError):  # the login may be restricted to one database
         if used := ", ".join(map(str, source.estimate_key_counts(None))):
-            _warn(f"database {named} is empty. These have keys: {used}")
+            _warn(f"database {named} is empty. Databases with keys: {used}")
 
 
 def _require_complete_source(topology: SourceTopology, outcome: str, *, allows_gaps: bool) -> None:
     if topology.gaps and not (allows_gaps and topology.shards):
         insist = (
-            " To import what there is anyway, give --allow-incomplete." if topology.shards else ""
+            " To import the available data anyway, pass --allow-incomplete."
+            if topology.shards
+            else ""
         )
         gaps = (f"  {escape_unprintable(gap).rstrip('.')}." for gap in topology.gaps)
-        raise click.ClickException("\n".join(["the source lacks data:", *gaps, outcome + insist]))
+        raise click.ClickException(
+            "\n".join(["the source is missing data:", *gaps, outcome + insist])
+        )
     for text in (*topology.gaps, *topology.warnings):
         _warn(text)
 
@@ -308,13 +319,15 @@ def import_from_redis(
     names = [name.decode() for _, name in DATABASES]
     if database is not None and (database not in names or url.database is None):
         raise click.UsageError(
-            "with --from, BUCKET is a database from 0 to 15, for the one that the URL ends in"
+            "with --from, BUCKET must be a database number from 0 to 15, and the URL must specify"
+            " the source database"
         )
     limits = TransferClient(urls, DATABASES[0]).read_limits()
     if limits is None or not limits.is_redis_database:
         raise click.ClickException(
-            "this cluster takes no keys of Redis clients: upgrade all its nodes, run `dynamo"
-            " cluster upgrade`, and see that a type redis of your own has sloppy_quorum false"
+            "this cluster cannot store Redis keys: upgrade all nodes, run `dynamo cluster"
+            " upgrade`, and if you defined your own bucket type named redis, set its sloppy_quorum"
+            " to false"
         )
     with closing(TopologyDiscovery(url)) as discovery:
         before = discovery.discover_topology()
@@ -331,7 +344,7 @@ def import_from_redis(
         migration = RedisMigration(source, sizes, targets, limits, retry_s)
         if migration.dry_run(escape_unprintable(before.name)) and not skips_unfit:
             raise click.ClickException(
-                "Nothing was imported. To import what can move, give --skip-unsupported."
+                "Nothing was imported. To import the supported keys, pass --skip-unsupported."
             )
         if is_dry:
             return
@@ -347,11 +360,11 @@ def import_from_redis(
         )
         if (after.shards, after.runs) != (before.shards, before.runs):
             raise click.ClickException(
-                "Redis had a restart, a failover or a resharding meanwhile, so keys may be missing."
-                " Import again with --replace."
+                "Redis restarted, failed over or was resharded during the import, so keys may be"
+                " missing. Import again with --replace."
             )
         if missed := source.estimate_key_counts(url.database).keys() - sizes.keys():
             raise click.ClickException(
-                f"Redis is still in use: database {min(missed)} got its first keys meanwhile, and"
-                " was not imported. Stop its writers and import again with --replace."
+                f"Redis is still in use: database {min(missed)} received its first keys during the"
+                " import and was skipped. Stop its writers and import again with --replace."
             )

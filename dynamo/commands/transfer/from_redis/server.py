@@ -23,7 +23,7 @@ _OPTIONS: Final = {"socket_timeout": 30.0, "socket_connect_timeout": 5.0}
 _RETRY: Final = Retry(ConstantBackoff(0.5), 2)
 _READS_WHEN_DOWN: Final = (
     "To read a Redis Cluster that is down, send `CONFIG SET cluster-allow-reads-when-down yes` to"
-    " each master that is left."
+    " each remaining master."
 )
 
 
@@ -103,7 +103,7 @@ class SourceServer:
         try:
             return [msgspec.convert(reply, shape) for reply in replies]
         except msgspec.ValidationError:
-            raise self.make_error(f"its reply to {commands[0][0]} is not that of Redis") from None
+            raise self.make_error(f"unexpected reply to {commands[0][0]}") from None
 
     def make_error(self, cause: str) -> SourceError:
         """A `SourceError` that names this server."""
@@ -146,7 +146,7 @@ class SourceServer:
             except redis.ResponseError as error:
                 replies.append(None)
                 if refusal is None and _code_of(error) != "WRONGTYPE":
-                    cause = f"it refuses {command[0]}: {self._reply_of(error)}"
+                    cause = f"{command[0]} was rejected: {self._reply_of(error)}"
                     refusal = CommandRefused(str(self.make_error(cause)))
                     refusal.code = _code_of(error)
                     if refusal.code == "CLUSTERDOWN":
@@ -164,24 +164,28 @@ class SourceServer:
         return text
 
     def _login_refused(self) -> LoginRefused:
-        did = "refuses the login" if any(map(any, self._logins)) else "needs a login"
+        did = (
+            "rejected the credentials" if any(map(any, self._logins)) else "requires authentication"
+        )
         return LoginRefused(
-            f"Redis at {self.address} {did}: give user:password@ in the URL, or the password in"
-            f" {PASSWORD_VARIABLE}"
+            f"Redis at {self.address} {did}; put user:password@ in the URL, or set"
+            f" {PASSWORD_VARIABLE} to the password"
         )
 
     def _explained(self, error: Exception) -> SourceError:
         if isinstance(error, redis.AuthenticationError):
             return self._login_refused()
         if isinstance(error, redis.InvalidResponse | RecursionError):
-            return self.make_error("it does not speak the Redis protocol; check the port")
+            return self.make_error("the server does not speak the Redis protocol; check the port")
         if isinstance(error, redis.RedisError) and error.status_code:  # such as LOADING
             return self.make_error(self._reply_of(error))
         remedy = ""
         if isinstance(error.__cause__ or error.__context__, ssl.SSLCertVerificationError):
-            remedy = "Name its authority with ?ssl_ca_certs=FILE, and use the certificate's host"
+            remedy = (
+                "Specify the CA with ?ssl_ca_certs=FILE, and use the host name in the certificate"
+            )
         elif isinstance(error, redis.TimeoutError) and self._url.is_tls:
-            remedy = "If it has no TLS, begin the URL with redis://"
+            remedy = "If the server does not use TLS, use a redis:// URL"
         elif "reset" in str(error) or "closed" in str(error):
-            remedy = "" if self._url.is_tls else "If it needs TLS, begin the URL with rediss://"
+            remedy = "" if self._url.is_tls else "If the server requires TLS, use a rediss:// URL"
         return self.make_error(f"{str(error).rstrip('.')}. {remedy}".strip())

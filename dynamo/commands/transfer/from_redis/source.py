@@ -20,7 +20,7 @@ from dynamo.core.bulk.transfers import BucketLimits, ListElements, RedisValue
 from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 
-TOO_LARGE: Final = "larger than the nodes' object_bytes_max"
+TOO_LARGE: Final = "larger than object_bytes_max"
 
 DATABASES_MAX: Final = 1024
 """How many databases are probed with SELECT. Higher ones are found through INFO."""
@@ -155,10 +155,11 @@ class SourceReader:
                 found.add(database)
             why = f"has more than {DATABASES_MAX} databases"
         except CommandRefused as refusal:
-            why = "" if refusal.is_unsupported else f"refuses SELECT ({refusal.code})"
+            why = "" if refusal.is_unsupported else f"rejects SELECT ({refusal.code})"
         if why and not listed:
             raise server.make_error(
-                f"it {why}, and INFO lists no database. End the URL with one, such as /0"
+                f"the server {why}, and INFO does not list any databases. Append a database to the"
+                " URL, such as /0"
             )
         return sorted(found)
 
@@ -182,7 +183,7 @@ class SourceReader:
                 if reply not in (None, []) and left_ms != -2
             ]
         except (ValueError, TypeError):
-            raise server.make_error("its reply with a value is not that of Redis") from None
+            raise server.make_error("unexpected reply when reading a value") from None
         kinds = dict(keys)
         hashes = [held for held in found if kinds[held.key] == b"hash"]
         expiring = self._with_expiring_fields(server, database, hashes)
@@ -198,7 +199,7 @@ class SourceReader:
             try:
                 page = SourceKey(key, _value_of(kind, reply), None)
             except ValueError:
-                raise server.make_error("its reply with a value is not that of Redis") from None
+                raise server.make_error("unexpected reply when reading a value") from None
             expires |= kind == b"hash" and bool(
                 self._with_expiring_fields(server, database, [page])
             )
@@ -224,7 +225,9 @@ class SourceReader:
             replies = server.send_pipeline(asked, list[int] | None, database)
         except CommandRefused as refusal:
             if refusal.code == "NOPERM":
-                self._warn(f"{server.address} refuses HPTTL, so expiries of fields go unnoticed")
+                self._warn(
+                    f"{server.address} rejected HPTTL, so hash field TTLs cannot be detected"
+                )
             elif not refusal.is_unsupported:
                 raise
             self._without_hpttl.add(server)
@@ -266,7 +269,8 @@ def _scan(
         empty = 0 if keys else empty + 1
         if cursor == remembered or empty > EMPTY_PAGES_MAX:
             raise server.make_error(
-                "its SCAN does not end. If it is a proxy, name the server behind it"
+                "SCAN does not terminate. If this is a proxy, connect directly to the server"
+                " behind it"
             )
         if count.bit_count() == 1:
             remembered = cursor

@@ -27,7 +27,7 @@ _PORTS: Final = {
     **dict.fromkeys(("sentinel", "redis-sentinel"), 26379),
 }
 _USAGE: Final = (
-    "--from needs a URL such as redis://host:6379, redis://:password@host/2,"
+    "--from requires a URL such as redis://host:6379, redis://:password@host/2,"
     " rediss://user:password@host?ssl_ca_certs=ca.pem or unix:///run/redis.sock"
 )
 _TIMEOUT_S_MAX: Final = 86_400
@@ -110,12 +110,12 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("0", "f", "false", "n", "no", "off"), False),
 }
 _BOOLEAN: Final = _Option(lambda text: _BOOLEANS[text.lower()], "true or false")
-_FILE: Final = _Option(_path, "a file that you can read")
+_FILE: Final = _Option(_path, "a readable file")
 _TIMEOUT: Final = _Option(_seconds, f"more than 0 and at most {_TIMEOUT_S_MAX} seconds")
 _FLAGS: Final = _Option(parse_ssl_verify_flags, "a list of flags such as VERIFY_X509_STRICT")
 
 _OPTIONS: Final = {
-    "db": _Option(_number, "the number of a database"),
+    "db": _Option(_number, "a database number"),
     "username": _Option(),
     "password": _Option(),
     "master": _Option(),
@@ -124,12 +124,14 @@ _OPTIONS: Final = {
     "ssl": _BOOLEAN,
     "skip_verify": _BOOLEAN,
     # The options below are passed on to redis-py under the same names.
-    "client_name": _Option(_word, "one word of ASCII"),
+    "client_name": _Option(_word, "an ASCII string without spaces"),
     "socket_timeout": _TIMEOUT,
     "socket_connect_timeout": _TIMEOUT,
     "ssl_ca_certs": _FILE,
-    "ssl_ca_data": _Option(lambda text: text.encode("ascii").decode(), "certificates in PEM"),
-    "ssl_ca_path": _Option(_path, "a directory that you can read"),
+    "ssl_ca_data": _Option(
+        lambda text: text.encode("ascii").decode(), "certificates in PEM format"
+    ),
+    "ssl_ca_path": _Option(_path, "a readable directory"),
     "ssl_cert_reqs": _Option(_verify_mode, "required, optional or none"),
     "ssl_certfile": _FILE,
     "ssl_check_hostname": _BOOLEAN,
@@ -172,8 +174,8 @@ def parse_url(text: str) -> RedisUrl:
         it in _OPTIONS or _CLIENT_TUNING_OPTIONS.fullmatch(it) for it, _ in pairs
     ):
         raise click.UsageError(
-            "--from: write a ? in the password as %3F and an @ in an option as %40, or give the"
-            f" password in {PASSWORD_VARIABLE}"
+            "--from: escape ? in the password as %3F and @ in an option as %40, or set"
+            f" {PASSWORD_VARIABLE} to the password"
         )
     try:
         login, address, named = _parts(scheme, front)
@@ -228,17 +230,17 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
     follows_password = False
     for position, (name, text) in enumerate(pairs):
         if _CLIENT_TUNING_OPTIONS.fullmatch(name):
-            warnings.append(f"the option {name} is for applications, and has no effect here")
+            warnings.append(f"option {name} is for applications and has no effect on an import")
         elif name not in _OPTIONS:
             shown = re.sub(r"(?s)([^\w-]).+", r"\1...", name[:40])  # the rest may be a secret value
             which = "an option after the password" if follows_password else repr(shown)
             raise click.UsageError(
-                f"--from does not know {which}: remove it from the URL"
-                + (", or write an & in the password as %26" if follows_password else "")
+                f"--from does not support {which}; remove it from the URL"
+                + (", or escape & in the password as %26" if follows_password else "")
             )
         elif name in seen:
             if text not in ("", seen[name]):
-                warnings.append(f"the URL gives {name} twice, and only one counts")
+                warnings.append(f"the URL specifies {name} twice; only one value is used")
         elif text:
             seen[name] = text
             try:
@@ -252,12 +254,12 @@ def _take_tls(scheme: str, options: dict[str, Any]) -> bool:
     """Whether to use TLS. Removes the TLS options that redis-py does not know from `options`."""
     is_tls: bool = options.pop("ssl", scheme in _TLS_SCHEMES)
     if scheme in (_SOCKET_SCHEMES if is_tls else _TLS_SCHEMES):
-        raise click.UsageError(f"--from: the option ssl contradicts {scheme}://")
+        raise click.UsageError(f"--from: the ssl option conflicts with {scheme}://")
     for name in options:
         if name.startswith(("ssl_", "skip_verify")) and not is_tls:
-            raise click.UsageError(f"--from: {name} needs TLS, so begin the URL with rediss://")
+            raise click.UsageError(f"--from: {name} requires TLS; use a rediss:// URL")
     if "ssl_keyfile" in options and "ssl_certfile" not in options:
-        raise click.UsageError("--from: ssl_keyfile needs ssl_certfile")
+        raise click.UsageError("--from: ssl_keyfile requires ssl_certfile")
     if options.pop("skip_verify", False):
         options["ssl_cert_reqs"] = ssl.CERT_NONE
     return is_tls
