@@ -33,7 +33,7 @@ _HOST_CHARS_MAX: Final = 300
 """A longer `Host` header is refused without being cached. Real names have up to 253 characters."""
 
 _UNKNOWN_HOST: Final = (
-    "Host must be an address, localhost, or a name that http_names in the node's settings lists"
+    "Host must be an IP address, localhost, or a name listed in the node's http_names setting"
 )
 
 
@@ -77,7 +77,10 @@ def host_refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str |
 
 
 def _other_site(header: str) -> str:
-    return f"{header} says that a page of another site sent this request, which is not allowed"
+    return (
+        f"cross-site requests are not allowed: {header} shows that this request came from a"
+        " different site"
+    )
 
 
 def _matches_host(page: str, host: str) -> bool:

@@ -129,7 +129,7 @@ class Listener:
             except OSError as error:
                 if error.errno not in _OUT_OF_RESOURCES:  # that connection is broken already
                     continue
-                log.warning("cannot accept clients", extra={"reason": error.strerror})
+                log.warning("cannot accept client connections", extra={"reason": error.strerror})
                 self._loop.remove_reader(port.fileno())
                 self._loop.call_later(PAUSE_S, self._watch, port)
                 return
@@ -161,7 +161,7 @@ class Listener:
                 host, 1, self._loop.time()
             ):
                 why = getattr(error, "verify_message", "") or error.reason or error.strerror
-                log.warning("a TLS handshake failed", extra={"address": host, "reason": why})
+                log.warning("TLS handshake failed", extra={"address": host, "reason": why})
 
     async def _first_byte(self, client: socket.socket) -> bytes:
         """Peek at the client's first byte without consuming it; empty if none comes in time."""

@@ -31,7 +31,7 @@ def bind_all(found: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
                     raise
         on_failure.pop_all()
     if not bound:
-        raise OSError(errno.EADDRNOTAVAIL, "this machine has no such address")
+        raise OSError(errno.EADDRNOTAVAIL, "address is not available on this machine")
     return bound
 
 
@@ -78,15 +78,18 @@ class Port(NamedTuple):
     def explain_listen_error(self, error: OSError) -> StartupError:
         """The error for a failed attempt to listen, with its cause and remedy."""
         if isinstance(error, socket.gaierror):
-            why = f"the host name does not resolve ({error.strerror}); correct {self.host_setting}"
+            why = f"cannot resolve the host name ({error.strerror}); correct {self.host_setting}"
         elif error.errno == errno.EADDRINUSE:
-            why = f"another process has it; stop that process, or change {self.port_setting}"
+            why = (
+                "the port is in use by another process; stop that process, or change"
+                f" {self.port_setting}"
+            )
         elif error.errno == errno.EACCES:
-            why = f"only root may use this port; set {self.port_setting} to 1024 or more"
+            why = f"only root may use this port; set {self.port_setting} to 1024 or higher"
         elif error.errno == errno.EADDRNOTAVAIL:
             why = (
-                f"{error.strerror}; set {self.host_setting} to one of its own or to 0.0.0.0, and"
-                " advertise_host to the address that others dial"
+                f"{error.strerror}; set {self.host_setting} to a local address or 0.0.0.0, and"
+                " advertise_host to the address that other nodes connect to"
             )
         else:
             why = f"{error.strerror}; check {self.host_setting} and {self.port_setting}"

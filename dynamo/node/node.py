@@ -162,7 +162,7 @@ class Node(NodeAssembly):
                 self._senders.epochs.on_fact_stored(fact)
                 self.view.generations.record_fact_on_disk(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
-                log.error("a stored fact is not valid", extra={"reason": str(error)})
+                log.error("stored metadata record is invalid", extra={"reason": str(error)})
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
         check_settings(self.view)
@@ -230,7 +230,7 @@ class Node(NodeAssembly):
         """
         while not self._joined.is_set():
             if self.stores.engine.failure is not None:  # the placement could never be stored
-                raise StartupError(f"{self.view.me} stops: {self.stores.engine.failure}")
+                raise StartupError(f"{self.view.me} is stopping: {self.stores.engine.failure}")
             await wait_for_event(self._joined, CHECK_S)
         if self._join_failure is not None:
             raise StartupError(
@@ -246,8 +246,8 @@ class Node(NodeAssembly):
         """Why this node can no longer serve; None if it can."""
         if self._own.removed:
             return (
-                "it has left the cluster or was removed, and its name cannot be used again; to"
-                " serve, it needs a new [node] node_id and an empty data_dir"
+                "the node left the cluster or was removed, and its ID cannot be reused; to rejoin,"
+                " set a new [node] node_id and use an empty data_dir"
             )
         if self._own.why_node_refused:
             return self._own.why_node_refused
@@ -268,7 +268,7 @@ class Node(NodeAssembly):
         leaving = self._decommissioner
         while not (self._own.removed and leaving.is_closed):
             if (reason := self._unfit()) is not None:
-                raise StartupError(f"{self.view.me} stops: {reason}")
+                raise StartupError(f"{self.view.me} is stopping: {reason}")
             if leaving.should_close and not leaving.is_closed:
                 await self.drain()
                 leaving.is_closed = True

@@ -162,20 +162,18 @@ class Pacer(Part):
     def metrics(self) -> Sequence[Metric]:
         return [
             CounterMetric(
-                "pacing_units", "admitted units of background work", lambda: int(self.units)
+                "pacing_units", "units of background work admitted", lambda: int(self.units)
             ),
-            Gauge(
-                "pacing_rate", "permitted units of background work per second", lambda: self.rate
-            ),
-            Gauge("pacing_p99_seconds", "99th percentile of latencies", lambda: self.p99_s),
+            Gauge("pacing_rate", "units of background work allowed per second", lambda: self.rate),
+            Gauge("pacing_p99_seconds", "99th percentile latency", lambda: self.p99_s),
             Gauge(
                 "pacing_quiet_p99_seconds",
-                "99th percentile of latencies without background work",
+                "99th percentile latency without background work",
                 lambda: self.quiet_p99_s,
             ),
             Gauge(
                 "pacing_target_p99_seconds",
-                "99th percentile that background work may cause",
+                "target for the 99th percentile latency during background work",
                 lambda: self.target_p99_s,
             ),
         ]

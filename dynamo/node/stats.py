@@ -32,52 +32,62 @@ OBJECT_BUCKETS_BYTES = tuple(4**power for power in range(4, 14))  # 256 bytes to
 class Counters:
     """Counts since the start of the node. The annotations are the help texts in `/metrics`."""
 
-    node_gets: Annotated[int, "reads this node coordinated"] = 0
-    node_puts: Annotated[int, "writes this node coordinated"] = 0
-    coord_redirs: Annotated[int, "writes forwarded to a primary of their key"] = 0
-    updates_grouped: Annotated[int, "updates that shared a write with others of their key"] = 0
-    updates_pipelined: Annotated[int, "commands that shared a write with their pipeline"] = 0
-    reads_unmet: Annotated[int, "reads that failed their quorum or their deadline"] = 0
-    writes_unmet: Annotated[int, "writes that failed their quorum or their deadline"] = 0
-    reads_hedged: Annotated[int, "reads that asked more replicas because one was late"] = 0
-    reads_rerouted: Annotated[int, "reads repeated without a straggler"] = 0
-    writes_hedged: Annotated[int, "copies of writes sent to a stand-in for a straggler"] = 0
-    writes_relayed: Annotated[int, "copies of writes sent to a straggler through another node"] = 0
+    node_gets: Annotated[int, "reads coordinated by this node"] = 0
+    node_puts: Annotated[int, "writes coordinated by this node"] = 0
+    coord_redirs: Annotated[int, "writes forwarded to one of the key's primaries"] = 0
+    updates_grouped: Annotated[
+        int, "updates combined into one write with other updates to the same key"
+    ] = 0
+    updates_pipelined: Annotated[
+        int, "commands combined into one write with other commands in the same pipeline"
+    ] = 0
+    reads_unmet: Annotated[int, "reads that did not reach a quorum or timed out"] = 0
+    writes_unmet: Annotated[int, "writes that did not reach a quorum or timed out"] = 0
+    reads_hedged: Annotated[
+        int, "reads sent to additional replicas because one replica was slow"
+    ] = 0
+    reads_rerouted: Annotated[int, "reads retried without a straggler"] = 0
+    writes_hedged: Annotated[int, "replica writes sent to a stand-in in place of a straggler"] = 0
+    writes_relayed: Annotated[int, "replica writes relayed to a straggler through another node"] = 0
     coordinators_bypassed: Annotated[int, "writes not forwarded to an unresponsive primary"] = 0
     straggler_probes: Annotated[int, "probes sent because a request was waiting for a node"] = 0
-    objects_fetched: Annotated[int, "whole objects fetched because versions differed"] = 0
-    read_hits: Annotated[int, "reads of clients that found a value"] = 0
-    read_misses: Annotated[int, "reads of clients that found no value"] = 0
-    read_expired: Annotated[int, "misses that found an expired value"] = 0
+    objects_fetched: Annotated[int, "full objects fetched because replica versions differed"] = 0
+    read_hits: Annotated[int, "client reads that found a value"] = 0
+    read_misses: Annotated[int, "client reads that found no value"] = 0
+    read_expired: Annotated[int, "read misses caused by an expired value"] = 0
     stand_ins_asked: Annotated[int, "writes sent to a stand-in (fallback) for a failed replica"] = 0
 
-    vnode_gets: Annotated[int, "reads this node answered as a replica"] = 0
-    vnode_puts: Annotated[int, "writes this node stored as a replica"] = 0
-    commits_failed: Annotated[int, "writes that this node could not store"] = 0
-    disk_reads_failed: Annotated[int, "keys and lists that this node could not read"] = 0
+    vnode_gets: Annotated[int, "reads served by this node as a replica"] = 0
+    vnode_puts: Annotated[int, "writes stored by this node as a replica"] = 0
+    commits_failed: Annotated[int, "writes that this node failed to store"] = 0
+    disk_reads_failed: Annotated[int, "key reads and listings that failed on this node's disk"] = 0
 
-    hints_kept_by_coordinator: Annotated[int, "hints kept here because there was no stand-in"] = 0
-    hints_rehomed: Annotated[int, "hints of a removed node sent to the key's primaries"] = 0
+    hints_kept_by_coordinator: Annotated[
+        int, "hints stored on this node because no stand-in was available"
+    ] = 0
+    hints_rehomed: Annotated[
+        int, "hints for a removed node that were redirected to the key's primaries"
+    ] = 0
 
-    read_repairs: Annotated[int, "replicas that were behind and repaired by a read"] = 0
-    read_repairs_missing: Annotated[int, "read repairs of replicas without the key"] = 0
-    read_repairs_behind: Annotated[int, "read repairs of replicas with an older state"] = 0
+    read_repairs: Annotated[int, "stale replicas updated by read repair"] = 0
+    read_repairs_missing: Annotated[int, "read repairs of replicas that were missing the key"] = 0
+    read_repairs_behind: Annotated[int, "read repairs of replicas that had an outdated version"] = 0
 
     exchanges: Annotated[int, "completed anti-entropy comparisons with another replica"] = 0
     exchanges_failed: Annotated[int, "failed anti-entropy comparisons with another replica"] = 0
-    exchange_hashes_in: Annotated[int, "tree hashes received for comparisons"] = 0
-    exchange_hashes_out: Annotated[int, "tree hashes sent for comparisons"] = 0
-    exchange_keys_compared: Annotated[int, "keys whose states were compared"] = 0
-    exchange_keys_pulled: Annotated[int, "keys repaired here after a comparison"] = 0
-    exchange_keys_pushed: Annotated[int, "keys repaired at another replica after a comparison"] = 0
+    exchange_hashes_in: Annotated[int, "hash tree digests received during anti-entropy"] = 0
+    exchange_hashes_out: Annotated[int, "hash tree digests sent during anti-entropy"] = 0
+    exchange_keys_compared: Annotated[int, "keys compared during anti-entropy"] = 0
+    exchange_keys_pulled: Annotated[int, "keys repaired on this node by anti-entropy"] = 0
+    exchange_keys_pushed: Annotated[int, "keys repaired on another replica by anti-entropy"] = 0
     exchange_keys_failed: Annotated[int, "keys that differed and could not be repaired"] = 0
     orphans_handed_over: Annotated[
-        int, "keys moved to their primaries, as this node is no replica"
+        int, "keys transferred to their primaries because this node is not one of their replicas"
     ] = 0
-    tombstones_collected: Annotated[int, "deleted keys collected"] = 0
-    expired_keys_collected: Annotated[int, "expired keys collected"] = 0
+    tombstones_collected: Annotated[int, "tombstones garbage-collected"] = 0
+    expired_keys_collected: Annotated[int, "expired keys garbage-collected"] = 0
     expired_keys_replaced: Annotated[int, "expired keys replaced by tombstones to free space"] = 0
-    evicted_keys: Annotated[int, "keys that this node deleted to free space"] = 0
+    evicted_keys: Annotated[int, "keys evicted by this node to free space"] = 0
 
     def metrics(self) -> list[Metric]:
         """The metrics of all counters."""
@@ -257,17 +267,17 @@ class Stats:
             *self.counters.metrics(),
             Gauge("node_get_fsm_active", "reads in progress", lambda: self.gets_at_work),
             Gauge("node_put_fsm_active", "writes in progress", lambda: self.puts_at_work),
-            _histogram("get_seconds", "latency of reads", self.get_latency, "node_get_fsm_time"),
-            _histogram("put_seconds", "latency of writes", self.put_latency, "node_put_fsm_time"),
+            _histogram("get_seconds", "read latency", self.get_latency, "node_get_fsm_time"),
+            _histogram("put_seconds", "write latency", self.put_latency, "node_put_fsm_time"),
             _histogram(
                 "read_siblings",
-                "siblings of keys that were read, including tombstones; 0 for unknown keys",
+                "siblings per key read, including tombstones; 0 for missing keys",
                 self._siblings,
                 "node_get_fsm_siblings",
             ),
             _histogram(
                 "read_object_bytes",
-                "total size of the siblings of keys that were read",
+                "total sibling size per key read",
                 self._object_bytes,
                 "node_get_fsm_objsize",
             ),

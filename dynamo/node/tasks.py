@@ -48,7 +48,10 @@ class Tasks(Part):
         """
         if self._closed or len(self._tasks) >= self._tasks_max:
             coroutine.close()
-            raise Overloaded(f"{len(self._tasks)} tasks are running, the most is {self._tasks_max}")
+            raise Overloaded(
+                f"too many background tasks: {len(self._tasks)} are running, the limit is"
+                f" {self._tasks_max}"
+            )
         task = asyncio.get_running_loop().create_task(self._run(coroutine, name), name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -65,7 +68,7 @@ class Tasks(Part):
                 await step()
             except Exception:
                 self.failures += 1
-                log.exception("a job's round failed", extra={"task": name})
+                log.exception("periodic job failed", extra={"task": name})
                 await asyncio.sleep(RETRY_S)
 
     async def _run(self, coroutine: Coroutine[object, object, None], name: str) -> None:

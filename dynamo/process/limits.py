@@ -25,21 +25,22 @@ def require_sufficient_limits(config: NodeConfig) -> None:
     """
     if (files := raise_open_file_limit(FILES_WANTED)) < FILES_MIN:
         raise StartupError(
-            f"the process may open only {files} files; allow {FILES_WANTED}"
-            " (ulimit -n, LimitNOFILE in systemd)"
+            f"the open file limit of {files} is too low; raise it to {FILES_WANTED} (ulimit -n,"
+            " LimitNOFILE in systemd)"
         )
     is_unlimited = config.map_bytes_max == MAP_BYTES_UNLIMITED
     map_bytes = MAP_BYTES_MIN_UNLIMITED if is_unlimited else config.map_bytes_max
     if (space_bytes := _limit_if_below(resource.RLIMIT_AS, map_bytes + 1)) is not None:
         raise StartupError(
-            f"the process may use only {space_bytes} bytes of address space, and the store maps"
-            f" {map_bytes} into it; lower [node] map_bytes_max, or lift"
-            " the limit (ulimit -v, LimitAS in systemd)"
+            f"the address space limit of {space_bytes} bytes is too low for the store's memory map"
+            f" of {map_bytes} bytes; lower [node] map_bytes_max, or raise the limit (ulimit -v,"
+            " LimitAS in systemd)"
         )
     if not _can_start(THREADS_MIN):
         raise StartupError(
-            f"the process cannot start {THREADS_MIN} threads; allow more (ulimit -u, TasksMax in"
-            " systemd, --pids-limit in Docker), or more memory for their stacks (ulimit -v, -d)"
+            f"cannot start {THREADS_MIN} threads; raise the thread limit (ulimit -u, TasksMax in"
+            " systemd, --pids-limit in Docker), or allow more memory for thread stacks (ulimit -v,"
+            " -d)"
         )
 
 
@@ -47,8 +48,8 @@ def limit_warnings(config: NodeConfig) -> Iterator[str]:
     """A sentence for each limit that a node may reach later."""
     if (file_bytes := _limit_if_below(resource.RLIMIT_FSIZE, config.map_bytes_max)) is not None:
         yield (
-            f"the process may write files of only {file_bytes} bytes, so the store is full before"
-            " it reaches [node] map_bytes_max; lift the limit (ulimit -f, LimitFSIZE in systemd)"
+            f"the file size limit is {file_bytes} bytes, so the store will be full before it"
+            " reaches [node] map_bytes_max; raise the limit (ulimit -f, LimitFSIZE in systemd)"
         )
 
 

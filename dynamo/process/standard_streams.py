@@ -83,7 +83,9 @@ class BackgroundWriter(io.RawIOBase):
                 self._dropped_count += 1
             elif self._dropped_count and self._lines.qsize() < LINES_MAX // 2:
                 dropped, self._dropped_count = self._dropped_count, 0
-                log.error("lines were dropped while the log was stalled", extra={"lines": dropped})
+                log.error(
+                    "log lines dropped while log output was blocked", extra={"lines": dropped}
+                )
 
     def _write_whole(self, line: bytes) -> bool:
         while line:

@@ -137,7 +137,7 @@ class OutgoingConnection(PeerConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         if refusal := self._caller_owner.identity.certificate_refusal(self.node, self.proven):
-            self._end_handshake(HandshakeRefused(f"at {self.address} {refusal}"))
+            self._end_handshake(HandshakeRefused(f"{self.address}: {refusal}"))
             self.abort()
             return
         self._hello_s = self._loop.time()
@@ -158,20 +158,22 @@ class OutgoingConnection(PeerConnection):
         took_s = now_s - self._hello_s
         if took_s > HANDSHAKE_S_MAX:
             # This process itself must have been paused, else the dial would have timed out.
-            raise PeerUnreachable(f"{self.node} at {self.address} greeted after {took_s:.3g} s")
+            raise PeerUnreachable(
+                f"handshake with {self.node} at {self.address} took too long ({took_s:.3g} s)"
+            )
         claim = NodeIdClaim(node=self.node, process=process, heard_s=now_s, end=self.abort)
         rival = self._caller_owner.instances.register_connection(claim)
         if rival is not None:
             raise HandshakeRefused(
-                f"{self.node} runs already at {rival.process.address}, and another process under"
-                f" its name at {process.address}"
+                f"{self.node} is already running at {rival.process.address}, and another process"
+                f" is using its ID at {process.address}"
             )
         self._id_holder = claim
         self._level_max = process.program.can
 
     def on_protocol_error(self, error: ProtocolError) -> None:
         self._end_handshake(
-            PeerUnreachable(f"{self.node} at {self.address} broke the protocol: {error}")
+            PeerUnreachable(f"protocol error from {self.node} at {self.address}: {error}")
         )
         super().on_protocol_error(error)
 
@@ -236,16 +238,18 @@ class OutgoingConnection(PeerConnection):
 
     def _send_error(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
         if self._ended:
-            return PeerUnreachable(f"the connection to {self.node} has ended")
+            return PeerUnreachable(f"connection to {self.node} is closed")
         if self._is_peer_stopping:
             return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
-            return PeerUnreachable(f"no time was left to ask {self.node}")
+            return PeerUnreachable(f"timed out before the request was sent to {self.node}")
         if request.level > self._level_max:  # the old peer would disconnect on this message
-            return PeerUnreachable(f"{self.node} runs an older program")
+            return PeerUnreachable(
+                f"{self.node} runs an older release that does not support this request"
+            )
         return Overloaded(
-            f"{len(self._calls)} calls to {self.node} are unanswered,"
-            f" {self._unsent_bytes} bytes unread"
+            f"too many pending requests to {self.node}: {len(self._calls)} awaiting a reply,"
+            f" {self._unsent_bytes} bytes unsent"
         )
 
     def handle_frames(self, bodies: list[Body]) -> None:
@@ -271,7 +275,7 @@ class OutgoingConnection(PeerConnection):
             elif type(reply) is GoAway:
                 self._give_up_after(reply.last_call_id)
             else:
-                raise ProtocolError(f"a reply to call {call_id}, which was never made")
+                raise ProtocolError(f"received a reply for unknown call ID {call_id}")
         self._caller_owner.on_outcome(self.node, True)
         if self._is_peer_stopping and not self._calls:
             self.abort()
@@ -279,7 +283,7 @@ class OutgoingConnection(PeerConnection):
     def _error_in(self, reply: Reply | None) -> DynamoError:
         if type(reply) is Failed:
             return to_error(reply)
-        return PeerLost(f"{self.node} sent an answer that does not fit the request")
+        return PeerLost(f"{self.node} sent a reply that does not match the request")
 
     def _give_up_after(self, last_id: int) -> None:
         self._is_peer_stopping = True
@@ -292,7 +296,7 @@ class OutgoingConnection(PeerConnection):
             on_reply(self.node, outcome)
         except Exception:
             # A failing callback must not affect the other calls of this connection.
-            log.exception("a reply could not be handled", extra={"peer": self.node})
+            log.exception("reply callback failed", extra={"peer": self.node})
 
     # -- timeouts and lost connections --
 
@@ -313,11 +317,11 @@ class OutgoingConnection(PeerConnection):
         if given_up:
             self._caller_owner.on_outcome(self.node, False)
         for on_reply in given_up:
-            self._deliver(on_reply, PeerLost(f"{self.node} did not answer in time"))
+            self._deliver(on_reply, PeerLost(f"{self.node} did not reply in time"))
 
     def _timeout_error(self) -> PeerLost:
         self._caller_owner.replies_late += 1
-        return PeerLost(f"{self.node} did not answer in time")
+        return PeerLost(f"{self.node} did not reply in time")
 
     def handle_end(self) -> None:
         if self._sweep_timer is not None:
@@ -325,9 +329,15 @@ class OutgoingConnection(PeerConnection):
         if self._id_holder is not None:
             self._caller_owner.instances.unregister_connection(self._id_holder)
         # With TLS 1.3, only the listener learns that it has refused a certificate, and why.
-        hint = "" if self.proven is None else "; its log says if it refuses this node's certificate"
+        hint = (
+            ""
+            if self.proven is None
+            else "; check its log to see whether it rejected this node's certificate"
+        )
         self._end_handshake(
-            PeerUnreachable(f"{self.node} at {self.address} hung up in the handshake{hint}")
+            PeerUnreachable(
+                f"{self.node} at {self.address} closed the connection during the handshake{hint}"
+            )
         )
         self._caller_owner.on_connection_lost(self)
         calls, self._calls = self._calls, {}
@@ -338,5 +348,5 @@ class OutgoingConnection(PeerConnection):
 
     def _connection_lost_error(self, call_id: int) -> PeerError:
         if call_id > self._written_id:
-            return PeerUnreachable(f"the connection to {self.node} ended before the call was sent")
-        return PeerLost(f"the connection to {self.node} ended before it answered")
+            return PeerUnreachable(f"connection to {self.node} closed before the request was sent")
+        return PeerLost(f"connection to {self.node} closed before a reply was received")

@@ -33,12 +33,15 @@ _SMALL_BYTES = LIST_LEN_MAX
 _SIZE = struct.Struct(">I")
 _SIZE_BYTES = _SIZE.size
 
-_NEEDS_RPC_PORT = "seeds and peer_addresses need the rpc_port of a node"
+_NEEDS_RPC_PORT = "seeds and peer_addresses must specify a node's rpc_port"
 _OTHER_PROTOCOLS = (
-    (b"HTTP", f"that is an HTTP port; {_NEEDS_RPC_PORT}"),
-    ((b"-ERR", b"-NOA", b"-DEN"), f"that is a Redis port; {_NEEDS_RPC_PORT}"),
-    ((b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE"), "an HTTP client came; it needs the http_port"),
-    ((b"*", b"PING"), "a Redis client came; it needs the redis_port"),
+    (b"HTTP", f"the address is an HTTP port; {_NEEDS_RPC_PORT}"),
+    ((b"-ERR", b"-NOA", b"-DEN"), f"the address is a Redis port; {_NEEDS_RPC_PORT}"),
+    (
+        (b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE"),
+        "an HTTP client connected to the RPC port; use the http_port instead",
+    ),
+    ((b"*", b"PING"), "a Redis client connected to the RPC port; use the redis_port instead"),
 )
 """How the streams of other protocols begin. Read as a length, each exceeds `FRAME_BYTES_MAX`."""
 
@@ -129,7 +132,9 @@ class FrameDecoder:
         for start, what in _OTHER_PROTOCOLS:
             if _SIZE.pack(size).startswith(start):
                 return ProtocolError(what)
-        return ProtocolError(f"a frame of {size} bytes, the most is {self.frame_bytes_max}")
+        return ProtocolError(
+            f"frame is too large: {size} bytes, the limit is {self.frame_bytes_max}"
+        )
 
 
 class FrameEncoder:
@@ -174,11 +179,14 @@ class FrameEncoder:
         name = type(message).__name__
         if len(body) > self._frame_bytes_max:
             raise BadRequest(
-                f"{name} takes {len(body)} bytes between nodes, the most is {self._frame_bytes_max}"
+                f"{name} is too large to send between nodes: {len(body)} bytes, the limit is"
+                f" {self._frame_bytes_max}"
             )
         for field in msgspec.structs.astuple(message):
             if isinstance(field, list) and len(field) > LIST_LEN_MAX:
-                raise BadRequest(f"{name} has a list of {len(field)}, the most is {LIST_LEN_MAX}")
+                raise BadRequest(
+                    f"{name} contains a list of {len(field)} items, the limit is {LIST_LEN_MAX}"
+                )
 
 
 def parse_request(body: Body) -> tuple[int, int, int, Request[Any] | None]:
@@ -212,4 +220,4 @@ def parse_reply(body: Body) -> tuple[int, Reply | None]:
 
 
 def _malformed_error(error: Exception) -> ProtocolError:
-    return ProtocolError(f"not a message: {type(error).__name__} {error!s:.100}")
+    return ProtocolError(f"malformed message: {type(error).__name__} {error!s:.100}")

@@ -52,7 +52,7 @@ than its timeout plus this time.
 """
 
 _SHOWN_CHARS = 120
-_SET_TLS = 'set [node] certs_dir, and peer_tls to "offer" or "require",'
+_SET_TLS = 'set [node] certs_dir, and set peer_tls to "offer" or "require"'
 
 
 class HandshakeGate(Protocol):
@@ -190,8 +190,8 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
     if version != PROTOCOL_VERSION:
         return HelloVerdict(
             None,
-            f"{me.node_id} speaks protocol version {PROTOCOL_VERSION},"
-            f" the node that dials it version {version}",
+            f"{me.node_id} uses protocol version {PROTOCOL_VERSION}, but the connecting node uses"
+            f" version {version}",
             incompatible=True,
         )
     match rest:
@@ -208,30 +208,37 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
         ]:
             pass
         case _:
-            raise ProtocolError("a hello has nine parts")
+            raise ProtocolError("invalid hello: expected nine fields")
     if not is_node_id(dialler) or not is_node_id(wanted):
-        raise ProtocolError("a hello names two nodes")
+        raise ProtocolError("invalid hello: expected two valid node IDs")
     # Checked first, and refused without a node id: an unauthenticated dialler must change nothing
     # and learn nothing.
     if proven is None and me.requires_tls:
         return HelloVerdict(
-            None, f"{wanted} takes only nodes with TLS: {_SET_TLS} on {dialler}", True
+            None, f"{wanted} accepts only TLS connections from peers: {_SET_TLS} on {dialler}", True
         )
     if refusal := certificate_refusal(me, dialler, proven):
         return HelloVerdict(None, refusal, incompatible=True)
     node, theirs = NodeId(dialler), _statement_in(more)
     if cluster != me.cluster:
-        refusal = f"{me.node_id} is of cluster {_quote(me.cluster)}, {node} of {_quote(cluster)}"
+        refusal = (
+            f"{me.node_id} belongs to cluster {_quote(me.cluster)}, but {node} belongs to"
+            f" {_quote(cluster)}"
+        )
         # A dialler that already belongs to a cluster keeps trying, since this node may have taken
         # over its peer's address.
         is_new = theirs is not None and not theirs.epoch
-        return HelloVerdict(node, f"{refusal}: [cluster] name must be equal on all nodes", is_new)
+        return HelloVerdict(
+            node, f"{refusal}: [cluster] name must be the same on all nodes", is_new
+        )
     if fingerprint != me.cluster_fingerprint:
         return HelloVerdict(node, _settings_refusal(me, fingerprint, dialler), incompatible=True)
     if wanted != me.node_id:
-        advice = "correct the id or the address in [node] seeds or peer_addresses"
+        advice = "correct the node ID or address in [node] seeds or peer_addresses"
         return HelloVerdict(
-            node, f"{node} dialled {wanted}, but {me.node_id} listens there: {advice}"
+            node,
+            f"{node} tried to connect to {wanted}, but {me.node_id} is listening at that address;"
+            f" {advice}",
         )
     if is_start_of_original(my_start, me.lineage.originals) or is_start_of_original(
         me.last_start_of(node), originals
@@ -240,7 +247,9 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
     if me.lineage.lacks_process_start(my_start):
         return HelloVerdict(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
-        return HelloVerdict(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
+        return HelloVerdict(
+            node, f"{node} is already running at {me.address}", name_taken_at=me.address
+        )
     return _admit(
         me, node, PeerProcess(start, _printable(address), _program_in(more), theirs), proven
     )
@@ -250,7 +259,7 @@ def certificate_refusal(me: ClusterHandshakeParty, node: str, proven: str | None
     """Why a certificate is not that of a node of this cluster; "" if it is, or without TLS."""
     if proven in (None, node_uri(me.cluster, node)):
         return ""
-    return f"the certificate of {_quote(proven or 'no node')} was shown in the name of {node}"
+    return f"{node} presented a certificate issued to {_quote(proven or 'no node')}"
 
 
 def _admit(
@@ -279,7 +288,7 @@ def _statement_in(more: list[object]) -> MembershipStatement | None:
             try:
                 return msgspec.msgpack.decode(encoded, type=MembershipStatement)
             except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-                raise ProtocolError(f"no standing: {error!s:.100}") from error
+                raise ProtocolError(f"invalid node state in handshake: {error!s:.100}") from error
     return None
 
 
@@ -300,14 +309,14 @@ def _program_refusal(
     statement, which only release 0.1.0 may do.
     """
     if process.statement is None and (proven is not None or process.program != ReleaseInfo()):
-        return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
+        return f"{node} is newer than version 0.1.0 but did not send its node state to {me.node_id}"
     (old, old_node), (new, new_node) = sorted(
         [(process.program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
     )
     if new.at <= old.can:
         return ""
     return (
-        f"{old_node} runs version {old.version}, and {new_node} was upgraded to level {new.at}:"
+        f"{old_node} runs version {old.version}, but {new_node} was upgraded to level {new.at};"
         f" install version {new.version} on {old_node}"
     )
 
@@ -315,33 +324,33 @@ def _program_refusal(
 def _refuse_copy(me: ClusterHandshakeParty, dialler: NodeId, address: str) -> HelloVerdict:
     """The refusal if the data of one node is a detached copy of the other's cluster."""
     refusal = (
-        f"{me.node_id} at {me.address} and {dialler} at {_printable(address)} are of two clusters,"
-        " one a copy of the other"
+        f"{me.node_id} at {me.address} and {dialler} at {_printable(address)} belong to different"
+        " clusters, one of which is a copy of the other"
     )
     record = me.record_of(dialler)
     if record is None or str(record.rpc) != address or record.state is MemberState.REMOVED:
         return HelloVerdict(dialler, refusal)
     # The dialler runs at the address of a member, so it should belong to this cluster.
     advice = "restore all nodes from the backup, or start this one with an empty data directory"
-    return HelloVerdict(dialler, f"{refusal}: {advice}", incompatible=True)
+    return HelloVerdict(dialler, f"{refusal}; {advice}", incompatible=True)
 
 
 def _other_data_refusal(node: NodeId, *, known_by: NodeId) -> str:
-    return f"{known_by} knows {node} by other data than {node} has"
+    return f"{known_by} has seen {node} with different data than {node} now has"
 
 
 def _settings_refusal(me: ClusterHandshakeParty, fingerprint: str, dialler: str) -> str:
     if _without_bucket_types(fingerprint) == _without_bucket_types(me.cluster_fingerprint):
         return (
             f"{me.node_id} and {dialler} have different settings for bucket types: [cluster]"
-            " bucket_types, bucket_defaults and type_defaults must be equal on all nodes. To change"
-            " bucket properties without downtime, restore the previous settings and run"
+            " bucket_types, bucket_defaults and type_defaults must be the same on all nodes. To"
+            " change bucket properties without downtime, restore the previous settings and run"
             " `dynamo bucket-type update TYPE PROPERTIES` (TYPE is `default` for bucket_defaults)"
         )
     return (
-        f"{me.node_id} has the cluster settings {_quote(me.cluster_fingerprint)},"
-        f" {dialler} has {_quote(fingerprint)}: [cluster] partitions and stragglers_s_max must be"
-        " equal on all nodes"
+        f"{me.node_id} has the cluster settings {_quote(me.cluster_fingerprint)}, but {dialler} has"
+        f" {_quote(fingerprint)}: [cluster] partitions and stragglers_s_max must be the same on all"
+        " nodes"
     )
 
 
@@ -385,12 +394,12 @@ def check_answer(
         HandshakeRefused: the listener refused, or is not the wanted node.
         ProtocolError: not an answer of any version.
     """
-    version, rest = split_handshake_frame(body, "answer to a hello")
+    version, rest = split_handshake_frame(body, "hello reply")
     match rest:
         case [bool(welcomed), str(text), *more]:
             pass
         case _:
-            raise ProtocolError("an answer to a hello has three parts")
+            raise ProtocolError("invalid hello reply: expected three fields")
     of_another_version = version != PROTOCOL_VERSION
     my_start = more[2] if len(more) > 2 and isinstance(more[2], bytes) else b""
     outdated = me.lineage.is_behind(LineagePoint(my_start))
@@ -406,9 +415,9 @@ def check_answer(
             outdated=outdated,
         )
     if of_another_version:
-        raise HandshakeRefused(f"{wanted} speaks protocol version {version}", incompatible=True)
+        raise HandshakeRefused(f"{wanted} uses protocol version {version}", incompatible=True)
     if text != wanted:
-        raise HandshakeRefused(f"{_quote(text)} listens where {wanted} was dialled")
+        raise HandshakeRefused(f"expected {wanted} at this address, but found {_quote(text)}")
     if refusal or me.lineage.lacks_process_start(my_start):
         refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
         raise HandshakeRefused(refusal, outdated=outdated)
@@ -418,7 +427,7 @@ def check_answer(
             if refusal := _program_refusal(me, wanted, process, proven):
                 raise HandshakeRefused(refusal, incompatible=True)
             return process
-    raise ProtocolError("a welcome has six parts")
+    raise ProtocolError("invalid welcome: expected six fields")
 
 
 def split_handshake_frame(body: Body, what: str) -> tuple[int, list[object]]:
@@ -427,11 +436,11 @@ def split_handshake_frame(body: Body, what: str) -> tuple[int, list[object]]:
         # Other versions may send anything after the version, so maps and extensions are allowed.
         parts = msgpack.unpackb(body, strict_map_key=False, max_array_len=64)
     except Exception as error:  # the library raises many kinds
-        raise ProtocolError(f"no {what}: {type(error).__name__} {error!s:.100}") from error
+        raise ProtocolError(f"invalid {what}: {type(error).__name__} {error!s:.100}") from error
     match parts:
         case [int(version), *rest] if type(version) is int:
             return version, rest
-    raise ProtocolError(f"no {what}: it has no version")
+    raise ProtocolError(f"invalid {what}: protocol version is missing")
 
 
 def _printable(address: str) -> str:

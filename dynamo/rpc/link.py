@@ -62,7 +62,7 @@ class PeerLink:
         self._peers = peers
         self._node = node
         self._loop = asyncio.get_running_loop()
-        self.failure: PeerError = PeerUnreachable(f"{node} is being dialled")
+        self.failure: PeerError = PeerUnreachable(f"still connecting to {node}")
         self.tried = False
         self._peer_start_id = b""
         self._has_restarted = asyncio.Event()
@@ -104,7 +104,7 @@ class PeerLink:
     async def _dial(self) -> OutgoingConnection | None:
         try:
             caller = await self._peers.dial(self._node)
-            self.failure = PeerUnreachable(f"the connection to {self._node} has ended")
+            self.failure = PeerUnreachable(f"connection to {self._node} is closed")
             self._peers.add_connection(caller)
         except Exception as error:
             self.failure = self._failure(error)
@@ -133,5 +133,5 @@ class PeerLink:
         if isinstance(error, PeerError):
             return error
         # An address from another node can be malformed, which raises other errors than OSError.
-        log.error("a dial failed", extra={"peer": self._node}, exc_info=error)
-        return PeerUnreachable(f"{self._node} cannot be dialled: {error}")
+        log.error("connection attempt failed", extra={"peer": self._node}, exc_info=error)
+        return PeerUnreachable(f"cannot connect to {self._node}: {error}")

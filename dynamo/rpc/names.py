@@ -42,8 +42,8 @@ class HostNameResolver:
             self._lookup = self._start_lookup()
         await asyncio.wait([self._lookup], timeout=WAIT_S_MAX)
         if not self._addresses:
-            why = self._failure or "the name server has not answered yet"
-            raise OSError(f"the host name does not resolve: {why}")
+            why = self._failure or "the name server has not responded yet"
+            raise OSError(f"cannot resolve the host name: {why}")
         return self._addresses
 
     def _start_lookup(self) -> asyncio.Future[None]:
@@ -74,8 +74,8 @@ class HostNameResolver:
         failure = getattr(outcome, "strerror", None) or str(outcome)
         if not self._failure:
             log.warning(
-                "a peer's host name does not resolve: check the name server, and the name in"
-                " [node] seeds, peer_addresses or the peer's advertise_host",
+                "cannot resolve peer host name; check the name server, and the name in [node]"
+                " seeds, peer_addresses or the peer's advertise_host",
                 extra={"host": self._host, "reason": failure},
             )
         self._failure = failure

@@ -216,7 +216,7 @@ class Peers(OutgoingConnections):
         node = self._tasks.pop(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             # Only a bug in `on_outcome` can end a link. The next call creates it again.
-            log.error("a link failed", extra={"peer": node}, exc_info=error)
+            log.error("peer link failed", extra={"peer": node}, exc_info=error)
             if (link := self._links.get(node)) is not None and link.task is task:
                 del self._links[node]
 
@@ -225,7 +225,7 @@ class Peers(OutgoingConnections):
         if link is None and self.closed:
             return PeerUnreachable("this node is shutting down")
         if link is None:
-            return PeerUnreachable(f"no connection to {node} is wanted")
+            return PeerUnreachable(f"this node does not maintain a connection to {node}")
         return copy(link.failure)
 
     async def dial(self, node: NodeId) -> OutgoingConnection:
@@ -252,15 +252,24 @@ class Peers(OutgoingConnections):
                 refusal = await caller.handshake_done
         except TimeoutError as error:
             caller.abort()
-            text = f"{node} at {address} did not greet back within {timeout_s:g} s"
+            text = f"{node} at {address} did not complete the handshake within {timeout_s:g} s"
             raise PeerUnreachable(text) from error
         except ConnectionRefusedError as error:
-            raise PeerUnreachable(f"nobody listens for {node} at {address}") from error
+            raise PeerUnreachable(
+                f"cannot connect to {node} at {address}: connection refused"
+            ) from error
         except ssl.SSLCertVerificationError as error:
-            text = f"the certificate of {node} at {address} is refused: {error.verify_message}"
-            raise HandshakeRefused(f"{text}; all nodes need one of the same authority") from error
+            text = (
+                f"certificate verification failed for {node} at {address}: {error.verify_message}"
+            )
+            raise HandshakeRefused(
+                f"{text}; all node certificates must be signed by the same CA"
+            ) from error
         except OSError as error:
-            why = str(error) or "it hung up; if this node uses TLS, the other needs certs_dir too"
+            why = str(error) or (
+                "connection closed by the peer; if this node uses TLS, the peer also needs"
+                " certs_dir"
+            )
             raise PeerUnreachable(f"{node} at {address}: {why}") from error
         except BaseException:
             caller.abort()
@@ -268,7 +277,7 @@ class Peers(OutgoingConnections):
         if refusal is not None:
             raise refusal
         if caller.lost.done():
-            raise PeerUnreachable(f"{node} at {address} hung up after the handshake")
+            raise PeerUnreachable(f"{node} at {address} closed the connection after the handshake")
         return caller
 
     async def _open_connection(self, caller: OutgoingConnection, address: Address) -> None:
@@ -298,7 +307,7 @@ class Peers(OutgoingConnections):
             hook(node)
         except Exception:
             # A failing hook must not keep the link from dialling again.
-            log.exception("a hook failed", extra={"peer": node})
+            log.exception("connection hook failed", extra={"peer": node})
 
     def on_dial_failed(self, node: NodeId, error: PeerError) -> None:
         """Count, log and report a failed dial."""

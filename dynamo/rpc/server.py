@@ -200,7 +200,7 @@ class _PeerConnection(PeerConnection):
                 self._server.on_hello(node, process.start)
                 return
             taken_at, statement = rival.process.address, None
-            refusal = f"{node} runs already at {taken_at}"
+            refusal = f"{node} is already running at {taken_at}"
         self._server.refused += 1
         self._server.warnings.log(
             "handshake refused",
@@ -257,7 +257,7 @@ class _PeerConnection(PeerConnection):
     def _handle(self, came_s: float, body: Body) -> None:
         call_id, timeout_ms, sent_ms, request = parse_request(body)
         if call_id in self._in_flight:
-            raise ProtocolError(f"call id {call_id} is in use")
+            raise ProtocolError(f"call ID {call_id} is already in use")
         deadline_s = self._send_times.sent_s(came_s, sent_ms) + timeout_ms / 1000
         if deadline_s <= self._loop.time():
             self._server.requests_expired += 1
@@ -271,7 +271,9 @@ class _PeerConnection(PeerConnection):
         self._server.requests_in += 1
         if request is None:
             me = self._server.identity.node_id
-            self._respond(call_id, NotReady(f"{me} is too old a program for this request"))
+            self._respond(
+                call_id, NotReady(f"{me} runs an older release that does not support this request")
+            )
             return
         try:
             self._server.handle(node, request, deadline_s, partial(self._respond, call_id))
@@ -298,26 +300,28 @@ class _PeerConnection(PeerConnection):
         """The error reply that replaces one that cannot be encoded."""
         if isinstance(error, BadRequest):  # the reply is too large
             self._server.warnings.log(
-                "a reply cannot be sent",
+                "failed to send a reply",
                 peer=self._node,
                 address=self.address,
                 reason=str(error),
                 now_s=self._loop.time(),
             )
         else:
-            log.error("a reply cannot be sent", extra={"peer": self._node}, exc_info=error)
-        text = f"the reply of {self._server.identity.node_id} cannot be sent: {error}"
+            log.error("failed to send a reply", extra={"peer": self._node}, exc_info=error)
+        text = f"{self._server.identity.node_id} failed to send its reply: {error}"
         return self._server.encoder.encode_reply(call_id, to_failed(RequestError(text)))
 
     def _fail(self, call_id: int, request: Request[Any], error: Exception) -> None:
         if not isinstance(error, DynamoError):
             kind = type(request).__name__
             log.error(
-                "a request could not be handled",
+                "request handler failed",
                 extra={"peer": self._node, "request": kind},
                 exc_info=error,
             )
-            error = RequestError(f"{self._server.identity.node_id} failed at a {kind}")
+            error = RequestError(
+                f"{self._server.identity.node_id} failed to handle a {kind} request"
+            )
         if call_id in self._in_flight:
             self._respond(call_id, error)
 

@@ -125,7 +125,8 @@ class CommitQueue:
         size += sum(map(len, filter(None, map(_VALUE, batch))))
         if not fits_in_queue(self.queued_bytes, size, self._bytes_max):
             raise Overloaded(
-                f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
+                f"disk write queue is full: {self.queued_bytes} bytes are queued, the limit is"
+                f" {self._bytes_max}"
             )
         if not self.queued_bytes:
             self._commit_started_at_s = self._clock_s()
@@ -167,5 +168,5 @@ class CommitQueue:
                 commit.on_commit(error)
             except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
-                    {"message": "on_commit raised", "exception": failure}
+                    {"message": "on_commit callback failed", "exception": failure}
                 )

@@ -55,7 +55,7 @@ class _Fetch:
                 on_done(is_in_time)
         except Exception as failure:  # others may wait for the same object
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "a follower of a fetch raised", "exception": failure}
+                {"message": "fetch callback failed", "exception": failure}
             )
 
 

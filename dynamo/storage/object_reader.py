@@ -263,7 +263,7 @@ class ObjectReader:
         if (record := self._engine.get(_TABLE, storage_key)) is None:
             return None
         if (found := self._unseal(storage_key, record)) is None:
-            raise Corrupted(f"a record of {storage_key[:64]!r}... is lost, and its key with it")
+            raise Corrupted(f"cannot recover the full key of lost record {storage_key[:64]!r}...")
         return found[0]
 
     def keys_including_corrupt(
@@ -399,7 +399,9 @@ class ObjectReader:
         lost: list[tuple[bytes, bytes]] = []
         for storage_key in self._lost[first:last]:
             if len(storage_key) == KEY_BYTES_MAX:
-                raise Corrupted(f"a record of {storage_key[:64]!r}... is lost, and its key with it")
+                raise Corrupted(
+                    f"cannot recover the full key of lost record {storage_key[:64]!r}..."
+                )
             key = storage_key[PARTITION_BYTES:]
             try:
                 decode_key(key)

@@ -575,7 +575,7 @@ class ObjectStore(ObjectReader):
                 follower(error)
             except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
-                    {"message": "a follower of a commit raised", "exception": failure}
+                    {"message": "commit callback failed", "exception": failure}
                 )
         # The callbacks refer back to this list. As a reference cycle, it would keep their requests
         # alive until a garbage collection, which would then pause the node to free them all.

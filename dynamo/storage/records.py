@@ -111,7 +111,7 @@ def unseal(storage_key: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes,
             for form in FORMS:
                 if found := form.match_short(body):
                     return storage_key[prefix_bytes:], form.layout % form.repeated(found.groups())
-        raise Corrupted(f"the record of {storage_key[:64]!r} does not match its checksum")
+        raise Corrupted(f"record {storage_key[:64]!r} does not match its checksum")
     if len(storage_key) < KEY_BYTES_MAX:
         return storage_key[prefix_bytes:], body
     key_end = _LENGTH_BYTES + int.from_bytes(body[:_LENGTH_BYTES], "big")

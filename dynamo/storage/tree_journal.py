@@ -84,7 +84,7 @@ class TreeJournal:
         checkpoint, so that the checkpoint has the disk to itself.
         """
         if self.new_bytes > BEHIND_BYTES_MAX:
-            raise Overloaded("the disk does not keep up with the writes; try again later")
+            raise Overloaded("the disk cannot keep up with the write rate; try again later")
         storage_key = journal_row_key(self.next_number)
         record = seal(storage_key, b"", _encode(changes))
         return PutRow(Table.META, storage_key, record), partial(self._queued, changes, len(record))

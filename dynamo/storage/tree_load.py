@@ -65,7 +65,9 @@ class PartitionTreeBuilder:
             if self._last in self._changed:
                 continue
             if key is None or digest is None:
-                raise Corrupted(f"an entry of the index of partition {self._partition} is damaged")
+                raise Corrupted(
+                    f"hash tree index of partition {self._partition} contains a damaged entry"
+                )
             self._toggle(self.trees, key, entry.position, digest, digest)
         if not more:
             for key, position, digest in self._changed.values():

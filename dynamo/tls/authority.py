@@ -60,12 +60,13 @@ class CertificateAuthority:
             self.cluster = _cluster_in(self._certificate, directory)
             if cluster not in (None, self.cluster):
                 raise ConfigError(
-                    f"{directory} is of the cluster {self.cluster!r}, not {cluster!r}"
+                    f"{directory} belongs to cluster {self.cluster!r}, not {cluster!r}"
                 )
         self._key = _read_key(directory / CA_KEY_FILE)
         if not self.is_new and self._key.public_key() != self._certificate.public_key():
             raise ConfigError(
-                f"{directory / CA_KEY_FILE} is not the key of {directory / CA_FILE}: restore both"
+                f"{directory / CA_KEY_FILE} is not the private key for {directory / CA_FILE};"
+                " restore both files"
             )
         # Renew the CA certificate if it would expire before a new node certificate. It keeps its
         # key and name, so nodes with the old and the renewed one accept each other.
@@ -201,17 +202,20 @@ def subject_alt_name_of(host: str) -> x509.GeneralName:
     except UnicodeError:
         name = ""
     if not name or not all(char.isalnum() or char in "-._*" for char in name):
-        raise ConfigError(f"{host!r} is no host name or IP address; leave out scheme and port")
+        raise ConfigError(
+            f"{host!r} is not a valid host name or IP address; omit the scheme and port"
+        )
     return x509.DNSName(name)
 
 
 def _checked_cluster(cluster: str | None) -> str:
     if not cluster or not is_node_id(cluster):  # cluster names follow the rule for node ids
         raise ConfigError(
-            "a new authority needs --cluster, the [cluster] name: 1 to 64 of a-z 0-9 . _ -"
+            "creating a CA requires --cluster, set to the [cluster] name (1 to 64 characters from"
+            " a-z 0-9 . _ -)"
         )
     if flaw := why_invalid_cluster_name(cluster):
-        raise ConfigError(f"{flaw}; give the cluster another [cluster] name")
+        raise ConfigError(f"{flaw}; choose a different [cluster] name")
     return cluster
 
 
@@ -220,8 +224,8 @@ def why_invalid_cluster_name(cluster: str) -> str:
     if "" not in cluster.split("."):
         return ""
     return (
-        f"Go and Java cannot read certificates of the cluster {cluster!r}, because the name ends"
-        " with a dot or has two in a row"
+        f"Go and Java cannot read certificates for cluster {cluster!r}, because the name ends with"
+        " a dot or contains consecutive dots"
     )
 
 
@@ -229,8 +233,8 @@ def _cluster_in(certificate: x509.Certificate, directory: Path) -> str:
     names = certificate.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
     if not names or not (directory / CA_KEY_FILE).exists():
         raise ConfigError(
-            f"{directory} has no authority with its {CA_KEY_FILE}: name the directory in which"
-            " the certificates were first made, not that of a node"
+            f"{directory} does not contain a CA and its {CA_KEY_FILE}; specify the directory in"
+            " which the certificates were originally created, not a node's directory"
         )
     return str(names[0].value)
 
@@ -247,9 +251,9 @@ def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     try:
         key = serialization.load_pem_private_key(path.read_bytes(), None)
     except (ValueError, TypeError) as error:
-        raise ConfigError(f"{path} is damaged or encrypted: restore it") from error
+        raise ConfigError(f"{path} is damaged or encrypted; restore the file") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise ConfigError(f"{path} was not made by `dynamo cert create`")
+        raise ConfigError(f"{path} was not created by `dynamo cert create`")
     return key
 
 
@@ -257,4 +261,4 @@ def _read_certificate(path: Path) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(path.read_bytes())
     except ValueError as error:
-        raise ConfigError(f"{path} is damaged: restore it, or remove it") from error
+        raise ConfigError(f"{path} is damaged; restore or delete the file") from error

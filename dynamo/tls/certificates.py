@@ -26,7 +26,7 @@ CHECK_INTERVAL_S = 5.0
 WARNING_S: Final = 30 * 86_400.0
 """The log warns once a day during this period before a certificate expires."""
 
-_REMEDIES: Final = {"certs_dir": RENEW, "http_cert": "get a new one from its authority"}
+_REMEDIES: Final = {"certs_dir": RENEW, "http_cert": "obtain a new certificate from its CA"}
 
 
 class NodeCertificates:
@@ -73,12 +73,13 @@ class NodeCertificates:
         return [
             Gauge(
                 "certificate_expires_seconds",
-                "time until the first of the node's certificates expires; negative afterwards",
+                "time until the node's earliest certificate expiry; negative once it has expired",
                 lambda: math.floor(self.remaining_validity_s),
             ),
             Gauge(
                 "certificate_files_refused",
-                "1 if new certificate files are not usable, so that the old ones are still used",
+                "1 if the new certificate files are unusable and the previous certificates remain"
+                " in use",
                 lambda: int(self._are_files_refused),
             ),
         ]
@@ -97,11 +98,14 @@ class NodeCertificates:
         ):  # retry refused files: a certificate may have become valid since
             try:
                 self.contexts, self._are_files_refused = self._read_new_contexts(), False
-                log.info("new certificates are in use")
+                log.info("certificates reloaded")
             except ConfigError as error:
                 self._are_files_refused = True
                 if stamps != self._seen_file_stamps:
-                    log.error("the old certificates stay in use", extra={"reason": str(error)})
+                    log.error(
+                        "certificate reload failed; keeping the previous certificates",
+                        extra={"reason": str(error)},
+                    )
             self._seen_file_stamps = stamps
         self._warn_of_expiry()
 
@@ -113,9 +117,9 @@ class NodeCertificates:
                 raise ConfigError(f"[node] {setting}: {new.file} {lapse}; {_REMEDIES[setting]}")
             if old.trusted and old.trusted.isdisjoint(new.vouching):
                 raise ConfigError(
-                    f"[node] {setting}: {new.file} is of another authority than the one in use;"
-                    " run `dynamo cert create` on the directory of the first certificates, or"
-                    " restart all nodes to change the authority"
+                    f"[node] {setting}: {new.file} is signed by a different CA than the one in"
+                    " use; run `dynamo cert create` on the original certificate directory, or"
+                    " restart all nodes to change the CA"
                 )
         return contexts
 
@@ -128,10 +132,10 @@ class NodeCertificates:
                 self._warned_at_s[setting, lapse] = now_s
                 facts = {"file": shown.file, "remedy": _REMEDIES[setting]}
                 if lapse:
-                    log.error("the certificate %s", lapse, extra=facts)
+                    log.error("certificate %s", lapse, extra=facts)
                 else:
                     days = int(left_s // 86_400)
-                    log.warning("the certificate expires soon", extra={"days": days, **facts})
+                    log.warning("certificate expires soon", extra={"days": days, **facts})
 
     def _file_stamps(self) -> list[object]:
         stamps: list[object] = []

@@ -15,7 +15,7 @@ from dynamo.errors import ConfigError
 from dynamo.settings.schema import NodeConfig
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri_in_certificate
 
-RENEW: Final = "`dynamo cert create` makes and renews certificates"
+RENEW: Final = "run `dynamo cert create` to create or renew certificates"
 
 _SEPARATE_FILES: Final = ("tls.crt", "tls.key", "ca.crt")
 """The file names of certificate, key and CA in a Kubernetes secret made by cert-manager."""
@@ -141,8 +141,8 @@ def _peer_contexts(files: CertificateFiles, uri: str) -> tuple[ssl.SSLContext, s
         context.load_verify_locations(files.authority)
     if (proven := node_uri_in_certificate(_presented_in_handshake(client, server))) != uri:
         raise ConfigError(
-            f"[node] certs_dir: {files.certificate} is of {proven or 'no node'}, but this node is"
-            f" {uri}; copy its own folder there. {RENEW}"
+            f"[node] certs_dir: {files.certificate} was issued to {proven or 'no node'}, but this"
+            f" node is {uri}; copy this node's certificate directory there, or {RENEW}"
         )
     return server, client
 
@@ -185,10 +185,16 @@ def _explain_errors(setting: str, files: CertificateFiles) -> Iterator[None]:
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = error.strerror or str(error)
         path = files.certificate
-        remedy = "it needs certificates in PEM, and their unencrypted key there or in http_key"
+        remedy = (
+            "the file must contain PEM certificates, with the unencrypted private key in the same"
+            " file or in http_key"
+        )
         if files.authority:
             path = path.parent
-            remedy = f"it needs {CA_FILE} and {NODE_FILE}, or {', '.join(_SEPARATE_FILES)}; {RENEW}"
+            remedy = (
+                f"the directory must contain {CA_FILE} and {NODE_FILE}, or"
+                f" {', '.join(_SEPARATE_FILES)}; {RENEW}"
+            )
             if path.name.isdecimal():
-                remedy += ", with --processes one for each process"
+                remedy += ", using --processes to create one for each process"
         raise ConfigError(f"[node] {setting}: {path} cannot be used ({why}); {remedy}") from error

@@ -151,7 +151,7 @@ async def loses_a_hint_with_the_process(nodes: Nodes) -> bool:
     async def is_kept() -> bool:
         return await nodes.figure("n1", "hints_held") == 1
 
-    await shows(is_kept, "n1 keeps a hint")  # which the acknowledgement does not wait for
+    await shows(is_kept, "n1 has an undelivered hint")  # the write does not wait for it
     await nodes.kill("n1")
     await nodes["n1"].restart()
     return await nodes.figure("n1", "hints_held") == 0

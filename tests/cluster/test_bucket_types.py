@@ -61,8 +61,10 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
         "logs has been created, but cannot be activated until it has propagated to n3 (" in status
     )
     refused = await run_command(n1, "activate", "logs", status=1)
-    assert refused.startswith("Error: logs cannot be activated yet: not every node knows it. n3: ")
-    assert "Bring these nodes back, or remove those that are gone for good" in refused
+    assert refused.startswith(
+        "Error: logs cannot be activated yet because some nodes have not confirmed it. n3: "
+    )
+    assert "Start these nodes, or remove any that are permanently lost" in refused
     await last.start()
     await last.wait_until_ready()
 

@@ -121,7 +121,9 @@ async def old_keys(region, bucket):
 async def is_refused_at_level_2(region, *arguments):
     status, output = await region.command("region", *arguments)
     assert status != 0
-    assert re.search(r"needs level 3.* at level 2.*`dynamo cluster upgrade[ `]", output), output
+    assert re.search(
+        r"(needs|requires feature) level 3.* at level 2.*`dynamo cluster upgrade[ `]", output
+    ), output
 
 
 async def test_upgraded_clusters_become_regions_and_survive_rolling_restart(regions, tmp_path):

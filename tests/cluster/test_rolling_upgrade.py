@@ -68,7 +68,7 @@ async def test_upgrade_rollback_and_level_raise_succeed_under_load(release, old,
         await n3.stop()
         assert await is_refused_for("n3 is down")
         await restart(n3, NEW)
-        with pytest.raises(Refused, match="needs level 3"):
+        with pytest.raises(Refused, match=r"(needs|requires feature) level 3"):
             await sessions.query_page("user_bin", "ann")
         assert await upgrade(n2) == (0, "")
         await sessions.put("new", b"x", ttl_s=600, indexes={"user_bin": "ann"})

@@ -150,7 +150,9 @@ class AntiEntropy(Part):
             return True
         except DynamoError as error:
             self._counters.exchanges_failed += 1
-            log.info("an exchange ended early", extra={"peer": peer, "reason": str(error)})
+            log.info(
+                "anti-entropy exchange ended early", extra={"peer": peer, "reason": str(error)}
+            )
             return False
         self._counters.exchanges += 1
         return left
@@ -293,6 +295,6 @@ class AntiEntropy(Part):
 
 def _log_failure(peer: NodeId, error: DynamoError) -> None:
     if isinstance(error, CodecError):
-        log.error("a replica's answer does not decode", extra={"peer": peer, "reason": str(error)})
+        log.error("replica reply does not decode", extra={"peer": peer, "reason": str(error)})
     else:
-        log.debug("a key was not repaired", extra={"peer": peer, "reason": str(error)})
+        log.debug("key repair failed", extra={"peer": peer, "reason": str(error)})

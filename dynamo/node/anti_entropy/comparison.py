@@ -129,9 +129,11 @@ class HashTreeRequestHandler(Part):
             StorageError: the disk cannot be read.
         """
         if not 0 < request.limit <= KEYS_PAGE_MAX:
-            raise BadRequest(f"a page has 1 to {KEYS_PAGE_MAX} keys, got {request.limit}")
+            raise BadRequest(
+                f"page limit must be between 1 and {KEYS_PAGE_MAX} keys, got {request.limit}"
+            )
         if self._is_deferred(request):
-            raise NotReady("missing data is arriving in bulk")
+            raise NotReady("comparison is deferred while missing data is transferred in bulk")
         partitions = self._partitions(request)
         tree = self._tree(partitions, request.n)
         _check_nodes(request.nodes, LISTED_NODES_MAX, tree)
@@ -157,9 +159,12 @@ class HashTreeRequestHandler(Part):
     def _partitions(self, request: ReadTrees | ListTreeKeys) -> Sequence[int]:
         partitions, bits = self._view.ring.partitions, request.partitions
         if not 0 < request.n <= N_MAX:
-            raise BadRequest(f"no key has {request.n} replicas")
+            raise BadRequest(f"replica count must be between 1 and {N_MAX}, got {request.n}")
         if len(bits) != (partitions + 7) // 8:
-            raise BadRequest(f"{len(bits)} bytes for a bit of each of {partitions} partitions")
+            raise BadRequest(
+                f"partition bitmap of {len(bits)} bytes does not match the ring's {partitions}"
+                " partitions"
+            )
         named = partitions_from_bits(bits)
         return named[: bisect_left(named, partitions)]
 
@@ -199,7 +204,7 @@ class _KeyPage:
         _, key, digest = entry
         if key is None or digest is None:
             self._trees.recheck_partitions([partition])
-            raise NotReady(f"an entry of the index of partition {partition} is damaged")
+            raise NotReady(f"hash tree index of partition {partition} contains a damaged entry")
         self._last = key
         self._bytes += len(key)
         if self._trees.n_of(key) == self._n:
@@ -312,7 +317,7 @@ class TreeComparison:
                 return ours.digests, theirs.digests
             self.partitions = [p for p in self.partitions if p not in absent]
             self._bits = partitions_to_bits(self.partitions, self._partitions_in_all)
-        raise NotReady("the trees are not settled")
+        raise NotReady("hash trees are still being updated")
 
     async def _read(self, nodes: Sequence[int]) -> tuple[list[int], list[int]]:
         """The digests of tree nodes on both sides."""
@@ -322,7 +327,7 @@ class TreeComparison:
                 both, await self._answers(nodes[start : start + NODES_MAX]), strict=True
             ):
                 if answer.absent:
-                    raise NotReady("the trees are being loaded")
+                    raise NotReady("hash trees are still loading")
                 digests += answer.digests
         return both
 
@@ -345,7 +350,7 @@ class TreeComparison:
             # The pages of both sides are complete up to this storage key.
             end, last = min(lasts) if lasts else (None, b"")
             if last and after and self._storage_key(last) <= self._storage_key(after):
-                raise ProtocolError("a page does not continue the one before")
+                raise ProtocolError("key page does not continue from the previous page")
             ours, theirs = (self._up_to(page, end) for page in pages)
             yield _differences(ours, theirs)
             if not last:
@@ -387,19 +392,22 @@ def validate_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
         or len(reply.absent) not in (0, len(request.partitions))
         or (not any(reply.absent) and len(reply.digests) != len(request.nodes))
     ):
-        raise ProtocolError(f"no answer to {len(request.nodes)} nodes")
+        raise ProtocolError(f"invalid reply to a request for {len(request.nodes)} hash tree nodes")
     return reply
 
 
 def _checked(reply: Reply) -> TreeKeys:
     if not isinstance(reply, TreeKeys) or len(reply.keys) != len(reply.digests):
-        raise ProtocolError("not a page of keys")
+        raise ProtocolError("invalid reply: expected a page of keys with one digest per key")
     return reply
 
 
 def _check_nodes(nodes: Sequence[int], most: int, tree: CombinedHashTree) -> None:
     if len(nodes) > most or not all(0 < node < tree.nodes for node in nodes):
-        raise BadRequest(f"{len(nodes)} nodes of a tree of {tree.nodes}, at most {most}")
+        raise BadRequest(
+            f"invalid request for {len(nodes)} hash tree nodes: the limit is {most}, and each must"
+            f" be within the tree of {tree.nodes} nodes"
+        )
 
 
 def _first_leaf(node: int, nodes: int) -> int:

@@ -40,7 +40,10 @@ class LostKeyVerifier(Part):
         return {"verify replaced records": self._step}
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "replaced records that count for no read until all their replicas have answered"
+        meaning = (
+            "replaced records that are excluded from read quorums until all their replicas have"
+            " replied"
+        )
         return [Gauge("records_unverified", meaning, self._unverified.keys.__len__)]
 
     async def _step(self) -> None:

@@ -318,7 +318,10 @@ class NodeAssembly(LowerLayers, ABC):
             if self.witnesses.are_enough:
                 return ""
             awaited = list_nodes(self.witnesses.unconfirmed_voters or ["its cluster"])
-            return f"{ctx.me} has not reached {awaited} since its start: start or remove those"
+            return (
+                f"{ctx.me} has not reached {awaited} since it started; start or remove the missing"
+                " nodes"
+            )
 
         ctx, view, stores, send = self.ctx, self.view, self.stores, self._senders.send
         link = RegionLink(ctx, view, wire, self.upgrade.own_release, unfit)

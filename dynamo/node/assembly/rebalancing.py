@@ -154,7 +154,7 @@ class RebalancingParts:
         if self._awaits_level and self._view.me not in self._view.ring.nodes:
             setting = "machine" if self._seat.machine else "weight of 0"
             level = self._seat.required_level
-            return f"needs level {level} for its {setting}: run `dynamo cluster upgrade`"
+            return f"requires feature level {level} for its {setting}; run `dynamo cluster upgrade`"
         return self.incoming_moves.obstacle or self._move_driver.obstacle
 
     async def try_found_cluster(self) -> None:
@@ -197,8 +197,9 @@ class RebalancingParts:
         if view.me in awaiting or not any(seat.takes_partitions for seat in members.values()):
             if self._founding_tries == FOUNDING_TRIES + 1:
                 log.warning(
-                    "a cluster with machines or gateways is not founded before all its nodes know"
-                    " level 2, one has a weight above 0, and a second seed answers"
+                    "cluster creation is waiting: with machines or gateways, all nodes must"
+                    " support feature level 2, at least one must have a weight above 0, and a"
+                    " second seed node must be reachable"
                 )
             return
         deal = partial(founding_placement, members, view.ring.partitions, view.n_vals.now, born_ms)

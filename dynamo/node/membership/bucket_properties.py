@@ -28,7 +28,8 @@ class BucketPropertyEditor:
         """
         if len(bucket.bucket) > BUCKET_BYTES_MAX:
             raise BadRequest(
-                f"a bucket has 1 to {BUCKET_BYTES_MAX} bytes, got {len(bucket.bucket)}"
+                f"bucket name must be between 1 and {BUCKET_BYTES_MAX} bytes long, got"
+                f" {len(bucket.bucket)}"
             )
         fact = self._view.properties.change_fact(bucket, changes, self._view.me)
         current = self._view.properties.properties_of(bucket)

@@ -109,8 +109,9 @@ class BucketTypeManager(Part):
         unconfirmed = await self._unconfirmed(fact)
         if unconfirmed and not self._is_activated_meanwhile(fact):
             unknown = OutcomeUnknown(
-                f"the type is created again, but not every node knows this. {_listed(unconfirmed)}."
-                " One of them may be activating the old version: check the type again"
+                "the bucket type was recreated, but some nodes have not confirmed the change."
+                f" {_listed(unconfirmed)}. One of these nodes may be activating the old version;"
+                " check the type again"
             )
             unknown.acks = 1 + len(self._view.peers() - unconfirmed.keys())
             raise unknown
@@ -141,9 +142,9 @@ class BucketTypeManager(Part):
             return
         if unconfirmed:
             raise BadRequest(
-                f"{name.decode()} cannot be activated yet: not every node knows it."
-                f" {_listed(unconfirmed)}."
-                " Bring these nodes back, or remove those that are gone for good"
+                f"{name.decode()} cannot be activated yet because some nodes have not confirmed"
+                f" it. {_listed(unconfirmed)}. Start these nodes, or remove any that are"
+                " permanently lost"
             )
         # Store the activation before the type is used. Otherwise a crash could forget it, and a
         # type that already has keys could be created again with other properties.
@@ -156,7 +157,7 @@ class BucketTypeManager(Part):
             self._types_being_activated.discard(fact.name)
         if self._is_activated_meanwhile(fact):
             return
-        log.info("a bucket type is activated", extra={"bucket_type": name.decode()})
+        log.info("bucket type activated", extra={"bucket_type": name.decode()})
         self._view.merge_fact(activation)
 
     def _is_activated_meanwhile(self, fact: Fact) -> bool:
@@ -171,8 +172,13 @@ class BucketTypeManager(Part):
         if newest is not None and (active := decode_type(newest)).active:
             if active.given == decode_type(fact).given:
                 return True
-            raise BadRequest("the type is active already, with other properties: check it")
-        raise BadRequest("the type was created again meanwhile: check it, and activate it again")
+            raise BadRequest(
+                "the bucket type is already active with different properties; review its properties"
+            )
+        raise BadRequest(
+            "the bucket type was recreated concurrently; review its properties and activate it"
+            " again"
+        )
 
     async def status(self, name: bytes) -> TypeStatus | None:
         """The status of a bucket type; None if it does not exist.
@@ -206,7 +212,7 @@ class BucketTypeManager(Part):
         while waiting := sorted(self._view.peers() - asked.keys()):
             left_s = deadline_s - asyncio.get_running_loop().time()
             if left_s <= 0:
-                return dict.fromkeys(waiting, "there was no time left to ask it")
+                return dict.fromkeys(waiting, "timed out before the node could be contacted")
             answers = await asyncio.gather(
                 *(self._refusal(node, fact, min(left_s, CONFIRM_S_MAX)) for node in waiting)
             )
@@ -219,17 +225,17 @@ class BucketTypeManager(Part):
         try:
             held = await self._peers.call(node, StoreBucketType(encode_fact(fact)), timeout_s)
             if len(held.members) > FACTS_MAX:
-                raise ProtocolError(f"{node} names more than {FACTS_MAX} members")
+                raise ProtocolError(f"{node} reported more than {FACTS_MAX} members")
             newest = decode_fact(held.fact)
             if newest.name == fact.name:
                 self._view.merge_fact(newest)
             if not self._knows_members(held.members):
                 await self._gossip.exchange(node, timeout_s)
             if not self._knows_members(held.members):
-                return "it knows nodes that are not known here"
+                return "reports members that this node does not know"
         except DynamoError as error:
             return str(error)
-        return None if newest == fact else "it knows another version"
+        return None if newest == fact else "has a different version of the bucket type"
 
     def _knows_members(self, members: list[bytes]) -> bool:
         return all(self._view.facts.get(name) is not None for name in members)
@@ -241,12 +247,12 @@ class BucketTypeManager(Part):
         except DynamoError as error:
             respond(error)
         except Exception:
-            respond(OutcomeUnknown(f"{self._view.me} failed at confirming a type"))
+            respond(OutcomeUnknown(f"{self._view.me} failed to confirm the bucket type"))
             raise
 
     async def _store_and_confirm(self, fact: Fact) -> BucketTypeReply:
         if fact.name[:1] != TYPE:
-            raise BadRequest("not a bucket type")
+            raise BadRequest("gossiped record is not a bucket type")
         self._check_not_activating(fact)
         self._view.merge_fact(fact)
         await self._fact_store.save_durably(fact.name)
@@ -258,7 +264,7 @@ class BucketTypeManager(Part):
     def _check_not_activating(self, fact: Fact) -> None:
         """Reject a new version of a bucket type while this node is storing its activation."""
         if fact.name in self._types_being_activated:
-            raise NotReady(f"{self._view.me} is activating the type now")
+            raise NotReady(f"{self._view.me} is currently activating the bucket type")
 
 
 def _listed(unconfirmed: Mapping[NodeId, str]) -> str:

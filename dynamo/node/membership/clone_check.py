@@ -100,8 +100,8 @@ def explain_clone_refusal(refusal: str, data_dir: Path) -> str:
     """The error message for a rejected data directory, with the reason and the remedies."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (
-        f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with its"
-        " newest directory or an empty one, and if it was removed with a new node_id. For a clone,"
-        f" or a restore of all nodes, run `{command}` and the same for each other node: they become"
-        " a new cluster"
+        f"{refusal}. This data directory cannot be used in its cluster. To rejoin, start the node"
+        " with its most recent data directory or an empty one, and with a new node_id if the node"
+        f" was removed. To start a clone or restore all nodes, run `{command}` and do the same for"
+        " every other node; the nodes then form a new cluster"
     )

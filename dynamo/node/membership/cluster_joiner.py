@@ -154,8 +154,8 @@ class ClusterJoiner:
         self._own.check_record_and_refusals()
         if self._own.removed:
             raise StartupError(
-                "it was removed from the cluster; to serve again, it needs a new [node] node_id and"
-                " an empty data_dir"
+                "the node was removed from the cluster; to rejoin, set a new [node] node_id and"
+                " use an empty data_dir"
             )
         if self._own.why_node_refused:
             raise StartupError(self._own.why_node_refused)
@@ -225,7 +225,7 @@ class ClusterJoiner:
         try:
             await self._gossip.exchange(node)
         except DynamoError as error:
-            log.debug("an exchange of facts failed", extra={"peer": node, "reason": str(error)})
+            log.debug("metadata exchange failed", extra={"peer": node, "reason": str(error)})
             self._exchange_error = str(error)
             return False
         return True
@@ -255,7 +255,7 @@ class ClusterJoiner:
             if connected and self._clock_s() - logged_s >= LOG_PAUSE_S:
                 logged_s = self._clock_s()
                 log.warning(
-                    "not serving yet: no other node has told all its facts",
+                    "not serving yet: waiting to receive the complete cluster metadata from a peer",
                     extra={"peers": " ".join(sorted(connected)), "reason": self._exchange_error},
                 )
             no_peer_s = 0.0 if connected else no_peer_s + CHECK_S

@@ -96,7 +96,7 @@ class ClusterTime(Part):
             ),
             Gauge(
                 "clock_in_doubt",
-                "1 while clocks are not synchronised, so that this node refuses keys with a TTL",
+                "1 while clocks are not synchronised and this node rejects keys with a TTL",
                 lambda: int(bool(self.why_unsynchronised)),
             ),
         ]
@@ -131,7 +131,7 @@ class ClusterTime(Part):
         """Why the cluster time cannot be trusted for expiry now; "" if it can."""
         if self._peer_offsets and self._has_jumped(self._own_ms):
             self._wake.set()
-            return "its clock has jumped, and no other node has confirmed the time yet"
+            return "its clock jumped, and no other node has confirmed the time yet"
         return self._why_unsynchronised
 
     def synchronised_now_ms(self) -> int:
@@ -142,8 +142,8 @@ class ClusterTime(Part):
         """
         if why_unsynchronised := self.why_unsynchronised:
             raise NotReady(
-                f"a key with a TTL needs the time, and {self._view.me} does not know it:"
-                f" {why_unsynchronised}"
+                f"keys with a TTL require a synchronised clock, which {self._view.me} does not"
+                f" have: {why_unsynchronised}"
             )
         return self.now_ms()
 
@@ -235,13 +235,13 @@ class ClusterTime(Part):
         self._why_unsynchronised = ""
         if self._agreement.tie_ms > TIE_MS_MAX:
             self._why_unsynchronised = (
-                f"half of the clocks that it knows are {self._agreement.tie_ms / 1000:.0f} s ahead"
-                " of the others; set the machines' clocks right, with NTP"
+                f"half of the known clocks are {self._agreement.tie_ms / 1000:.0f} s ahead of the"
+                " others; synchronise the machines' clocks with NTP"
             )
         elif len(votes) < min(majority(machines), _VOTES_ENOUGH) and any(
             machine not in votes for node, machine in voters.items() if node in view.reachable
         ):
-            self._why_unsynchronised = "it has not compared its clock with those of the others yet"
+            self._why_unsynchronised = "it has not yet compared its clock with the other nodes"
 
     def _voters(self) -> dict[NodeId, str]:
         """The machine of each member that holds data."""

@@ -170,7 +170,7 @@ class ClusterView:
             try:
                 changed(fact)
             except Exception:  # the fact is learnt already, and the other callbacks need it too
-                log.exception("a callback for a new fact failed", extra={"fact": repr(fact.name)})
+                log.exception("gossiped record callback failed", extra={"fact": repr(fact.name)})
         return True
 
     def require_feature(self, feature: Feature, title: str = "") -> None:
@@ -189,26 +189,29 @@ class ClusterView:
         """
         if self.level < level:
             raise LevelTooLow(
-                f"{feature} needs level {level}, and this cluster is at level {self.level}: when"
-                f" all nodes run version {VERSION}, run `dynamo cluster upgrade`"
+                f"{feature} requires feature level {level}, but this cluster is at level"
+                f" {self.level}; upgrade all nodes to version {VERSION}, then run `dynamo cluster"
+                " upgrade`"
             )
 
     def _check_placement(self, placement: Placement) -> None:
         if len(placement.replicas) != self.ring.partitions:
-            raise CodecError("a placement is of another number of partitions")
+            raise CodecError("placement has a different number of partitions than this cluster")
         if self.ring.placement is not None and self.ring.placement.is_of_other_cluster(placement):
-            raise CodecError("a placement is of another cluster with the same name")
+            raise CodecError("placement belongs to a different cluster with the same name")
 
     def _check_limits(self, fact: Fact, *, is_member: bool) -> None:
         facts = self.facts
         reserved, reserved_bytes = (0, 0) if is_member else (MEMBERS_MIN, MEMBERS_BYTES_MIN)
         if facts.get(fact.name) is None and len(facts) >= FACTS_MAX - reserved:
-            raise Overloaded(f"{len(facts)} facts are known, and there is no space for another")
+            raise Overloaded(
+                f"cluster metadata is full: cannot add to the existing {len(facts)} records"
+            )
         growth_bytes = facts.growth_bytes(fact)
         if growth_bytes > 0 and facts.size_bytes + growth_bytes > FACTS_BYTES_MAX - reserved_bytes:
             raise Overloaded(
-                f"the known facts have {facts.size_bytes} bytes, and there is no space for"
-                f" {growth_bytes} more"
+                f"cluster metadata is full: cannot add {growth_bytes} bytes to the existing"
+                f" {facts.size_bytes} bytes"
             )
 
     def _apply_member(self, record: MemberRecord) -> None:
@@ -221,7 +224,7 @@ class ClusterView:
         if record.tokens or (before is not None and before.tokens):
             self._follow_tokens()
         log.info(
-            "a member record changed",
+            "member record changed",
             extra={
                 "member": record.node_id,
                 "state": record.state.name.lower(),
@@ -261,7 +264,7 @@ class ClusterView:
         ):
             self._apply(placement)
             log.info(
-                "the placement changed",
+                "placement changed",
                 extra={"epoch": placement.epoch, "moving": len(placement.targets)},
             )
 
@@ -283,7 +286,7 @@ class ClusterView:
             NotReady: there is no placement yet.
         """
         if self.ring.placement is None:
-            raise NotReady("the cluster is not founded yet")
+            raise NotReady("the cluster has not been created yet")
         return self.ring.placement
 
     @property

@@ -50,7 +50,7 @@ class FactStore(Part):
             try:
                 facts.append(decode_fact(encoded))
             except CodecError as error:
-                log.error("a stored fact does not decode", extra={"reason": str(error)})
+                log.error("stored metadata record does not decode", extra={"reason": str(error)})
         return facts
 
     def save_in_background(self, name: bytes) -> None:
@@ -70,7 +70,7 @@ class FactStore(Part):
 
     def _save_later(self, name: bytes, error: DynamoError) -> None:
         if not self._unsaved_names:
-            log.warning("a fact is not on the disk yet", extra={"reason": str(error)})
+            log.warning("failed to save metadata record; will retry", extra={"reason": str(error)})
         self._unsaved_names[name] = None
         self._failed.set()
 

@@ -59,8 +59,8 @@ Rivals are reported for longer: the smaller side stops, but its data still has t
 _MADE_BY_FOUNDING: Final = (MEMBER, PLACEMENT, LEVEL)
 
 _RIVALS_MESSAGE: Final = (
-    "the side of {me} and the side of {peer} have removed nodes of each other; the smaller side"
-    ' stops and keeps its data: see "Removed on both sides" in the manual'
+    "{me} and {peer} are in two groups of nodes that have removed each other's members; the smaller"
+    ' group stops and keeps its data. See "Removed on both sides" in the manual'
 )
 
 
@@ -105,12 +105,13 @@ class MembershipGate(Part):
         return [
             Gauge(
                 "stranger_nodes",
-                "members at whose address a node of another cluster answers",
+                "members whose address is in use by a node from a different cluster",
                 lambda: len(self.nodes_of_other_clusters),
             ),
             Gauge(
                 "rival_nodes",
-                "nodes of a side that removed nodes of this side, and the reverse; for an hour",
+                "nodes seen in the last hour from a group that removed members of this node's"
+                " group, and vice versa",
                 lambda: len(self.split_brain_nodes),
             ),
         ]
@@ -197,7 +198,9 @@ class MembershipGate(Part):
             if seat.voter == self._disk():
                 self._listed_in = placement.born_ms
             elif self._was_listed(placement):
-                self._shut_out(f"{self._view.me} has run on another disk since it used this one")
+                self._shut_out(
+                    f"{self._view.me} has run on a different disk since it last used this one"
+                )
 
     def _shut_out(self, reason: str) -> None:
         if self.why_must_stop:
@@ -205,7 +208,10 @@ class MembershipGate(Part):
         try:
             self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=reason))
         except StorageError as error:
-            log.warning("the refusal of this directory is not noted", extra={"reason": str(error)})
+            log.warning(
+                "failed to record that this data directory was rejected",
+                extra={"reason": str(error)},
+            )
         self._changed()
 
     def _changed(self) -> None:
@@ -239,9 +245,9 @@ class MembershipGate(Part):
             # not belong to a cluster yet, and so has nothing to lose.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
         if is_own_disk_replaced(mine, theirs) or self._is_behind(theirs):
-            refusal = f"{peer} knows {me} by newer data than {me} has"
+            refusal = f"{peer} has seen {me} with newer data than {me} now has"
             if is_answer:
-                self._shut_out(f"{refusal}, so the data here is older, or a clone")
+                self._shut_out(f"{refusal}, so the data here is older or was cloned")
             return refusal
         match relation:
             case PeerRelation.RIVALS:
@@ -251,9 +257,9 @@ class MembershipGate(Part):
             case PeerRelation.REMOVED:
                 if is_answer and (record := self._view.my_record):
                     self._view.publish_member_record(record.as_removed())
-                return f"{peer} knows that {me} was removed from the cluster"
+                return f"{peer} reports that {me} was removed from the cluster"
             case PeerRelation.REMOVER:
-                return f"{me} knows that {peer} was removed from the cluster"
+                return f"{me} reports that {peer} was removed from the cluster"
         if is_answer:
             self.answers[peer] = theirs
         if mine.disk and mine.disk == theirs.your_disk and self._has_run_elsewhere(theirs):
@@ -280,7 +286,7 @@ class MembershipGate(Part):
         return any(map(self._tracker.lineage.is_other_directory, theirs.your_marks[:1]))
 
     def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:
-        refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"
+        refusal = f"{self._view.me} and {peer} belong to two separately created clusters"
         if is_believed and not self._view.is_removed(peer):
             self._strangers_s = {
                 node: self._strangers_s[node] for node in self.nodes_of_other_clusters
@@ -292,7 +298,10 @@ class MembershipGate(Part):
         refusal = _RIVALS_MESSAGE.format(me=self._view.me, peer=peer)
         if self._view.membership.get(peer) is not None:
             if not self.split_brain_nodes:
-                log.warning("nodes were removed on both sides", extra={"reason": refusal})
+                log.warning(
+                    "nodes were removed on both sides of a network partition",
+                    extra={"reason": refusal},
+                )
             self._rivals_s[peer] = self._clock_s()
         return refusal
 

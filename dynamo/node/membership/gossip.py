@@ -163,7 +163,8 @@ class Gossip(Part):
         """
         if not fits_one_gossip_batch(exchange.facts) or len(exchange.wanted) > PIECE_FACTS_MAX:
             raise BadRequest(
-                f"facts are exchanged in pieces of {PIECE_FACTS_MAX} and {PIECE_BYTES_MAX} bytes"
+                f"gossip batch exceeds the limit of {PIECE_FACTS_MAX} records or {PIECE_BYTES_MAX}"
+                " bytes"
             )
         self._learn(exchange.facts, peer)
         facts = self._view.facts
@@ -211,7 +212,9 @@ class Gossip(Part):
         if fact.name[:1] != MEMBER or can_be_superseded(fact):
             return
         if fact.name != member_fact_name(peer) or peer == self._view.me:
-            raise CodecError(f"{fact.name[1:]!r} cannot correct a record with this incarnation")
+            raise CodecError(
+                f"incarnation is not valid for a correction of member record {fact.name[1:]!r}"
+            )
 
     async def push(self, fact: Fact, *, peers_max: int) -> None:
         """Send a fact to some connected peers, and wait for them. Failures are ignored.
@@ -228,4 +231,4 @@ class Gossip(Part):
 
 
 def _unexpected(node: NodeId, reply: Reply) -> ProtocolError:
-    return ProtocolError(f"{node} answered gossip with an invalid {type(reply).__name__}")
+    return ProtocolError(f"{node} replied to gossip with an invalid {type(reply).__name__}")

@@ -116,7 +116,7 @@ class Heartbeats(Part):
             await asyncio.sleep(pause_s)
             overslept_s = self._clock_s() - began_s - pause_s
             if overslept_s > self._interval_s:
-                log.warning("this node was paused", extra={"for_s": round(overslept_s, 2)})
+                log.warning("process pause detected", extra={"for_s": round(overslept_s, 2)})
                 self._detector.on_local_pause(overslept_s)
 
     def _may_suspect_peer_soon(self) -> bool:
@@ -224,4 +224,4 @@ class Heartbeats(Part):
             self.changes += 1
             for changed in self.on_opinion:
                 changed(node, opinion)
-            log.info("opinion of a node changed", extra={"peer": node, "opinion": str(opinion)})
+            log.info("peer status changed", extra={"peer": node, "opinion": str(opinion)})

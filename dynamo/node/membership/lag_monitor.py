@@ -84,7 +84,10 @@ class LagMonitor(Part):
         return {"lag": self._step}
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "1 while this node is far slower than most, or cannot store its peers' placement"
+        meaning = (
+            "1 while this node is much slower than most peers, or cannot store the placement that"
+            " they use"
+        )
         return [Gauge("lagging", meaning, lambda: int(self._detector.is_lagging))]
 
     async def _step(self) -> None:
@@ -159,7 +162,9 @@ class LagMonitor(Part):
         if self._view.reachable - {self._view.me}:
             asked.respond(DelayReply(round(1000 * self._delay_s())))
         else:
-            asked.respond(NotReady("the node reaches no peer, so it has no round trip to compare"))
+            asked.respond(
+                NotReady("no peer is reachable, so there is no round-trip time to compare")
+            )
 
     def _on_reply(self, node: NodeId, reply: DelayReply | DynamoError) -> None:
         self._delays_s[node] = None if isinstance(reply, DynamoError) else reply.delay_ms / 1000
@@ -170,5 +175,6 @@ class LagMonitor(Part):
         if is_lagging != (node in self._view.lagging):
             self._view.lagging ^= {node}
             log.warning(
-                "a node lags" if is_lagging else "a node lags no more", extra={"peer": node}
+                "node is lagging" if is_lagging else "node is no longer lagging",
+                extra={"peer": node},
             )

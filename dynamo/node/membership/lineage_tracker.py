@@ -86,7 +86,7 @@ class LineageTracker(Part):
     def _remember(self, request: ReportLineage, asked: IncomingCall) -> None:
         point, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
         if len(point.start) != START_BYTES or self._view.membership.get(asked.node) is None:
-            raise BadRequest(f"{asked.node} is not known here, or its lineage is malformed")
+            raise BadRequest(f"{asked.node} is not a known member, or its lineage is malformed")
         if known is None or known.start != point.start or known.ticks < point.ticks:
             self.seen[asked.node] = point
         asked.respond(DONE)

@@ -135,16 +135,16 @@ class OwnMemberRecord(Part):
         known = self._view.my_record
         if known is not None and known.state is MemberState.REMOVED:
             raise StartupError(
-                f"{self._view.me} was removed from the cluster and its data directory remembers it;"
-                " to serve again it needs a new node_id and an empty directory"
+                f"{self._view.me} was removed from the cluster, according to its data directory;"
+                " to rejoin, set a new node_id and use an empty directory"
             )
         self._publish(known or self._new_record())
         # Do not warn about a weight or zone at its default value: it was probably never set.
         seat = self._seat()
         if self._weight not in (1, seat.weight) or self._zone not in ("", seat.zone):
             log.warning(
-                "weight and zone of the settings count only when a node joins:"
-                " `dynamo cluster change` changes them",
+                "weight and zone settings apply only when a node joins; use `dynamo cluster"
+                " change` to change them",
                 extra={"weight": seat.weight, "zone": seat.zone},
             )
 
@@ -158,13 +158,13 @@ class OwnMemberRecord(Part):
         placement = self._view.ring.placement
         if placement and not placement.has_grown and (others := self._gate.nodes_of_other_clusters):
             self._stop_reason = (
-                f"{self._view.me} has founded a cluster of its own, and {others[0]} is of"
-                " another; to join that, start it with an empty data directory; to keep its own,"
-                " change [node] seeds"
+                f"{self._view.me} has created its own cluster, and {others[0]} belongs to a"
+                " different one; to join that cluster, start this node with an empty data"
+                " directory; to keep the clusters separate, change [node] seeds"
             )
         if outdated := self._peers.outdated_disk_refusals():
             if self.has_joined and self._peers.connected_peers:
-                self._log_refusals("others know this node by other data", outdated, now_s)
+                self._log_refusals("peers have seen this node with different data", outdated, now_s)
             else:
                 self._stop_reason = explain_clone_refusal(_joined(outdated), self._data_dir)
             return
@@ -176,10 +176,10 @@ class OwnMemberRecord(Part):
         if now_s - self._refused_since_s < self._refused_s_max:
             return
         if self.has_joined and self._peers.connected_peers:
-            message = "another process runs under this node_id: stop one of the two"
+            message = "another process is running with this node_id; stop one of them"
             self._log_refusals(message, refusals, now_s)
             return
-        self._stop_reason = f"{_joined(refusals)}; give this machine a node_id of its own"
+        self._stop_reason = f"{_joined(refusals)}; assign this node a unique node_id"
 
     def _follow_placement(self) -> None:
         """Republish the member record if the placement has changed its state, weight or zone."""
@@ -264,7 +264,7 @@ class OwnMemberRecord(Part):
             return
         if now.state is MemberState.REMOVED:
             self.removed = True
-            log.info("this node is no member of the cluster any more")
+            log.info("node is no longer a cluster member")
             return
         since_s = self._clock_s() - self._corrected_s
         if since_s < self._correction_pause_s:

@@ -32,6 +32,6 @@ class FactPublisher:
             await self._fact_store.save_durably(fact.name)
         except (StorageError, Overloaded) as error:
             raise OutcomeUnknown(
-                f"the change is in effect, but not on this node's disk yet: {error}"
+                f"the change is in effect but has not been saved to this node's disk yet: {error}"
             ) from error
         await self._gossip.push(fact, peers_max=peers_max)

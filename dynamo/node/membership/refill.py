@@ -141,9 +141,7 @@ class RefillTracker:
         self._sources_left.discard(node)
         if not self._sources_left:
             self._asks_all = False
-            log.info(
-                "this node was compared with all others, and its answers count for reads again"
-            )
+            log.info("rebuild complete: this node counts towards read quorums again")
         with contextlib.suppress(Overloaded):  # if unsaved, a restart copies from `node` again
             self._save()
 
@@ -165,8 +163,8 @@ class RefillTracker:
         self._sources_left = {*map(str, view.peers() if self._asks_all else view.co_replicas())}
         self._listed.set()
         log.warning(
-            "data is missing: the answers of this node do not count for reads until it was"
-            " compared with the others",
+            "data is missing: this node does not count towards read quorums until it has been"
+            " compared with its peers",
             extra={"others": " ".join(sorted(self._sources_left))},
         )
 

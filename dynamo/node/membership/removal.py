@@ -82,16 +82,22 @@ class NodeRemover(Part):
         view = self._view
         record = view.membership.get(node)
         if record is None:
-            raise BadRequest(f"{node} is not known here")
+            raise BadRequest(f"{node} is not a known member")
         if record.state is MemberState.REMOVED:
             return
-        leave = f"`dynamo cluster change --leave {node}` hands its data over, and then removes it"
+        leave = (
+            f"use `dynamo cluster change --leave {node}` to transfer its data and then remove it"
+        )
         if node == view.me:
-            raise BadRequest(f"{node} cannot remove itself: {leave}")
+            raise BadRequest(f"{node} cannot remove itself; {leave}")
         others = {other for other in view.placement.voters if not view.is_removed(other)} - {node}
         if not others:
-            raise BadRequest(f"{node} is the last node that holds a part of the ring")
+            raise BadRequest(
+                f"cannot remove {node}: it is the last node that stores ring partitions"
+            )
         if node in view.reachable and not even_if_up:
-            raise BadRequest(f"{node} is up, and what only it holds would be lost: {leave}")
-        log.warning("a node is removed", extra={"member": node})
+            raise BadRequest(
+                f"{node} is up, and removing it would lose any data stored only there; {leave}"
+            )
+        log.warning("node removed from the cluster", extra={"member": node})
         await self._publisher.publish(record.as_removed().to_fact())

@@ -83,10 +83,11 @@ class RestoredBackupCheck:
         ):
             self.is_accepted = False
             self.refusal = (
-                f"its backup is {behind_s:,.0f} s older than that of another node, and the most is"
-                f" {self._window_s:g} s: keys could be missing, and deleted ones return. Start"
-                " all nodes anew on unused backups that were begun together, or this node with an"
-                f" empty data_dir; to use this backup anyway, delete its {BACKUP_FILE}"
+                f"its backup is {behind_s:,.0f} s older than another node's backup (the limit is"
+                f" {self._window_s:g} s), so keys could be missing and deleted keys could reappear."
+                " Restart all nodes from unused backups that were started at the same time, or"
+                " start this node with an empty data_dir. To use this backup anyway, delete its"
+                f" {BACKUP_FILE}"
             )
 
     def _check_copies(self) -> None:

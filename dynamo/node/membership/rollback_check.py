@@ -96,4 +96,4 @@ class RollbackCheck:
     def refusal_error(self) -> NotReady:
         """The error for a request that must wait until enough peers have confirmed this disk."""
         awaited = list_nodes(self.unconfirmed_voters or ["its cluster"])
-        return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")
+        return NotReady(f"{self._view.me} cannot be rebuilt until it has reached {awaited}")

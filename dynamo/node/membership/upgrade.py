@@ -96,15 +96,17 @@ class LevelUpgrader(Part):
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Gauge("cluster_level", "the feature level of the cluster", lambda: self._view.level),
+            Gauge(
+                "cluster_level", "current feature level of the cluster", lambda: self._view.level
+            ),
             Gauge(
                 "level_due",
-                "1 while this node is about to raise the feature level of its new cluster",
+                "1 while this node is about to raise the feature level of a newly created cluster",
                 lambda: int(self._is_level_due()),
             ),
             Gauge(
                 "level_max",
-                "the highest feature level that this program knows",
+                "highest feature level that this release supports",
                 lambda: self.level_max,
             ),
         ]
@@ -143,14 +145,13 @@ class LevelUpgrader(Part):
             return
         if obstacles := await self.upgrade_blockers():
             raise LevelTooLow(
-                f"the cluster stays at level {self._view.level}:"
+                f"the cluster remains at level {self._view.level}:"
                 f" {describe_upgrade_blockers(obstacles)}"
             )
         if failures := await self._prepare_all():
             raise OutcomeUnknown(
-                f"the upgrade has begun and is not complete:"
-                f" {describe_node_problems(failures)}. The"
-                f" cluster serves at level {self._view.level}; run the upgrade again"
+                f"the upgrade started but did not complete: {describe_node_problems(failures)}."
+                f" The cluster is still serving at level {self._view.level}; run the upgrade again"
             )
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
 
@@ -166,7 +167,7 @@ class LevelUpgrader(Part):
             failures = {}
             for node, reply in (await call_all(self._send, requests, PREPARE_S_MAX)).items():
                 if isinstance(reply, DynamoError):
-                    failures[node] = f"is not prepared ({reply})"
+                    failures[node] = f"failed to prepare ({reply})"
                 else:
                     prepared.add(node)
                     named.update(NodeId(name) for name in reply.members if is_node_id(name))
@@ -235,7 +236,7 @@ class LevelUpgrader(Part):
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == LEVEL:
-            log.info("the level of the cluster", extra={"cluster_level": self._view.level})
+            log.info("cluster feature level set", extra={"cluster_level": self._view.level})
             self._follow(self._view.level)
 
     def _follow(self, level: int) -> None:
@@ -243,7 +244,10 @@ class LevelUpgrader(Part):
         try:
             self._prepare(min(level, self.level_max))
         except StorageError as error:
-            log.error("older programs are not locked out yet", extra={"reason": str(error)})
+            log.error(
+                "failed to lock the data directory against older releases",
+                extra={"reason": str(error)},
+            )
             self._is_due.set()
 
     def _prepare(self, level: int) -> None:

@@ -120,7 +120,9 @@ class EpochSynchroniser(Part):
             return
         if epoch > ring.epoch:
             self._note_peer_epoch(epoch)
-            raise UnknownEpoch(f"epoch {epoch} is not known, but {ring.epoch}")
+            raise UnknownEpoch(
+                f"unknown placement epoch {epoch}; the current epoch is {ring.epoch}"
+            )
         match fence:
             case EpochCheck.KEY | EpochCheck.KEYS:
                 keys = [fields.key] if fence is EpochCheck.KEY else fields.keys
@@ -132,7 +134,7 @@ class EpochSynchroniser(Part):
             case EpochCheck.KNOWN | EpochCheck.ALL:
                 has_changed = fence is EpochCheck.ALL
         if has_changed:
-            raise StaleEpoch(f"epoch {epoch} has passed, now is {ring.epoch}")
+            raise StaleEpoch(f"stale placement epoch {epoch}; the current epoch is {ring.epoch}")
 
     def _note_peer_epoch(self, epoch: int) -> None:
         self._view.peer_epoch = max(self._view.peer_epoch, epoch)
@@ -140,11 +142,11 @@ class EpochSynchroniser(Part):
     def _learn_placement(self, request: LearnPlacement, asked: IncomingCall) -> None:
         fact = decode_fact(request.fact)
         if fact.name[:1] != PLACEMENT:
-            raise CodecError("not a placement")
+            raise CodecError("gossiped record is not a placement")
         self._view.merge_fact(fact)
         if asked.node in self._waiting_senders:  # the peer has given up its earlier message
             epoch, respond = self._waiting_senders.pop(asked.node)
-            respond(UnknownEpoch(f"epoch {epoch} is not on the disk yet"))
+            respond(UnknownEpoch(f"placement epoch {epoch} has not been saved to disk yet"))
         self._waiting_senders[asked.node] = decode_placement(fact).epoch, asked.respond
         self._on_placement()
 
@@ -230,7 +232,7 @@ class EpochSynchroniser(Part):
                 if waiting:  # runs once: on the reply or the timer, whichever is first
                     waiting.pop()(error)
 
-            late = UnknownEpoch(f"{node} did not learn the placement in time")
+            late = UnknownEpoch(f"{node} did not receive the placement in time")
             timer = asyncio.get_running_loop().call_at(until_s, told, late)
             self._send_placement(node, told)
             return
@@ -250,7 +252,7 @@ class EpochSynchroniser(Part):
         if error is None and remaining_s > 0:
             self._peers.send(node, request, remaining_s, on_reply)
         else:
-            on_reply(node, error or UnknownEpoch(f"{node} learnt the placement too late"))
+            on_reply(node, error or UnknownEpoch(f"{node} received the placement too late"))
 
     async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
         """Like `send`, but return the reply. If the node is being dialled, wait for that first.
@@ -273,14 +275,19 @@ class EpochSynchroniser(Part):
             await asyncio.wait([sent], timeout=until_s - self._clock_s())
             if not sent.done() or sent.result() is not None:
                 break
-        raise UnknownEpoch(f"{node} did not learn the placement")
+        raise UnknownEpoch(f"{node} did not receive the placement")
 
     def _send_placement(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
         """Send a peer this node's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
         if len(self._peers_behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
-            told(UnknownEpoch(f"{BEHIND_REQUESTS_MAX} requests wait for {node} to learn"))
+            told(
+                UnknownEpoch(
+                    f"{BEHIND_REQUESTS_MAX} requests are already waiting for {node} to receive the"
+                    " placement"
+                )
+            )
             return
         if node in self._peers_behind:
             self._peers_behind[node].append(told)
@@ -288,7 +295,11 @@ class EpochSynchroniser(Part):
         self._peers_behind[node] = [told]
 
         def learnt(node: NodeId, reply: Reply | DynamoError) -> None:
-            error = None if reply == DONE else UnknownEpoch(f"{node} cannot learn: {reply}"[:500])
+            error = (
+                None
+                if reply == DONE
+                else UnknownEpoch(f"failed to send the placement to {node}: {reply}"[:500])
+            )
             for told in self._peers_behind.pop(node):
                 told(error)
 
@@ -312,6 +323,6 @@ class EpochSynchroniser(Part):
             try:
                 self._view.merge_fact(decode_fact(reply.fact))
             except (CodecError, Overloaded) as error:
-                log.error("a placement was refused", extra={"peer": node, "reason": str(error)})
+                log.error("placement rejected", extra={"peer": node, "reason": str(error)})
 
         self._peers.send(node, ReadPlacement(), LEARN_S_MAX, read)

@@ -78,7 +78,9 @@ class InboundRequestGate:
         if request.is_write and self._own_record.removed:
             raise NotReady(f"{self._view.me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
-            raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
+            raise NotReady(
+                f"the backup of {self._view.me} may not match the backups of the other nodes"
+            )
         if not self._witnesses.are_enough and self._witnesses.must_refuse_until_confirmed(
             request, is_taken=True
         ):

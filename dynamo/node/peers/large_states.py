@@ -101,7 +101,9 @@ class LargeStateTransfer:
         if remaining_s > 0:
             self._send(node, request, remaining_s, on_reply)
         else:
-            on_reply(node, PeerLost(f"there was no time left for all parts of a state to {node}"))
+            on_reply(
+                node, PeerLost(f"timed out before all parts of a key state were sent to {node}")
+            )
 
     # -- writing ---------------------------------------------------------------------------------
 
@@ -176,7 +178,10 @@ class LargeStateTransfer:
             elif reads > 1:
                 self._fetch(node, request, until_s, reads - 1, on_reply)
             else:
-                on_reply(node, PeerLost(f"the state changed too often to be read from {node}"))
+                on_reply(
+                    node,
+                    PeerLost(f"key state changed too often while it was being read from {node}"),
+                )
 
         ask()
 
@@ -257,7 +262,7 @@ class _PartialStates:
             self._begin(name, part.size_bytes, asked.deadline_s)
         state = self._states.get(name)
         if state is None or len(state.data) != part.offset or not part.data:
-            raise BadRequest(f"the parts before {part.offset} of a state are missing")
+            raise BadRequest(f"key state is missing the parts before offset {part.offset}")
         state.data += part.data
         if len(state.data) < state.size_bytes:
             return None
@@ -266,13 +271,15 @@ class _PartialStates:
 
     def _begin(self, name: tuple[NodeId, int], size_bytes: int, deadline_s: float) -> None:
         if size_bytes > STATE_BYTES_MAX:
-            raise BadRequest(f"a state of {size_bytes} bytes, the most is {STATE_BYTES_MAX}")
+            raise BadRequest(
+                f"key state is too large: {size_bytes} bytes, the limit is {STATE_BYTES_MAX}"
+            )
         self._drop(name)  # a restarted peer numbers its transfers from 1 again
         taken_bytes = sum(state.size_bytes for state in self._states.values())
         if taken_bytes and taken_bytes + size_bytes > INCOMING_BYTES_MAX:
             raise Overloaded(
-                f"states that arrive in parts take {taken_bytes} bytes, and {size_bytes} more are"
-                f" above {INCOMING_BYTES_MAX}"
+                f"cannot receive a key state of {size_bytes} bytes: partially received states"
+                f" already use {taken_bytes} of {INCOMING_BYTES_MAX} bytes"
             )
         timer = asyncio.get_running_loop().call_at(deadline_s, self._drop, name)
         self._states[name] = _IncomingState(size_bytes, timer)

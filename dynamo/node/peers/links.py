@@ -139,40 +139,49 @@ class PeerLinks(Part):
         return [
             Gauge(
                 "ring_num_partitions",
-                "partitions of the ring",
+                "number of ring partitions",
                 lambda: self._view.ring.partitions,
             ),
             Gauge(
                 "peers_connected",
-                "peers with a connection from this node",
+                "peers to which this node is connected",
                 lambda: len(peers.connected_peers),
             ),
             Gauge(
                 "unprotected",
-                "1 if other machines can reach a port that needs neither login nor certificate",
+                "1 if other machines can reach a port that requires neither credentials nor a"
+                " certificate",
                 lambda: int(self._config.has_open_client_port or self._config.has_open_peer_port),
             ),
             CounterMetric("peer_dials", "attempts to connect to peers", lambda: peers.dials),
             Gauge(
                 "duplicate_nodes",
-                "node ids that are used by two processes",
+                "node IDs in use by two processes",
                 lambda: len(self.instances.duplicate_nodes(self._clock_s())),
             ),
             CounterMetric(
                 "opinions_changed",
-                "changes of a peer's state in the failure detector: up, suspect or down",
+                "peer status changes (up, suspect or down) in the failure detector",
                 lambda: self.heartbeats.changes,
             ),
-            CounterMetric("requests_from_peers", "requests from peers", lambda: server.requests_in),
-            CounterMetric("requests_to_peers", "requests to peers", lambda: peers.requests_out),
             CounterMetric(
-                "replies_late", "replies that came after their timeout", lambda: peers.replies_late
+                "requests_from_peers", "requests received from peers", lambda: server.requests_in
             ),
             CounterMetric(
-                "peer_bytes_in", "bytes from peers", lambda: peers.bytes_in + server.bytes_in
+                "requests_to_peers", "requests sent to peers", lambda: peers.requests_out
             ),
             CounterMetric(
-                "peer_bytes_out", "bytes to peers", lambda: peers.bytes_out + server.bytes_out
+                "replies_late",
+                "replies received after their request timed out",
+                lambda: peers.replies_late,
+            ),
+            CounterMetric(
+                "peer_bytes_in",
+                "bytes received from peers",
+                lambda: peers.bytes_in + server.bytes_in,
+            ),
+            CounterMetric(
+                "peer_bytes_out", "bytes sent to peers", lambda: peers.bytes_out + server.bytes_out
             ),
         ]
 

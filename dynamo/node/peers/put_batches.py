@@ -48,7 +48,7 @@ class _PutBatch:
             try:
                 on_reply(node, own)
             except Exception:  # the other writes of the batch must still get their replies
-                log.exception("a reply could not be handled", extra={"peer": node})
+                log.exception("reply callback failed", extra={"peer": node})
 
 
 class ReplicaPutBatcher:
@@ -95,7 +95,7 @@ class ReplicaPutBatcher:
         # A pause of this process counts against the timeout, as time on the network does.
         remaining_s, puts = batch.until_s - self._loop.time(), batch.puts
         if remaining_s <= 0:
-            late = PeerUnreachable(f"no time was left to ask {node}")
+            late = PeerUnreachable(f"timed out before the request was sent to {node}")
             self._loop.call_soon(batch.on_reply, node, late)
         elif len(puts) == 1:
             self._send(node, puts[0], remaining_s, batch.callbacks[0])
@@ -113,7 +113,7 @@ def split_batch_reply(reply: Reply | DynamoError, count: int) -> list[Done | Dyn
         return [reply if isinstance(reply, DynamoError) else DONE] * count
     columns: tuple[Sized, ...] = astuple(reply)
     if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in reply.positions):
-        return [PeerLost("the answer to a batch of writes makes no sense")] * count
+        return [PeerLost("malformed reply to a write batch")] * count
     replies: list[Done | DynamoError] = [DONE] * count
     for position, code, text, definite in zip(*astuple(reply), strict=True):
         replies[position] = to_error(Failed(code, text, "", 0, 0, definite))

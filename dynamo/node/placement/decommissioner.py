@@ -93,7 +93,9 @@ class Decommissioner(Part):
         await asyncio.sleep(CHECK_S)
         try:
             await self._forward_hints()
-            self.obstacle = "holds hints that too few nodes take" if self._is_hint_refused else ""
+            self.obstacle = (
+                "holds hints that too few nodes have accepted" if self._is_hint_refused else ""
+            )
             ring, was_empty = self._view.ring, self._holds_nothing()
             await await_commit(self._trees.call_when_durable)
             if (
@@ -106,7 +108,7 @@ class Decommissioner(Part):
                 self.is_empty = self.is_closed and not in_flight
                 self.should_close = True
         except DynamoError as error:
-            log.debug("this node cannot leave yet", extra={"reason": str(error)})
+            log.debug("node cannot leave the cluster yet", extra={"reason": str(error)})
 
     def _holds_nothing(self) -> bool:
         partitions = range(self._view.ring.partitions)

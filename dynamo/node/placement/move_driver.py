@@ -141,9 +141,9 @@ class MoveDriver(Part):
         try:
             await self._proposer.run_placement_vote(survey.placement, wanted)
         except DynamoError as error:
-            log.info("the next placement is not decided", extra={"reason": str(error)})
+            log.info("failed to agree on the next placement", extra={"reason": str(error)})
             if survey.placement is self._view.placement:
-                self.obstacle = f"cannot get the next placement decided: {error}"
+                self.obstacle = f"cannot reach agreement on the next placement: {error}"
         return True
 
     def _overdue_joiners(self, survey: ClusterMoveProgress, now_s: float) -> list[NodeId]:

@@ -101,7 +101,9 @@ class MembershipPlanner(Part):
         survey = await self._progress_poller.poll_cluster()
         after, preview = await self._compute_plan(changes, survey)
         if preview.plan != plan:
-            raise BadRequest(f"the cluster has changed since plan {plan} was made: plan again")
+            raise BadRequest(
+                f"the cluster has changed since plan {plan} was created; create a new plan"
+            )
         await self._decide(survey.placement, after)
         return preview
 
@@ -114,7 +116,7 @@ class MembershipPlanner(Part):
         """
         survey = await self._progress_poller.poll_cluster()
         if not survey.placement.targets:
-            raise BadRequest("nothing moves")
+            raise BadRequest("no rebalance is in progress")
         check_voter_quorum(survey)
         await self._decide(survey.placement, transitions.abort_moves(survey.placement))
         return await self.status()
@@ -134,7 +136,9 @@ class MembershipPlanner(Part):
         if 0 in changes.weight.values():
             self._view.require_feature(Feature.MACHINES)
         if self._planning_count >= PLANNING_MAX:
-            raise Overloaded(f"{self._view.me} is making {PLANNING_MAX} plans: try again later")
+            raise Overloaded(
+                f"{self._view.me} is already computing {PLANNING_MAX} plans; try again later"
+            )
         self._planning_count += 1
         try:
             return await self._planner.run(compute)
@@ -148,13 +152,15 @@ class MembershipPlanner(Part):
             if isinstance(reply, PlanReply) and len(reply.changes) <= CHANGES_BYTES_MAX:
                 with contextlib.suppress(msgspec.DecodeError, RecursionError, UnicodeError):
                     return msgspec.json.decode(reply.changes, type=MembershipChanges)
-        raise BadRequest(f"no node that answers knows a plan {plan!r:.40}: plan again")
+        raise BadRequest(
+            f"plan {plan!r:.40} was not found on any reachable node; create a new plan"
+        )
 
     async def _decide(self, now: Placement, wanted: Placement) -> None:
         try:
             await self._proposer.run_placement_vote(now, wanted)
         except StaleEpoch as error:
-            raise BadRequest(f"{error}: look at the cluster's status, and try again") from error
+            raise BadRequest(f"{error}; check the cluster status and try again") from error
 
 
 def _id_of(changes: MembershipChanges, now: Placement, after: Placement) -> str:

@@ -57,7 +57,7 @@ class MoveProgressPoller(Part):
             if progress.born_ms in (None, placement.born_ms)
         }
         if not placement.has_grown and self.has_no_seed_answered(ours):
-            why = f"waits until {self._view.me} reaches another of its seeds"
+            why = f"is waiting for {self._view.me} to reach another seed node"
             for node in ours.keys() - placement.members.keys():
                 seat = ours[node].seat._replace(state=PlacementRole.WAITS)
                 ours[node] = replace(ours[node], seat=seat, obstacle=why)
@@ -80,7 +80,9 @@ class MoveProgressPoller(Part):
                 if isinstance(reply, ProgressReply) and not self._view.is_removed(node):
                     told[node] = decode_progress(reply.progress)
             except CodecError as error:
-                log.error("an answer does not decode", extra={"peer": node, "reason": str(error)})
+                log.error(
+                    "progress reply does not decode", extra={"peer": node, "reason": str(error)}
+                )
         return told
 
     async def call_reachable_nodes(self, request: Request[R]) -> dict[NodeId, R | DynamoError]:

@@ -57,15 +57,15 @@ class Proposer:
                 still be decided once the others return.
         """
         if self._view.placement is not now:
-            raise StaleEpoch(f"epoch {wanted.epoch} is decided already")
+            raise StaleEpoch(f"epoch {wanted.epoch} has already been decided")
         try:
             decided = await self._run_ballots(now, wanted)
         except DynamoError as error:
             raise OutcomeUnknown(f"{error}; the change may still take effect") from error
-        log.info("a placement was decided", extra={"epoch": decided.epoch})
+        log.info("placement decided", extra={"epoch": decided.epoch})
         await self._publisher.publish(decided.to_fact(), peers_max=FACTS_MAX)
         if decided.to_fact() != wanted.to_fact():
-            raise StaleEpoch("another change was decided at the same time")
+            raise StaleEpoch("a different change was committed concurrently")
 
     async def _run_ballots(self, now: Placement, wanted: Placement) -> Placement:
         view, value = self._view, encode_fact(wanted.to_fact())
@@ -88,12 +88,12 @@ class Proposer:
             if outbid is None:
                 break
         needed = majority(len(now.voters))
-        message = f"a change needs the votes of {needed} of {len(now.voters)} members"
+        message = f"the change requires votes from {needed} of {len(now.voters)} members"
         if proposal.yes_vote_count < needed:
             raise OutcomeUnknown(f"{message}, got {proposal.yes_vote_count}")
         raise OutcomeUnknown(
-            f"{message}, and some of the {proposal.yes_vote_count} do not count yet after a"
-            " restart: start the members that are down, or declare them dead"
+            f"{message}, and some of the {proposal.yes_vote_count} votes received do not count yet"
+            " because the voter restarted; start the members that are down, or declare them dead"
         )
 
     async def _ask_all(self, now: Placement, proposal: Proposal) -> None:

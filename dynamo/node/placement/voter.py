@@ -145,12 +145,14 @@ class Voter(Part):
         """
         now = self._view.placement
         if request.epoch != now.epoch + 1:
-            raise StaleEpoch(f"no vote on epoch {request.epoch} in epoch {now.epoch}")
+            raise StaleEpoch(
+                f"cannot vote on epoch {request.epoch}: the current epoch is {now.epoch}"
+            )
         if request.value is not None:
             proposed = decode_placement(decode_fact(request.value))
             next_one = request.epoch, now.born_ms, len(now.replicas)
             if (proposed.epoch, proposed.born_ms, len(proposed.replicas)) != next_one:
-                raise CodecError(f"what was proposed does not follow epoch {now.epoch}")
+                raise CodecError(f"proposed placement does not follow epoch {now.epoch}")
         if self.record.born_ms != now.born_ms:
             self.record.born_ms, self.record.promises = now.born_ms, AcceptorState()
         try:

@@ -165,7 +165,7 @@ class Handoff(Part):
         """
         if self._waiters >= WAITERS_MAX:
             raise Overloaded(
-                f"{self._waiters} requests wait for hints already, which is the maximum"
+                f"too many requests are waiting for hint delivery (limit: {self._waiters})"
             )
         self._waiters += 1
         backlog = self._hints.track_backlog()
@@ -348,11 +348,11 @@ def _outcome_of(node: NodeId, reply: Reply | DynamoError) -> _Outcome:
         return _Outcome.DELIVERED
     if isinstance(reply, PeerError | Overloaded):
         return _Outcome.UNANSWERED
-    log.warning("a hint was refused", extra={"target": node, "reason": str(reply)[:200]})
+    log.warning("hint rejected by its target", extra={"target": node, "reason": str(reply)[:200]})
     return _Outcome.REFUSED
 
 
 def _log_failed_drop(error: DynamoError | None) -> None:
     """Log a failed drop of a delivered hint. It is delivered again, which is harmless."""
     if error is not None:
-        log.error("a delivered hint could not be dropped", extra={"reason": str(error)})
+        log.error("failed to delete a delivered hint", extra={"reason": str(error)})

@@ -98,12 +98,13 @@ class Scrubber(Part):
             CounterMetric("scrubbed_rows", "records checked for damage", lambda: self.rows),
             CounterMetric(
                 "tree_entries_mended",
-                "repaired entries of the index of the hash trees (Merkle trees)",
+                "hash tree (Merkle tree) index entries repaired",
                 lambda: self.entries_repaired,
             ),
             CounterMetric(
                 "trees_mended",
-                "partitions whose stored hash trees differed from their index, and were replaced",
+                "partitions whose stored hash trees were replaced because they differed from their"
+                " index",
                 lambda: self._trees.mended,
             ),
             Gauge(
@@ -126,7 +127,7 @@ class Scrubber(Part):
             await self._check_suspects()
             await self._load()
         except DynamoError as error:
-            log.warning("trees are not loaded yet", extra={"reason": str(error)})
+            log.warning("failed to load hash trees; will retry", extra={"reason": str(error)})
             self._has_suspects.set()
             await asyncio.sleep(RETRY_S)
 
@@ -201,7 +202,7 @@ class Scrubber(Part):
                 await self.rebuild_and_compare_trees(partition)
             except DynamoError as error:
                 log.warning(
-                    "a partition was not scrubbed",
+                    "partition scrub failed",
                     extra={"partition": partition, "reason": str(error)},
                 )
             # Partitions are about equally large. Aim to read the next in half of its time slot.
@@ -250,7 +251,7 @@ class Scrubber(Part):
     async def _fetch(self, keys: Sequence[bytes]) -> None:
         until_s = asyncio.get_running_loop().time() + FETCH_S_MAX
         if not await self._objects.fetcher.fetch_for_write(keys, until_s):
-            raise StorageError(f"the disk has not answered for {FETCH_S_MAX:.0f} s")
+            raise StorageError(f"the disk has not responded for {FETCH_S_MAX:.0f} s")
 
     async def _pace(self, rows: int, rate_max: float) -> None:
         self.rows += rows

@@ -135,7 +135,7 @@ class TreeCheckpointer(Part):
             if not await self._drain():
                 await wait_for_event(self._is_due, RETRY_S)
         except DynamoError as error:
-            log.debug("the hash trees are not stored yet", extra={"reason": str(error)})
+            log.debug("hash tree checkpoint failed; will retry", extra={"reason": str(error)})
             await asyncio.sleep(RETRY_S)
         self.wake()
 

@@ -89,7 +89,7 @@ class BatchRequestHandler(Part):
         _check(request.keys, request.states)
         _check(request.keys, request.stamps or request.keys)
         if not request.keys:
-            raise BadRequest("a batch of writes is empty")
+            raise BadRequest("write batch is empty")
         self._counters.vnode_puts += len(request.keys)
         if self._objects.has_free_space:
             with suppress(DynamoError):
@@ -134,6 +134,6 @@ class BatchRequestHandler(Part):
 def _check(keys: Sized, entries: Sized) -> None:
     if not len(entries) == len(keys) <= KEYS_MAX:
         raise BadRequest(
-            f"a batch has up to {KEYS_MAX} keys and an entry for each, got {len(keys)} and"
-            f" {len(entries)}"
+            f"batch must contain at most {KEYS_MAX} keys and one entry per key, got {len(keys)}"
+            f" keys and {len(entries)} entries"
         )

@@ -173,7 +173,7 @@ class Replica(Part):
         failed = self._counters.commits_failed
         self._counters.commits_failed += 1
         if failed % LOG_EVERY == 0:
-            log.error("a write could not be stored", extra={"reason": str(error), "before": failed})
+            log.error("failed to store a write", extra={"reason": str(error), "before": failed})
         return error
 
     def _count_failed_read(self, error: StorageError) -> None:
@@ -183,7 +183,7 @@ class Replica(Part):
         failed = self._counters.disk_reads_failed
         self._counters.disk_reads_failed += 1
         if failed % LOG_EVERY == 0:
-            log.error("the disk cannot be read", extra={"reason": str(error), "before": failed})
+            log.error("disk read failed", extra={"reason": str(error), "before": failed})
 
     def get(self, request: ReplicaGet) -> CopyReply:
         """Return a key's state, or only its clock.
@@ -271,7 +271,7 @@ class Replica(Part):
             return data
         if self._objects.is_lost(key):
             # MISSING would count as a valid read reply, but this replica may have had a value.
-            raise Corrupted("the record of the key is damaged")
+            raise Corrupted("the key's record is damaged")
         return MISSING
 
     def list_keys(self, request: ListKeys) -> KeysPage:
@@ -288,11 +288,13 @@ class Replica(Part):
             StorageError: the disk cannot be read.
         """
         if not 0 <= request.partition < self._partitions:
-            raise BadRequest(f"there is no partition {request.partition}")
+            raise BadRequest(f"partition {request.partition} does not exist")
         if not 0 < request.limit <= KEYS_PAGE_MAX:
-            raise BadRequest(f"a page has 1 to {KEYS_PAGE_MAX} keys, got {request.limit}")
+            raise BadRequest(
+                f"page limit must be between 1 and {KEYS_PAGE_MAX} keys, got {request.limit}"
+            )
         if request.policy not in _POLICIES:
-            raise BadRequest(f"{request.policy} is not a conflict policy")
+            raise BadRequest(f"{request.policy} is not a valid conflict policy")
         if not (request.stands_in_for or self._refill.has_all_data):
             raise Corrupted("some keys may have been lost with the disk")
         policy, now_ms = Conflicts(request.policy), self._cluster_ms()
@@ -340,7 +342,7 @@ class Replica(Part):
 def _check_has_no_chunks(state: bytes) -> None:
     """Reject a hint for a large collection, because a stand-in lacks its older chunks."""
     if root_chunk_ids_in_encoded(state):
-        refusal = StorageError("only its primaries can store a large collection")
+        refusal = StorageError("a large collection can be stored only on its primaries")
         refusal.definite = True
         raise refusal
 

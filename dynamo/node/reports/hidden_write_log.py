@@ -38,7 +38,10 @@ class HiddenWriteLog(Part):
         self._buckets: dict[tuple[bytes, bytes], _BucketCount] = {}  # most recently affected last
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "concurrent writes that a bucket without siblings hid; one node counts each"
+        meaning = (
+            "concurrent writes hidden by a bucket that does not keep siblings; each is counted on"
+            " one node"
+        )
         return [CounterMetric("hidden_writes", meaning, lambda: self._total)]
 
     def on_merge(self, encoded: bytes, held: Siblings, merged: Siblings) -> None:

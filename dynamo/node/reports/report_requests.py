@@ -54,10 +54,12 @@ class ReportCollector(Part):
     def _answer(self, request: AskReport) -> ReportReply:
         make = self.offers.get(request.name)
         if make is None:
-            raise BadRequest(f"there is no report {request.name!r:.40}")
+            raise BadRequest(f"unknown report {request.name!r:.40}")
         body = encode_report(make(request.key))
         if len(body) > REPORT_BYTES_MAX:
-            raise Overloaded(f"a report has at most {REPORT_BYTES_MAX} bytes, got {len(body)}")
+            raise Overloaded(
+                f"report is too large: {len(body)} bytes, the limit is {REPORT_BYTES_MAX}"
+            )
         return ReportReply(body)
 
     async def collect_reports(
@@ -71,7 +73,9 @@ class ReportCollector(Part):
             Overloaded: too many reports are being collected already.
         """
         if self._under_way >= INQUIRIES_MAX:
-            raise Overloaded(f"{INQUIRIES_MAX} reports are being collected, which is the limit")
+            raise Overloaded(
+                f"too many reports are being collected concurrently (limit: {INQUIRIES_MAX})"
+            )
         view = self._view
         members = sorted({view.me, *view.peers()})
         requests = {node: AskReport(name, key) for node in members if node in view.reachable}

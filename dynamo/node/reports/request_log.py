@@ -70,7 +70,10 @@ class RequestLog(Part):
         return {LogClientRequestId: self._log_replica}
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "slow, failed or identified requests beyond the log's limit for a second"
+        meaning = (
+            "slow requests, failed requests and requests with an ID that were not logged because of"
+            " the per-second limit"
+        )
         return (CounterMetric("request_logs_skipped", meaning, lambda: self._skipped_count),)
 
     async def run_with_request_id(
@@ -139,7 +142,7 @@ class RequestLog(Part):
             fields["version"] = version_tag(self._replica.get(get).data) or "none"
         except DynamoError as error:
             fields["error"] = str(error)
-        log.info("replica after request", extra=fields)
+        log.info("replica state after request", extra=fields)
         asked.respond(DONE)
 
 

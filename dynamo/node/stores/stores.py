@@ -111,71 +111,77 @@ class Stores(Part):
             CounterMetric("hints_stored", "hints stored", lambda: hints.counts.stored),
             CounterMetric(
                 "hints_delivered",
-                "hints whose target confirmed the write",
+                "hints acknowledged by their target",
                 lambda: hints.counts.delivered,
             ),
             CounterMetric(
                 "hints_superseded",
-                "hints merged with a later one for the same key",
+                "hints merged with a later hint for the same key",
                 lambda: hints.counts.superseded,
             ),
             CounterMetric(
                 "hints_expired",
-                "undelivered hints dropped: not needed any more, or damaged",
+                "undelivered hints dropped because they were damaged or no longer needed",
                 lambda: hints.counts.expired,
             ),
-            Gauge("hints_held", "hints kept now", lambda: hints.hint_count),
-            Gauge("hints_bytes", "size of the hints kept now", lambda: hints.total_bytes),
-            Gauge("hints_bytes_max", "maximum size of all hints", lambda: quota.bytes_max),
+            Gauge("hints_held", "hints currently stored", lambda: hints.hint_count),
+            Gauge(
+                "hints_bytes", "total size of the hints currently stored", lambda: hints.total_bytes
+            ),
+            Gauge("hints_bytes_max", "maximum total size of stored hints", lambda: quota.bytes_max),
             CounterMetric(
-                "hints_refused", "hints refused for lack of free space", lambda: quota.refused
+                "hints_refused", "hints rejected for lack of free space", lambda: quota.refused
             ),
             Gauge(
                 "tombstones_held",
-                "deleted keys not collected yet",
+                "tombstones awaiting garbage collection",
                 lambda: self.deleted.entry_count,
             ),
             Gauge(
                 "refill_nodes_left",
-                "nodes left to compare with after the disk was lost",
+                "nodes that remain to be compared during a rebuild (refill) after disk loss",
                 lambda: self.refill.source_count_left,
             ),
             Gauge("store_bytes", "size of the data in the store", lambda: engine.size.held_bytes),
             Gauge(
                 "store_free_bytes",
-                "how much more data fits, within the disk and map_bytes_max",
+                "space available for new data, limited by the disk and map_bytes_max",
                 lambda: max(engine.size.room_bytes, 0),
             ),
             Gauge(
                 "store_unused_bytes",
-                "space in the store's file that `dynamo compact` would give back",
+                "space in the store's file that `dynamo compact` would reclaim",
                 lambda: engine.size.unused_bytes,
             ),
             CounterMetric(
-                "corrupted_records", "records that failed checks", lambda: objects.corrupted
+                "corrupted_records",
+                "records that failed an integrity check",
+                lambda: objects.corrupted,
             ),
             CounterMetric(
                 "records_mended", "damaged records that were replaced", lambda: objects.repaired
             ),
-            CounterMetric("commits", "fsyncs of the disk", lambda: engine.commit_counts.groups),
+            CounterMetric(
+                "commits", "disk syncs (fsync calls)", lambda: engine.commit_counts.groups
+            ),
             CounterMetric(
                 "commit_writes",
-                "single writes and batches of writes stored on disk",
+                "individual writes and write batches committed to disk",
                 lambda: engine.commit_counts.batches,
             ),
             CounterMetric(
                 "commit_bytes",
-                "bytes of keys and values stored on disk",
+                "bytes of keys and values committed to disk",
                 lambda: engine.commit_counts.bytes_written,
             ),
             Gauge(
                 "commit_delay_seconds",
-                "how long the latest fsync took, or has taken so far",
+                "duration of the latest fsync, or its elapsed time if it is still running",
                 lambda: engine.commit_delay_s,
             ),
             Gauge(
                 "commit_queued_bytes",
-                "bytes of writes that wait for the disk",
+                "bytes of writes queued for the disk",
                 lambda: engine.queued_bytes,
             ),
         ]

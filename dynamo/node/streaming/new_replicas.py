@@ -82,7 +82,7 @@ class IncomingPartitionCopier(Part):
         return [
             Gauge(
                 "placement_epoch",
-                "the version of the ring (placement) in use",
+                "version (epoch) of the placement in use",
                 lambda: self._view.ring.epoch,
             ),
             Gauge(
@@ -91,7 +91,9 @@ class IncomingPartitionCopier(Part):
                 lambda: self._queued + len(self._incoming) - len(self.copied_partitions),
             ),
             CounterMetric(
-                "move_keys_copied", "keys fetched because they moved", lambda: self._keys_copied
+                "move_keys_copied",
+                "keys fetched during partition transfers",
+                lambda: self._keys_copied,
             ),
         ]
 
@@ -180,7 +182,7 @@ class IncomingPartitionCopier(Part):
                         break
                     self._failed.add(source)
                     self.obstacle = f"cannot copy from {source}: {error}"
-                    log.debug("a copy is not complete yet", extra={"reason": self.obstacle})
+                    log.debug("partition transfer incomplete", extra={"reason": self.obstacle})
                 finally:
                     self._copies_from[source] -= 1
             if copy.is_new and not copy.sources:

@@ -121,7 +121,7 @@ class OrphanCleaner(Part):
         return [
             Gauge(
                 "orphan_partitions",
-                "partitions with keys that belong to other nodes and are not dropped yet",
+                "partitions that still contain keys belonging to other nodes",
                 lambda: len(
                     {partition for partition, _ in self.partitions_with_orphans()}
                     | self._pending_drops
@@ -142,11 +142,11 @@ class OrphanCleaner(Part):
                 await self._drop_by_key(partition, n)
             except DynamoError as error:
                 obstacle = f"cannot hand over partition {partition}: {error}"
-                log.debug("orphans are kept", extra={"reason": obstacle})
+                log.debug("orphaned keys retained", extra={"reason": obstacle})
         if not obstacle and (
             left := [p for p, n in self.partitions_with_orphans() if self._is_due(p, n)]
         ):
-            obstacle = self._refusal or f"holds damaged keys of partition {left[0]}"
+            obstacle = self._refusal or f"holds damaged keys in partition {left[0]}"
         self.obstacle = obstacle
         with contextlib.suppress(DynamoError):  # the next round tries again
             await self._drop_lost()
@@ -213,7 +213,7 @@ class OrphanCleaner(Part):
         """
         primaries = self._others(partition, n)
         if silent := [node for node in primaries if node not in self._view.reachable]:
-            raise NotReady(f"no answer from {', '.join(silent)}")
+            raise NotReady(f"no reply from {', '.join(silent)}")
         return primaries
 
     async def _drop_range(self, partition: int, primaries: tuple[NodeId, ...]) -> None:
@@ -341,7 +341,7 @@ class OrphanCleaner(Part):
             reply = await call(self._send, node, ReadDigests(asked), self._call_timeout_s)
             count = len(reply.digests)  # release 0.1.0 returns only the first 32
             if not 0 < count <= len(asked):
-                raise ProtocolError("no answer to a read of digests")
+                raise ProtocolError("invalid reply to a digest request")
             held += reply.digests
         return {
             key: ours
@@ -359,6 +359,8 @@ class OrphanCleaner(Part):
             raise
         except DynamoError as error:  # this key must not block the others
             self._refusal = f"cannot hand over a key to {node}: {error}"
-            log.debug("an orphan was refused", extra={"peer": node, "reason": str(error)})
+            log.debug(
+                "orphaned key rejected by its primary", extra={"peer": node, "reason": str(error)}
+            )
             return False
         return state is not None

@@ -140,15 +140,15 @@ class PartitionCopier:
         request = ListPartition(partition, root, after, self._view.ring.epoch)
         page = await call(self._send, source, request, self._call_timeout_s)
         if len(page.keys) != len(page.digests):
-            raise ProtocolError("not a page of keys")
+            raise ProtocolError("invalid reply: expected a page of keys with one digest per key")
         if page.last and page.last <= after:
-            raise ProtocolError("a page does not continue the one before")
+            raise ProtocolError("key page does not continue from the previous page")
         if trees and not after and not page.keys:
             # The root hashes are equal, but ours includes uncommitted writes. Wait for their
             # commit. If it fails, the hash trees are unloaded, and the comparison is repeated.
             await await_commit(self._trees.call_when_durable)
             if self._trees.trees_of(partition) is not trees:
-                raise NotReady("the hash trees are being loaded")
+                raise NotReady("hash trees are still loading")
         return page
 
     def _are_lacking(self, page: PartitionPage) -> list[bool]:

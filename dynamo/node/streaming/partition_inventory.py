@@ -40,7 +40,7 @@ class PartitionInventory(Part):
         writes that use the placement from before the move.
         """
         if not 0 <= request.partition < self._partitions:
-            raise BadRequest(f"there is no partition {request.partition}")
+            raise BadRequest(f"partition {request.partition} does not exist")
 
         def respond(error: StorageError | None) -> None:
             if error is None:
@@ -49,7 +49,7 @@ class PartitionInventory(Part):
                 asked.respond(error)
 
         if not self._trees.complete:
-            raise NotReady("the index of the hash trees is being made")
+            raise NotReady("hash tree index is still being built")
         # List keys even if the hash trees are unloaded: on a full disk, each rejected write unloads
         # them again.
         is_loaded = self._trees.trees_of(request.partition) is not None
@@ -70,7 +70,9 @@ class PartitionInventory(Part):
         for _, key, digest in entries:
             if key is None or digest is None:
                 self._trees.recheck_partitions([request.partition])
-                raise NotReady(f"the index of partition {request.partition} is being repaired")
+                raise NotReady(
+                    f"hash tree index of partition {request.partition} is being repaired"
+                )
             keys.append(key)
             digests.append(digest)
         pause_ms = self._budget.charge_and_get_pause_ms(
@@ -97,5 +99,5 @@ def partition_root_digest(trees: MerkleTrees, partition: int) -> int:
     """
     loaded = trees.trees_of(partition)
     if loaded is None:
-        raise NotReady("the hash trees are being loaded")
+        raise NotReady("hash trees are still loading")
     return reduce(xor, (tree.root for tree in loaded.values()), 0)

@@ -180,7 +180,7 @@ class RangeStreamer(Part):
 
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
         if len(page.keys) != len(page.states):
-            raise ProtocolError("not a page of keys with their states")
+            raise ProtocolError("invalid reply: expected a page of keys with one state per key")
         rows = compress(
             zip(page.keys, page.states, strict=True), is_primary_per_key(self._view, page.keys)
         )

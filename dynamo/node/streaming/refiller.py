@@ -67,12 +67,12 @@ class Refiller(Part):
         return [
             Gauge(
                 "refill_bytes_per_second",
-                "the rate at which this node rebuilds a lost disk (refill)",
+                "rate at which this node is rebuilding a lost disk (refill)",
                 self._meter.bytes_per_s,
             ),
             Gauge(
                 "refill_left_seconds",
-                "time until that rebuild (refill) ends; 0 if unknown",
+                "estimated time until the rebuild (refill) finishes; 0 if unknown",
                 self._left_s,
             ),
         ]
@@ -150,4 +150,4 @@ class Refiller(Part):
             ):
                 progress.copied.add(source)
         except DynamoError as error:
-            log.debug("a partition is not refilled yet", extra={"reason": str(error)})
+            log.debug("partition rebuild incomplete", extra={"reason": str(error)})

@@ -201,7 +201,7 @@ class StatePuller(Part):
 
 def _states_in(keys: Sequence[bytes], held: StatesReply) -> _States:
     if len(held.states) > len(keys):
-        raise ProtocolError(f"{len(held.states)} states are no answer for {len(keys)} keys")
+        raise ProtocolError(f"invalid reply: got {len(held.states)} states for {len(keys)} keys")
     return [(key, state) for key, state in zip(keys, held.states, strict=False) if state != MISSING]
 
 

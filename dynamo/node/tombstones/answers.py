@@ -124,7 +124,9 @@ class TombstoneRequestHandler(Part):
     def _partitions(self, request: ReadHeldPartitions, respond: Respond) -> None:
         _check_count(request.partitions, PARTITIONS_MAX, "partitions")
         if any(not 0 <= one < self._view.ring.partitions for one in request.partitions):
-            raise BadRequest(f"partitions are 0 to {self._view.ring.partitions - 1}")
+            raise BadRequest(
+                f"partition number must be between 0 and {self._view.ring.partitions - 1}"
+            )
         self._when_durable(respond, lambda: HeldPartitions(self._held_partitions(request)))
 
     def _when_durable(self, respond: Respond, answer: Callable[[], Reply]) -> None:
@@ -245,9 +247,12 @@ def _is_agreed(digests: Mapping[bytes, bytes], now_ms: int, key: bytes, state: b
 def _check_digests(request: TombstoneCheck | TombstoneCollect) -> None:
     _check_count(request.keys, KEYS_MAX, "deleted keys")
     if len(request.digests) != len(request.keys):
-        raise BadRequest(f"{len(request.keys)} keys and {len(request.digests)} digests")
+        raise BadRequest(
+            f"expected one digest per key, got {len(request.keys)} keys and {len(request.digests)}"
+            " digests"
+        )
 
 
 def _check_count(asked: Sequence[object], most: int, what: str) -> None:
     if len(asked) > most:
-        raise BadRequest(f"at most {most} {what} at once, got {len(asked)}")
+        raise BadRequest(f"too many {what} in one request: the limit is {most}, got {len(asked)}")

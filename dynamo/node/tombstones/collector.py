@@ -130,8 +130,8 @@ COUNTED_MAX = 5000
 If there are more, the report shows the count of the last scan.
 """
 
-NOT_CHECKED = "not looked at yet"
-SWITCHED_OFF = "collection is switched off"
+NOT_CHECKED = "not checked yet"
+SWITCHED_OFF = "collection is disabled"
 
 
 class TombstoneInquiry(Protocol):
@@ -255,7 +255,7 @@ class TombstoneCollector(Part):
         try:
             await self.scan()
         except DynamoError as error:  # probably the disk
-            log.warning("tombstones could not be checked", extra={"reason": str(error)})
+            log.warning("tombstone scan failed", extra={"reason": str(error)})
         await asyncio.sleep(self._pause_s())
 
     def _pause_s(self) -> float:
@@ -428,4 +428,6 @@ class TombstoneCollector(Part):
 def _removed(error: StorageError | None) -> None:
     """Log a failure to remove a wrong entry from the list of dead keys. The next check retries."""
     if error is not None:
-        log.warning("a wrong entry could not be removed", extra={"reason": str(error)})
+        log.warning(
+            "failed to remove an invalid tombstone index entry", extra={"reason": str(error)}
+        )

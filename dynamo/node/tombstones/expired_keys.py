@@ -39,11 +39,19 @@ class ExpiredKeyCollector(TombstoneCollector):
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Gauge("expiring_keys", "keys with a TTL, expired or not", lambda: self.tombstone_count),
-            Gauge("expired_keys_waiting", "expired keys not collected", lambda: self.waiting.keys),
+            Gauge(
+                "expiring_keys",
+                "keys with a TTL, including expired keys",
+                lambda: self.tombstone_count,
+            ),
+            Gauge(
+                "expired_keys_waiting",
+                "expired keys awaiting garbage collection",
+                lambda: self.waiting.keys,
+            ),
             Gauge(
                 "expired_bytes_waiting",
-                "size of the expired keys not collected",
+                "total size of the expired keys awaiting garbage collection",
                 lambda: self.waiting.size_bytes,
             ),
         ]

@@ -26,11 +26,11 @@ SETTLING: Final = "settling"
 
 _REASONS: Final = {
     int(TombstoneState.SETTLING): SETTLING,
-    int(TombstoneState.MISSING): "{} does not hold it",
-    int(TombstoneState.OTHER): "{} holds another state",
-    int(TombstoneState.SURPLUS): "{} holds a copy, but is no replica",
-    int(TombstoneState.HINT): "{} keeps a hint",
-    int(TombstoneState.ALIVE): "{} does not see it as expired",
+    int(TombstoneState.MISSING): "{} does not have the key",
+    int(TombstoneState.OTHER): "{} has a different version",
+    int(TombstoneState.SURPLUS): "{} has a copy but is not a replica",
+    int(TombstoneState.HINT): "{} has an undelivered hint",
+    int(TombstoneState.ALIVE): "not yet expired on {}",
 }
 
 
@@ -113,7 +113,7 @@ class LocalTombstoneInquiry:
         if self._holders is None:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled_round.members:
-            return {one.key: "the members changed meanwhile" for one in collectable}
+            return {one.key: "membership changed during the check" for one in collectable}
         return await self._ask(collectable, self._holders)
 
     def _groups(self, collectable: Sequence[CollectableKey]) -> Iterator[_KeyGroup]:
@@ -148,9 +148,9 @@ class LocalTombstoneInquiry:
         clocks = self._settled_round.clocks
         for partition, primaries, keys, digests in self._groups(collectable):
             if not primaries:
-                waits |= dict.fromkeys(keys, "its bucket type is unknown here")
+                waits |= dict.fromkeys(keys, "bucket type is unknown to this node")
             if self._view.ring.is_moving(partition) or not clocks.keys() >= {*primaries}:
-                waits |= dict.fromkeys(keys, "its partition is moving")
+                waits |= dict.fromkeys(keys, "partition is being transferred")
                 continue
             for node in dict.fromkeys([*primaries, *holders[partition]]):
                 question = questions.setdefault(node, TombstoneCheck([], [], *clocks[node]))
@@ -176,9 +176,7 @@ class LocalTombstoneInquiry:
         if mine:
             request = TombstoneCollect([one.key for one in mine], [one.digest for one in mine])
             kept |= await self._collect_at({me: request})
-        return {
-            one.key: "not all replicas have collected it yet" for one in settled if one.key in kept
-        }
+        return {one.key: "not yet collected by all replicas" for one in settled if one.key in kept}
 
     async def _collect_at(self, asked: Mapping[NodeId, TombstoneCollect]) -> set[bytes]:
         """Tell nodes to remove dead keys. Returns the keys that some node may still hold.
@@ -204,12 +202,12 @@ class LocalTombstoneInquiry:
 def _obstacles(node: NodeId, keys: Sequence[bytes], reply: Reply | DynamoError) -> dict[bytes, str]:
     """The keys that must wait because of one node's reply, with the reasons."""
     if not isinstance(reply, TombstoneStates):
-        return dict.fromkeys(keys, f"{node} did not answer")
+        return dict.fromkeys(keys, f"{node} did not reply")
     if len(reply.states) != len(keys):
-        return dict.fromkeys(keys, f"{node} gave an invalid answer")
+        return dict.fromkeys(keys, f"{node} sent an invalid reply")
     settled = TombstoneState.SETTLED
     return {
-        key: _REASONS.get(state, "{} gave an unknown reason").format(node)
+        key: _REASONS.get(state, "{} reported an unknown reason").format(node)
         for key, state in zip(keys, reply.states, strict=True)
         if state != settled
     }

@@ -122,10 +122,10 @@ class ClockPoller(Part):
         clocks: dict[NodeId, ProcessTimestamp] = {}
         for node, reply in replies.items():
             if not isinstance(reply, TombstoneClock):
-                self.obstacle = f"{node} did not answer"
+                self.obstacle = f"{node} did not reply"
                 return
             if reply.members != members:
-                self.obstacle = f"{node} knows other members"
+                self.obstacle = f"{node} has a different member list"
                 return
             clocks[node] = ProcessTimestamp(reply.process, reply.clock_ms)
         self.obstacle = ""

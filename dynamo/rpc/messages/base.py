@@ -141,9 +141,9 @@ def request(
     def declare(cls: type[_Request]) -> type[_Request]:
         fields = set(cls.__struct_fields__)
         if ("epoch" in fields) == (fence is EpochCheck.NONE):
-            raise TypeError(f"{cls.__name__} needs both an epoch and a fence, or neither")
+            raise TypeError(f"{cls.__name__} must declare both an epoch and a fence, or neither")
         if awaits in (Precondition.CLOCKS, Precondition.STATES) and not {"key", "keys"} & fields:
-            raise TypeError(f"{cls.__name__} awaits objects, but names no key")
+            raise TypeError(f"{cls.__name__} awaits objects but has no key or keys field")
         if hidden := fields & Request.__annotations__.keys():
             raise TypeError(f"{cls.__name__} has fields that its declaration would hide: {hidden}")
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
@@ -168,7 +168,7 @@ def reply(number: int) -> Callable[[type[R]], type[R]]:
 
 def _enter(cls: type[Message], number: int, table: dict[int, Any]) -> None:
     if taken := REQUESTS.get(number) or REPLIES.get(number):
-        raise TypeError(f"{cls.__name__} has the number of {taken.__name__}")
+        raise TypeError(f"{cls.__name__} uses the same message number as {taken.__name__}")
     cls.wire_number = number
     table[number] = cls
 

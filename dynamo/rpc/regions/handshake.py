@@ -103,15 +103,15 @@ class RegionHandshakeParty:
         known, here = region_config.regions.get(region), region_config.name or "this cluster"
         if not region_config.me and self._facts.fences.prefixes_fenced_by_restore:
             return (
-                "a backup or clone runs at its address: `dynamo region remove` it here, and let it"
-                " join as a new region"
+                "a backup or clone is running at its address; remove it with `dynamo region remove`"
+                " here, then add it as a new region"
             )
         if known is None:
-            return f"{here} has not added the card of {name}: run `dynamo region add` there"
+            return f"{here} has not added the card for {name}; run `dynamo region add` there"
         if known.state == "removed":
             return _REMOVED.format(here, known.card.name)
         if known.state == "paused":
-            return f"{here} has paused {known.card.name}"
+            return f"{here} has paused replication with {known.card.name}"
         if node in known.gone:
             return f"{node} was removed from {known.card.name}"
         return self._unfit()
@@ -125,9 +125,12 @@ class RegionHandshakeParty:
         if refusal := self.why_refused(theirs.region, theirs.node, theirs.name):
             return refusal
         if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
-            return f"{theirs.node} has shown no certificate of {theirs.name}"
+            return f"{theirs.node} did not present a certificate for {theirs.name}"
         if theirs.wanted != region_config.me:
-            return f"{theirs.name} has the card of another cluster than {region_config.name}"
+            return (
+                f"the card that {theirs.name} has for {region_config.name} belongs to a different"
+                " cluster"
+            )
         # The feature levels in use must be equal. It is not enough that the other node supports
         # this level: its peers may be older, or be downgraded.
         if theirs.at != mine.at:
@@ -135,8 +138,8 @@ class RegionHandshakeParty:
                 [(mine.at, region_config.name), (theirs.at, theirs.name)]
             )
             return (
-                f"{behind} is at level {low} and {ahead} at level {high}: upgrade the nodes of"
-                f" {behind}, and run `dynamo cluster upgrade` there"
+                f"{behind} is at feature level {low}, but {ahead} is at level {high}; upgrade the"
+                f" nodes in {behind}, then run `dynamo cluster upgrade` there"
             )
         if theirs.your_mark > counters.own:
             return _RESTORED.format(region_config.name)
@@ -177,14 +180,14 @@ class RegionHandshakeParty:
             HandshakeRefused: one end refuses the other.
             ProtocolError: it is no answer.
         """
-        _, rest = split_handshake_frame(body, "answer to a hello")
+        _, rest = split_handshake_frame(body, "hello reply")
         if len(rest) > 1 and rest[0] is False:
             raise self._refusal_error(
                 wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
             )
         theirs = _greeting_in(rest, True)
         if theirs.region != self._facts.region_config.region_named(wanted.split("/")[0]):
-            raise HandshakeRefused(f"another cluster listens at the address of {wanted}")
+            raise HandshakeRefused(f"a different cluster is listening at the address of {wanted}")
         if refusal := self._check_greeting(theirs, proven):
             raise self._refusal_error(wanted, proven, refusal)
         self.answered[wanted] = theirs.region, theirs.node
@@ -222,7 +225,7 @@ class RegionHandshakeParty:
         """
         version, rest = split_handshake_frame(body, "hello")
         if version != PROTOCOL_VERSION:
-            return HelloVerdict(None, f"{self.node_id} speaks protocol version {PROTOCOL_VERSION}")
+            return HelloVerdict(None, f"{self.node_id} uses protocol version {PROTOCOL_VERSION}")
         theirs = _greeting_in(rest, "region")
         if refusal := self._check_greeting(theirs, proven):
             return HelloVerdict(None, refusal)
@@ -243,5 +246,7 @@ def _greeting_in(parts: list[object], kind: str | bool) -> RegionHello:
         if len(parts) > 1 and parts[0] == kind:
             return msgspec.convert(parts[1], RegionHello)
     except msgspec.ValidationError as error:
-        raise ProtocolError(f"no greeting of a region: {error!s:.100}") from error
-    raise ProtocolError("no greeting of a region: link_port and rpc_port are different ports")
+        raise ProtocolError(f"invalid region handshake: {error!s:.100}") from error
+    raise ProtocolError(
+        "invalid region handshake; check that link_port and rpc_port are not mixed up"
+    )

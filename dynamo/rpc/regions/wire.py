@@ -56,7 +56,7 @@ class PlainRegionWire:
 
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         if not self._is_near(address.host):
-            raise OSError(errno.EPERM, "a link to another machine needs [node] certs_dir")
+            raise OSError(errno.EPERM, "a region link to another machine requires [node] certs_dir")
         await self._wire.dial(address, factory)
 
     async def listen(self, address: Address, factory: ProtocolFactory) -> ListeningPort:
@@ -116,7 +116,8 @@ def region_wire(config: NodeConfig, certificates: NodeCertificates | None) -> Re
         return TlsRegionWire(certificates)
     if config.link_port and not is_loopback(config.rpc_host):
         raise ConfigError(
-            f"[node] link_port needs certs_dir: whoever reaches {config.link_address} could pose as"
-            " a region. `dynamo cert create` makes certificates"
+            "[node] link_port requires certs_dir, because anyone who can reach"
+            f" {config.link_address} could otherwise impersonate a region; create certificates"
+            " with `dynamo cert create`"
         )
     return PlainRegionWire(TcpWire(), is_loopback)

@@ -159,7 +159,7 @@ class TrieWalk:
                 bytes_max -= len(data)
                 chunk = chunks.load(chunk_id)
                 if not (path := chunk.path).startswith(start):
-                    raise CodecError("a chunk of a large collection is out of place")
+                    raise CodecError("large collection contains a misplaced chunk")
                 starts = near.pop(chunk_id, others.roots)
                 if (
                     chunk_id in visited
@@ -177,6 +177,6 @@ class TrieWalk:
                     slots = filterfalse(other.slots.items().__contains__, slots)
                 for digit, child in slots:
                     if len(digit) != 1:
-                        raise CodecError("a chunk of a large collection has a wrong slot")
+                        raise CodecError("large collection contains a chunk with an invalid slot")
                     waiting[child.id], near[child.id] = path + digit, ends
             yield chunk_id, data

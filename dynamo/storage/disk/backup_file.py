@@ -29,6 +29,6 @@ def read_backup(directory: Path) -> BackupInterval | None:
         return None
     except (OSError, msgspec.DecodeError, RecursionError, UnicodeError) as error:
         raise StartupError(
-            f"{path} cannot be read: {error}; delete it, and the node starts without checking that"
-            " the backups of all nodes belong together"
+            f"cannot read {path}: {error}; delete the file to start the node without checking that"
+            " all nodes' backups match"
         ) from error

@@ -123,22 +123,25 @@ class DataDirectory:
             if self._format == _FORMAT_WITHOUT_LINEAGE and self.lineage.read() is None:
                 self.lineage.write(OF_FORMAT_2)
             if self._format < FORMAT_VERSION:
-                log.info("converting data", extra={"format": self._format, "to": FORMAT_VERSION})
+                log.info(
+                    "converting data to a new format",
+                    extra={"format": self._format, "to": FORMAT_VERSION},
+                )
                 reserve.delete_reserve_file(self.engine_path)
                 _write_format(self.path, self._owner, FORMAT_VERSION)
             moved = sum(move_hints(self.engine_path, self._partitions, map_bytes_max=map_bytes_max))
         except lmdb.MapFullError as error:
             raise StartupError(
-                f"{self.path} cannot be converted: the store needs more than map_bytes_max,"
-                f" {map_bytes_max} bytes; raise it in the settings"
+                f"cannot convert {self.path}: the store needs more than map_bytes_max"
+                f" ({map_bytes_max} bytes); increase that setting"
             ) from error
         except (lmdb.Error, OSError, StorageError) as error:
             raise StartupError(
-                f"{self.path} cannot be brought from format {self._format} to {FORMAT_VERSION}:"
+                f"cannot convert {self.path} from format {self._format} to {FORMAT_VERSION}:"
                 f" {error}"
             ) from error
         if moved:
-            log.info("hints were moved to their new places", extra={"hints": moved})
+            log.info("hints migrated to the new storage layout", extra={"hints": moved})
         self._format = max(self._format, FORMAT_VERSION)
 
     @property
@@ -152,7 +155,7 @@ class DataDirectory:
             _write_format(self.path, self._owner, FORMAT_OF_LEVEL[level])
         except OSError as error:
             file = self.path / FORMAT_FILE
-            raise StorageError(f"{file} cannot be written: {error.strerror}") from error
+            raise StorageError(f"cannot write {file}: {error.strerror}") from error
         self._format = FORMAT_OF_LEVEL[level]
 
     def close(self) -> None:
@@ -215,8 +218,8 @@ def _check_not_foreign(path: Path) -> None:
     foreign = sorted(names - _HARMLESS)
     if foreign:
         raise StartupError(
-            f"the directory {path} holds files ({foreign[0]}) but no {FORMAT_FILE},"
-            " so it is not a data directory; give an empty or a new one"
+            f"{path} is not a data directory: it contains files ({foreign[0]}) but no"
+            f" {FORMAT_FILE}; specify an empty or new directory"
         )
 
 
@@ -233,7 +236,7 @@ def _lock(path: Path) -> int:
         holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip()
         os.close(lock)
         raise StartupError(
-            f"{path} is in use by another process ({holder}); stop that first"
+            f"{path} is in use by another process ({holder}); stop that process first"
         ) from error
     except OSError:
         os.close(lock)
@@ -263,19 +266,19 @@ def _found_format(path: Path, owner: dict[str, object]) -> int | None:
     except ValueError as error:
         raise StartupError(f"{file} is damaged: {error}") from error
     if not isinstance(found, dict) or found.get("what") != _WHAT:
-        raise StartupError(f"{file} is not of this store, so {path} is not a data directory")
+        raise StartupError(f"{path} is not a data directory: {file} was not written by dynamo")
     version = found.get("format")
     if version not in _READABLE:
         raise StartupError(
-            f"{path} has data of format {version}, and this program knows formats up to"
-            f" {_READABLE[-1]}: install the version that wrote it, or a later one"
+            f"{path} uses data format {version}, but this release supports formats up to"
+            f" {_READABLE[-1]}; install the version that wrote the data, or a later one"
         )
     for name, ours in owner.items():
         if found.get(name) != ours:
             raise StartupError(
-                f"{path} belongs to {name} {found.get(name)!r}, and this node has {name} {ours!r}:"
-                f" set {_SETTINGS[name]} to {found.get(name)!r} again or, if the directory holds"
-                " nothing that you need, delete it or give an empty data_dir"
+                f"{path} belongs to {name} {found.get(name)!r}, but this node has {name} {ours!r};"
+                f" set {_SETTINGS[name]} back to {found.get(name)!r} or, if you do not need the"
+                " data, delete the directory or specify an empty data_dir"
             )
     return int(version)
 
@@ -288,9 +291,11 @@ def _write_format(path: Path, owner: dict[str, object], version: int) -> None:
 def _describe_error(path: Path, error: OSError) -> str:
     """One sentence that says what is wrong, and where."""
     if isinstance(error, FileExistsError | NotADirectoryError):
-        return f"{path} cannot be a data directory: {error.filename} is not a directory"
+        return f"{path} cannot be used as a data directory: {error.filename} is not a directory"
     where = "" if error.filename in (None, str(path)) else f" at {error.filename}"
-    remedy = "free some space" if error.errno in NO_SPACE_CODES else "give this user write access"
+    remedy = (
+        "free up disk space" if error.errno in NO_SPACE_CODES else "grant this user write access"
+    )
     return (
         f"{path} cannot be used as a data directory{where}: {error.strerror}; {remedy}, or change"
         " [node] data_dir"

@@ -58,7 +58,7 @@ def record_process_start(store: LineageStore, drawn: bytes) -> Lineage:
     except StorageError as error:
         if not before.starts:
             raise StartupError(str(error)) from error
-        log.warning("this start is not noted", extra={"reason": str(error)})
+        log.warning("failed to record the process start", extra={"reason": str(error)})
         return before
     return now
 
@@ -105,10 +105,10 @@ class LineageFile:
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise StartupError(f"{self._path} cannot be read: {error.strerror}") from error
+            raise StartupError(f"cannot read {self._path}: {error.strerror}") from error
         except (ValueError, TypeError, LookupError, AttributeError) as error:
             raise StartupError(
-                f"{self._path} is damaged; remove it, and the node starts without it"
+                f"{self._path} is damaged; delete the file to start the node without it"
             ) from error
 
     def write(self, lineage: Lineage) -> None:
@@ -131,7 +131,7 @@ class LineageFile:
             with self._write_lock:
                 write_durably(self._path, encode_lineage(self._newest))
         except OSError as error:
-            raise StorageError(f"{self._path} cannot be written: {error.strerror}") from error
+            raise StorageError(f"cannot write {self._path}: {error.strerror}") from error
 
 
 def encode_lineage(lineage: Lineage) -> bytes:

@@ -37,8 +37,8 @@ DATA_FILE: Final = "data.mdb"
 """The LMDB file, which holds the whole store except its log. LMDB's lock file can be recreated."""
 
 REMEDY: Final = (
-    "start the node with an empty data directory, which the other nodes fill,"
-    " or with a copy made by `dynamo backup`"
+    "start the node with an empty data directory to rebuild it from the other nodes, or with a copy"
+    " made by `dynamo backup`"
 )
 
 TABLES_MAX: Final = len(Table) + 2
@@ -89,12 +89,12 @@ def require_intact(store: Path) -> None:
         return
     data = store / DATA_FILE
     log.warning(
-        "reading the store through before it is used",
+        "verifying the entire store before use",
         extra={"why": suspicion, "file": data, "bytes": data.stat().st_size},
     )
     damage = find_damage(data)
     if damage is None and _is_short(store) and _is_cut_off(store):
-        damage = "it ends within a value"
+        damage = "the file is truncated in the middle of a value"
     if damage is not None:
         raise StartupError(f"{data} is damaged: {damage} ({suspicion}); {REMEDY}")
     mark_unused(store)
@@ -108,12 +108,12 @@ def reason_to_suspect_damage(store: Path) -> str | None:
     try:
         marker_bytes = marker.read_bytes()
         if marker_bytes == _UNREADABLE:
-            return "a node ended as it could not read it"
+            return "a node previously stopped because it could not read the file"
         marked_s = float(marker_bytes)
     except (FileNotFoundError, ValueError):
-        return "it is shorter than it should be" if _is_short(store) else None
+        return "the file is shorter than expected" if _is_short(store) else None
     is_original = abs(marker.stat().st_ctime - marked_s) < _MARKED_S_MAX
-    return None if is_original else "it was copied while a node used it"
+    return None if is_original else "the file was copied while a node was using it"
 
 
 def _is_short(store: Path) -> bool:
@@ -141,7 +141,7 @@ def find_damage(data: Path) -> str | None:
                 offset += len(chunk)
         problems: list[str] = verify(str(data))  # type: ignore[no-untyped-call]
     except OSError as error:
-        return f"its bytes from {offset} on cannot be read ({error.strerror})"
+        return f"read failed at offset {offset} ({error.strerror})"
     except VerifyError as error:
         return str(error)
     return next(iter(_without_spare_pages(problems)), None)

@@ -48,7 +48,7 @@ def compact_store(store: Path) -> None:
 
     def say_unreadable() -> None:
         new.unlink(missing_ok=True)
-        sys.stderr.write(f"Error: a page of {data} cannot be read\n")
+        sys.stderr.write(f"Error: cannot read a page of {data}\n")
         sys.stderr.flush()
 
     require_intact(store)
@@ -57,7 +57,9 @@ def compact_store(store: Path) -> None:
         with exit_on_unreadable_page(say_unreadable):
             _copy(store, new)
         if (damage := find_damage(new)) is not None:
-            raise StorageError(f"{data} is left as it is, because its copy is damaged: {damage}")
+            raise StorageError(
+                f"{data} was left unchanged because the compacted copy is damaged: {damage}"
+            )
         new.replace(data)
     finally:
         new.unlink(missing_ok=True)
@@ -74,8 +76,9 @@ def _copy(store: Path, new: Path) -> None:
             needed_bytes, free_bytes = compacted_size_bytes(env), shutil.disk_usage(store).free
             if needed_bytes > free_bytes:
                 raise StorageError(
-                    f"compacting {store} needs {decimal(needed_bytes)} of free space, and the disk"
-                    f" has {decimal(free_bytes)}; free some, or compact a copy on another disk"
+                    f"compacting {store} requires {decimal(needed_bytes)} of free space, but only"
+                    f" {decimal(free_bytes)} is available; free up space, or compact a copy on"
+                    " another disk"
                 )
             os.fchown(file.fileno(), old.st_uid, old.st_gid)  # root may be compacting
             os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
@@ -101,9 +104,8 @@ def _append_tables(env: lmdb.Environment, copy: lmdb.Environment) -> None:
                     break
             if some or lacking:
                 raise StorageError(
-                    f"{Path(env.path(), DATA_FILE)} is left as it is, because it is damaged:"
-                    f" keys of its table {name.decode(errors='replace')}"
-                    " are out of order or missing"
+                    f"{Path(env.path(), DATA_FILE)} was left unchanged because it is damaged: keys"
+                    f" in table {name.decode(errors='replace')} are out of order or missing"
                 )
 
 

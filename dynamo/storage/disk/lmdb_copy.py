@@ -88,7 +88,7 @@ class LmdbSnapshot:
                 self.changed_at_ms = _changed_at_ms(store)
                 self._exit_stack = opened.pop_all()
         except (lmdb.Error, OSError) as error:
-            raise StorageError(f"the store in {store} cannot be opened: {error}") from error
+            raise StorageError(f"cannot open the store in {store}: {error}") from error
         self.bytes_max += sum(map(len, self.log.values()))
 
     def _take_snapshot(self, *, compact: bool) -> ExitStack:
@@ -114,7 +114,7 @@ class LmdbSnapshot:
                     for path, content, frames in files:
                         self.log[path.name] = content[: frames.end] + bytes(BLOCK_BYTES)
                     return copying.pop_all()
-        raise StorageError(f"the log in {self._store} is written faster than it can be read")
+        raise StorageError(f"the log in {self._store} is being written faster than it can be read")
 
     def _start_copier(self, copying: ExitStack, *, compact: bool) -> None:
         self._failure = None
@@ -150,7 +150,7 @@ class LmdbSnapshot:
         self._copier.join()
         if self._failure is not None:
             raise StorageError(
-                f"{self._store / DATA_FILE} cannot be read: {self._failure}"
+                f"cannot read {self._store / DATA_FILE}: {self._failure}"
             ) from self._failure
 
     def _copy(self, write_end: int, compact: bool) -> None:

@@ -96,7 +96,7 @@ class LmdbEngine:
         except Corrupted as error:
             raise StartupError(f"{error}; {REMEDY}") from error
         except (lmdb.Error, OSError) as error:
-            raise StartupError(f"the store in {path} cannot be opened: {error}") from error
+            raise StartupError(f"cannot open the store in {path}: {error}") from error
         self._overlay = overlay = self._store.overlay
         self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
         self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
@@ -215,7 +215,8 @@ class LmdbEngine:
             ),
             CounterMetric(
                 "checkpoint_transactions",
-                "LMDB transactions, which checkpoints use, as do all commits on a nearly full disk",
+                "LMDB transactions, used by checkpoints and by every commit when the disk is"
+                " nearly full",
                 lambda: self._lmdb.transaction_count,
             ),
         ]

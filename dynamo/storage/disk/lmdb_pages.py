@@ -112,11 +112,11 @@ class PageLoader:
     def _is_cached(self, extent: Extent) -> bool:
         first, count = extent
         if self._map_address is None or first + count > self._pages_max:
-            raise ValueError(f"page {first} is not in the map")
+            raise ValueError(f"page {first} is outside the memory map")
         states = (ctypes.c_char * count)()
         address = self._map_address + first * self._page_bytes
         if _mincore(address, count * self._page_bytes, states):
-            raise OSError("the system does not tell which pages are in memory")
+            raise OSError("cannot determine which pages are in memory: mincore failed")
         return 0 not in states.raw.translate(_RESIDENT_BIT)
 
     def _read_page(self, number: int) -> bytes:

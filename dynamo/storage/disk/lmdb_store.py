@@ -115,8 +115,8 @@ class LmdbStore:
             create_store(path)
         elif data.stat().st_size == 0:
             raise StartupError(
-                f"{data} is empty: its content was lost;"
-                " remove the node's data directory to start it with nothing"
+                f"{data} is empty, so its contents have been lost; delete the node's data"
+                " directory to start with an empty store"
             )
         with ExitStack() as opened:
             mark_in_use(path)

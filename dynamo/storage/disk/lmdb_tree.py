@@ -74,7 +74,9 @@ class TreeWalker:
         data = self._read_page(number)
         stored_number, end = _HEADER.unpack_from(data)
         if stored_number != number:
-            raise ValueError(f"page {number} has the number {stored_number}")
+            raise ValueError(
+                f"page {number} has an incorrect page number in its header: {stored_number}"
+            )
         return _Page(data, memoryview(data)[PAGE_HEADER_BYTES:end].cast("H"))
 
     def _branch(self, number: int) -> _Page | None:

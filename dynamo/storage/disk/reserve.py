@@ -48,8 +48,8 @@ def require_map_above_reserve(map_bytes_max: int, partitions: int) -> None:
     """
     if map_bytes_max < (bytes_min := 2 * placement_reserve_bytes(partitions)):
         raise ConfigError(
-            f"[node] map_bytes_max is {map_bytes_max}, but must be at least {bytes_min}:"
-            f" half of that is kept for the placement of {partitions} partitions"
+            f"[node] map_bytes_max must be at least {bytes_min}, got {map_bytes_max}; half of that"
+            f" minimum is reserved for the placement of {partitions} partitions"
         )
 
 

@@ -43,14 +43,14 @@ class HintLimits(NamedTuple):
             return
         if siblings > max(self.siblings_max, len(held)):
             raise BadRequest(
-                f"a hint would have {siblings} siblings, the most is {self.siblings_max};"
-                " read the key and write with its context"
+                f"too many siblings: the hint would have {siblings}, the limit is"
+                f" {self.siblings_max}; read the key and write it back with its context"
             )
         size_bytes = _bytes_of(merged)
         if size_bytes > max(self.siblings_bytes_max, _bytes_of(held)):
             raise BadRequest(
-                f"a hint's siblings would have {size_bytes} bytes, the most is"
-                f" {self.siblings_bytes_max}; read the key and write with its context"
+                f"the hint's siblings would total {size_bytes} bytes, the limit is"
+                f" {self.siblings_bytes_max}; read the key and write it back with its context"
             )
 
 

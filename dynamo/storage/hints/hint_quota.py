@@ -69,7 +69,7 @@ class HintQuota:
             StorageError: the disk cannot be read.
         """
         if not self._has_space_for(target):
-            raise self._refusal(f"hints are kept for {TARGETS_MAX} nodes, which is the most")
+            raise self._refusal(f"hints are already stored for the maximum of {TARGETS_MAX} nodes")
         needed_bytes = len(key) + len(state)
         free_bytes = max(self.bytes_max - self._totals.size_bytes - self._reserved_bytes, 0)
         # The hint grows by less if the new state replaces a part of it. Finding that out takes a
@@ -79,8 +79,8 @@ class HintQuota:
             needed_bytes = needed_bytes if before is None else _growth_bytes(before, state)
         if needed_bytes > free_bytes:
             raise self._refusal(
-                f"a hint needs {needed_bytes} bytes more,"
-                f" and {free_bytes} of {self.bytes_max} are free"
+                f"hint storage is full: {needed_bytes} more bytes are needed, but only"
+                f" {free_bytes} of {self.bytes_max} are free"
             )
         return needed_bytes
 
@@ -91,7 +91,7 @@ class HintQuota:
 
     def _refusal(self, reason: str) -> HintsFull:
         if self.refused % COMPLAINT_EVERY == 0:
-            log.warning("a hint is refused", extra={"reason": reason, "before": self.refused})
+            log.warning("hint rejected", extra={"reason": reason, "before": self.refused})
         self.refused += 1
         return HintsFull(reason)
 

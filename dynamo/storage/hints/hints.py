@@ -215,8 +215,8 @@ class HintStore(HintReader):
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
         if not fits_in_queue(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
             raise Overloaded(
-                f"{queued_bytes} bytes wait for the disk, the most for hints is"
-                f" {self._queued_bytes_max}"
+                f"disk write queue is full: {queued_bytes} bytes are queued, the limit for hints"
+                f" is {self._queued_bytes_max}"
             )
         reserved_bytes = self.require_room_for_merge(target, key, incoming)
         merge = _Merge((target, key), incoming, hinted_at_ms, reserved_bytes, on_done)
@@ -437,7 +437,7 @@ class HintStore(HintReader):
                 on_done(refusal or error)
             except Exception as failure:  # the other callbacks must still run
                 asyncio.get_running_loop().call_exception_handler(
-                    {"message": "on_done raised", "exception": failure}
+                    {"message": "on_done callback failed", "exception": failure}
                 )
 
     def _take_waiting(self, batch: _HintBatch) -> None:

@@ -162,7 +162,7 @@ def test_dump_waits_for_write_held_only_by_stand_ins():
         if world.options.settings.hinted_handoff:
             assert KEY in states_in(await dumped(world, at))
         else:
-            with pytest.raises(NotReady, match="behind"):
+            with pytest.raises(NotReady, match="out of date"):
                 await dumped(world, at)
 
     in_world(0, FIVE, scenario)
@@ -397,7 +397,7 @@ def test_restore_requires_w_primaries_and_others_catch_up():
         await until(lambda: "n3" in holders(world, KEY), within_s=120, every_s=1)
 
     dump = dump_of(lambda world: put(world, "n1", KEY, "v", W2))
-    in_world(0, OTHER, target, excused=["a write could not be stored"])
+    in_world(0, OTHER, target, excused=["failed to store a write"])
 
 
 def test_restore_adapts_bucket_properties_to_smaller_cluster():

@@ -115,7 +115,7 @@ def test_down_node_blocks_activation_until_restarted_or_removed(seed: int) -> No
         watch = Watch(world)
         world.crash("n4", silent=seed % 2 == 0)
         await create(world, "n1")
-        with pytest.raises(BadRequest, match=r"not every node knows it\. n4: "):
+        with pytest.raises(BadRequest, match=r"some nodes have not confirmed it\. n4: "):
             await activate(world, "n2" if seed < 2 else "n1")
         status = await world.call("n1", lambda node: node.bucket_types.status(NAME))
         assert status is not None
@@ -143,7 +143,7 @@ def test_partition_blocks_activation() -> None:
         await create(world, "n1", 1)
         await create(world, "n4", 2)
         for at in ("n1", "n4"):
-            with pytest.raises(BadRequest, match="not every node knows it"):
+            with pytest.raises(BadRequest, match="some nodes have not confirmed it"):
                 await activate(world, at)
         world.network.heal_all()
         await world.wait_until_healthy()
@@ -183,7 +183,7 @@ def test_member_known_only_to_a_peer_blocks_activation() -> None:
         assert record is not None
         stranger = replace(record, node_id=NodeId("n9"), rpc=Address("nowhere", 1), tokens=())
         world.node("n2").view.merge_fact(stranger.to_fact())
-        with pytest.raises(BadRequest, match=r"not every node knows it\. n9: "):
+        with pytest.raises(BadRequest, match=r"some nodes have not confirmed it\. n9: "):
             await activate(world, "n1")
 
     in_world(1, FOUR, scenario)
@@ -413,7 +413,7 @@ def test_activation_fails_if_peer_activated_different_definition() -> None:
             other.properties.type_creation_fact(NAME, {"n_val": 1}, other.view.me)
         )
         node.view.merge_fact(other.properties.type_activation_fact(NAME, other.view.me))
-        with pytest.raises(BadRequest, match="active already, with other properties"):
+        with pytest.raises(BadRequest, match="already active with different properties"):
             await activating
         assert not await activate(world, "n1")
 
@@ -426,7 +426,9 @@ def test_redefining_type_requires_all_nodes() -> None:
         await create(world, "n1", 3)
         await until(lambda: all(knows(node) == 3 for node in world.running_nodes()), within_s=5)
         world.crash("n4")
-        with pytest.raises(OutcomeUnknown, match=r"not every node knows .* n4: ") as caught:
+        with pytest.raises(
+            OutcomeUnknown, match=r"some nodes have not confirmed .* n4: "
+        ) as caught:
             await create(world, "n1", 2)
         assert caught.value.acks == 3
         await world.start("n4")

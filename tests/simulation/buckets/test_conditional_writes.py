@@ -115,7 +115,7 @@ def test_conditional_write_replaces_missed_value_with_future_timestamp():
 @pytest.mark.parametrize("key", [KEY, Key(b"ones", b"b", b"k")], ids=["quorum", "one"])
 @pytest.mark.parametrize("full_count", [1, 2, 3])
 def test_exactly_one_write_wins_when_primary_disks_are_full(key, full_count):
-    @story(key, excused=["a write could not be stored"])
+    @story(key, excused=["failed to store a write"])
     async def _(world, *nodes):
         for node in nodes[:full_count]:
             world.machines[node].disk.bytes_max = world.machines[node].disk.held_bytes

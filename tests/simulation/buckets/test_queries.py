@@ -169,7 +169,7 @@ def test_index_build_finishes_soon_after_the_last_damaged_record_is_repaired():
         await store(world, "k", "ann", at="n2", w=3)
         await until(lambda: stores.terms.is_complete, within_s=2)
 
-    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
+    in_world(1, UNREPAIRED, scenario, excused=["failed to read the local copy"])
 
 
 def test_query_finds_all_values_written_before_upgrade():
@@ -193,7 +193,7 @@ def test_query_finds_all_values_written_before_upgrade():
         await store(world, "a2", "bob", w=3)
         with pytest.raises(QuorumError) as refused:
             await found(world, "ann")
-        assert "still indexing" in refused.value.reason
+        assert "still being indexed" in refused.value.reason
         await install(world, "n1", LEVEL_MAX)
         await until(
             lambda: all(n.stores.terms.is_complete for n in world.running_nodes()), within_s=10
@@ -241,7 +241,7 @@ def test_overwriting_damaged_record_removes_its_index_entries():
         await asyncio.sleep(1)
         assert entries(world, "n1") == entries(world, "n2") == []
 
-    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
+    in_world(1, UNREPAIRED, scenario, excused=["failed to read the local copy"])
 
 
 def test_overwriting_damaged_record_does_not_block_loop_on_index_read():
@@ -262,7 +262,7 @@ def test_overwriting_damaged_record_does_not_block_loop_on_index_read():
         assert entries(world, "n1") == entries(world, "n2")
 
     cold = replace(UNREPAIRED, read_s=(0.001, 0.001))
-    in_world(1, cold, scenario, excused=["own copy cannot be read"])
+    in_world(1, cold, scenario, excused=["failed to read the local copy"])
 
 
 def test_query_tolerates_damaged_record_and_scrub_restores_entries():
@@ -280,4 +280,4 @@ def test_query_tolerates_damaged_record_and_scrub_restores_entries():
         )
         assert entries(world, "n2") == whole
 
-    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
+    in_world(1, UNREPAIRED, scenario, excused=["failed to read the local copy"])

@@ -19,7 +19,7 @@ THREE = WorldOptions(
     settings=replace(WorldOptions().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
 )
 KEY, DATABASE, FIELDS = Key(b"redis", b"0", b"h"), Bucket(b"redis", b"0"), 100
-DAMAGE = "a chunk is damaged", "a damaged copy is given up"
+DAMAGE = "damaged chunk detected", "discarding damaged copy of a large collection"
 
 
 async def fill(world, at="n1", name="h", fields=FIELDS, text="0"):

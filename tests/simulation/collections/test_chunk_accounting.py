@@ -144,7 +144,7 @@ def test_leaving_node_forwards_collection_hint(is_sloppy):
 
 
 def test_hint_is_kept_while_target_disk_is_full():
-    @story(excused=["a write could not be stored"])
+    @story(excused=["failed to store a write"])
     async def _(world):
         await down(world, "n3")
         await redis(world, "n1", HUGE)

@@ -53,7 +53,7 @@ def test_whole_object_write_needs_no_local_chunks(write):
 
 
 def test_damaged_copy_is_kept_while_possible_chunk_source_is_down():
-    @story(excused=["a chunk is damaged"])
+    @story(excused=["damaged chunk detected"])
     async def _(world):
         world.crash("n3")
         await asyncio.sleep(8)

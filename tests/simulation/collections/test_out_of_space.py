@@ -22,7 +22,7 @@ def story(steps):
         await steps(world, primaries(world.node("n1"), KEY))
 
     options = with_slow_heartbeats(WorldOptions(partitions=8))
-    in_world(1, options, scenario, excused=["a write could not be stored"])
+    in_world(1, options, scenario, excused=["failed to store a write"])
 
 
 def jobs(start, stop, size=500):

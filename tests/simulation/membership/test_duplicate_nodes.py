@@ -17,7 +17,7 @@ pytestmark = pytest.mark.simulation
 REFUSED_S_MAX = 12.0
 """The time within which a rejected node stops."""
 
-TWICE = "another process runs under this node_id: stop one of the two"
+TWICE = "another process is running with this node_id; stop one of them"
 
 
 def rpc(name: str) -> str:
@@ -49,7 +49,7 @@ def test_duplicate_of_running_node_is_rejected_and_stops(of: str, copied: bool) 
         machine = world.machines[twin]
         await until(lambda: machine.gave_up is not None, within_s=REFUSED_S_MAX)
         assert machine.gave_up is not None
-        assert f"{of} runs already at {rpc(of)}" in machine.gave_up
+        assert f"{of} is already running at {rpc(of)}" in machine.gave_up
         assert not machine.is_serving
         world.crash(twin)
         assert incarnation(world, "n2", of) == before

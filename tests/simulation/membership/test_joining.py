@@ -390,9 +390,9 @@ def test_oversized_gossip_batch_is_rejected() -> None:
         make_many_facts(world.node("n1"))
         facts = [encode_fact(fact) for fact in world.node("n1").view.facts]
         before = world.node("n2").view.facts.hash
-        with pytest.raises(BadRequest, match="in pieces of 256 and 524288 bytes"):
+        with pytest.raises(BadRequest, match="limit of 256 records or 524288 bytes"):
             world.node("n2").links.gossip.on_exchange(GossipExchange(facts, []), N1)
-        with pytest.raises(BadRequest, match="in pieces"):
+        with pytest.raises(BadRequest, match="exceeds the limit"):
             world.node("n2").links.gossip.on_exchange(GossipExchange([], [b"p"] * 257), N1)
         assert world.node("n2").view.facts.hash == before
 

@@ -150,7 +150,7 @@ def test_remove_rejects_own_node_and_unknown_node() -> None:
         await world.start_all()
         with pytest.raises(BadRequest, match="cannot remove itself"):
             await world.call(N1, lambda node: node.removal.remove(N1, even_if_up=True))
-        with pytest.raises(BadRequest, match="not known"):
+        with pytest.raises(BadRequest, match="not a known member"):
             await world.call(N1, lambda node: node.removal.remove(NodeId("x"), even_if_up=True))
 
     in_world(1, FOUR, scenario)

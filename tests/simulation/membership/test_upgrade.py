@@ -88,7 +88,7 @@ def test_nodes_can_be_downgraded_until_upgrade_command():
         await at_level_1(world)
         await asyncio.sleep(10)
         assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
-        with pytest.raises(LevelTooLow, match="expiry needs level 2"):
+        with pytest.raises(LevelTooLow, match="expiry requires feature level 2"):
             world.node("n1").view.require_level(2, "expiry")
         await install(world, "n3", 1)
         await install(world, "n3", LEVEL_MAX)
@@ -115,7 +115,7 @@ def test_upgrade_fails_and_names_old_or_down_node(trouble):
 def test_level_2_request_is_not_sent_to_older_release():
     async def scenario(world):
         await at_level_1(world, old=["n3"])
-        with pytest.raises(PeerUnreachable, match="older program"):
+        with pytest.raises(PeerUnreachable, match="older release"):
             await world.call("n1", lambda node: call(node.dispatch.send, "n3", PrepareLevel(2), 1))
 
     in_world(1, THREE, scenario)

@@ -26,7 +26,7 @@ THREE = WorldOptions(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_
 FOUR = replace(THREE, nodes=4)
 KEYS = [key_of(f"k{number}") for number in range(40)]
 ALL = WriteQuorum(n=3, w=3, sloppy=False)
-FULL_DISK = ["a write could not be stored"]
+FULL_DISK = ["failed to store a write"]
 
 
 async def write(world, keys, quorum=ALL, at="n1"):

@@ -154,7 +154,7 @@ def test_lists_and_blocking_pops_require_level_4():
     @story(level=3)
     async def _(world, first, *_):
         for command in "BZPOPMIN k 1", "RPUSH k 1":
-            assert "needs level 4" in await say(world, first, command)
+            assert "requires feature level 4" in await say(world, first, command)
 
 
 def test_blocking_pop_is_not_retried_after_lost_reply():

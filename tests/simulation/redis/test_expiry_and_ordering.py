@@ -196,7 +196,7 @@ def test_incr_concurrent_with_set_preserves_ttl(level):
 
 
 def test_expired_hash_is_not_resurrected_by_restarted_node():
-    @story(excused=["a write could not be stored"])
+    @story(excused=["failed to store a write"])
     async def _(world, first, *others):
         await say(world, first, "HSET k user alice role admin")
         await asyncio.sleep(0.1)
@@ -357,7 +357,7 @@ def test_dump_does_not_expire_keys_using_unsynchronized_clock():
 
 
 def test_rate_limit_key_does_not_grow_with_one_full_disk():
-    @story(excused=["a write could not be stored"])
+    @story(excused=["failed to store a write"])
     async def _(world, first, second, _third):
         world.machines[first].disk.full = True
         for _ in range(40):

@@ -372,7 +372,7 @@ def test_repeated_flushes_leak_nothing_despite_clock_skew():
 def test_flushed_bucket_limit_does_not_apply_to_redis_databases(monkeypatch):
     async def scenario(world):
         await flush(world)
-        with pytest.raises(BadRequest, match="the most"):
+        with pytest.raises(BadRequest, match="lifetime limit"):
             await flush(world, bucket=Bucket(b"default", b"another"))
         await flush(world)
         await flush(world, bucket=DATABASES[3])

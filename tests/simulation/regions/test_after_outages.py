@@ -294,4 +294,4 @@ def test_full_region_can_delete_large_counter_collection(via):
         else:
             assert await say(globe, "eu1", "DEL board") == 1
 
-    on_globe(story, excused=["a write could not be stored"])
+    on_globe(story, excused=["failed to store a write"])

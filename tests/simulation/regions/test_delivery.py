@@ -17,7 +17,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = cart("k")
 CALM = options_of(10.0)
-DISK_FULL = ["a write could not be stored"]
+DISK_FULL = ["failed to store a write"]
 
 
 async def in_step(globe):

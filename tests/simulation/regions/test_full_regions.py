@@ -17,7 +17,7 @@ from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, re
 pytestmark = pytest.mark.simulation
 
 ALONE = options_of(nodes=2)
-FULL = ["a write could not be stored"]
+FULL = ["failed to store a write"]
 LARGE = make_incompressible_text(1000).encode()
 
 

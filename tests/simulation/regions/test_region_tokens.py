@@ -25,7 +25,7 @@ def test_token_for_collected_key_works_offline_in_originating_region():
         globe.cut("eu", "us")
         for at, session in (("eu2", wrote), ("us2", read)):
             assert await globe.shown(at, KEY, SessionState.from_token(session.to_token())) == set()
-        with pytest.raises(DeadlineExceeded, match="no answer from eu"):
+        with pytest.raises(DeadlineExceeded, match="no response from eu"):
             await globe.shown("us2", KEY, SessionState.from_token(wrote.to_token()))
 
     on_globe(story)
@@ -41,7 +41,7 @@ def test_token_needs_link_if_value_was_fetched_but_not_stored():
         await globe.put("eu1", KEY, "tea", session=session)
         assert await globe.shown("us1", KEY, session) == {"tea"}
         globe.cut("eu", "us")
-        with pytest.raises(DeadlineExceeded, match="no answer from eu"):
+        with pytest.raises(DeadlineExceeded, match="no response from eu"):
             await globe.shown("us1", KEY, SessionState.from_token(session.to_token()))
 
     on_globe(story, options_of(10.0))

@@ -80,9 +80,9 @@ def test_cut_link_reports_lag_with_overflow_and_rejects_tokens():
         await globe.put("eu1", KEY, "first", session=session)
         for number in range(10):
             await globe.put("eu1", cart(f"k{number}"), "overflows")
-        with pytest.raises(DeadlineExceeded, match="no answer from eu"):
+        with pytest.raises(DeadlineExceeded, match="no response from eu"):
             await globe.shown("us1", KEY, SessionState.from_token(session.to_token()))
-        with pytest.raises(DeadlineExceeded, match="us may still lack writes"):
+        with pytest.raises(DeadlineExceeded, match="us may still be missing writes"):
             await globe.wait("eu", "us", timeout_s=8)
         [us] = (await globe.status("eu")).regions
         assert us.problem
@@ -131,7 +131,7 @@ def test_claims_handover_requires_all_granted_claims():
         moved = {"bucket_type": "redis", "bucket": "0", "claims": "eu"}
         await globe.share("eu", "us", at=["us"], **moved)
         globe.worlds["us"].crash("us3")
-        with pytest.raises(NotReady, match="may lack claims that were won in us"):
+        with pytest.raises(NotReady, match="may be missing claims granted in us"):
             await globe.share("eu", "us", at=["eu"], **moved)
         assert (await globe.status("eu")).shares[1].claims == "us"
 
@@ -181,7 +181,7 @@ def test_wait_error_explains_why_remote_region_rejects_writes():
         with pytest.raises(DeadlineExceeded, match="too few primaries in us"):
             await globe.wait("eu", "us", timeout_s=5)
 
-    on_globe(story, CALM, excused=["a write could not be stored"])
+    on_globe(story, CALM, excused=["failed to store a write"])
 
 
 @pytest.mark.slow
@@ -281,7 +281,9 @@ def test_resident_data_never_crosses_link():
             RegionSessionSearch(origin, resident, b"", 0),
             RegionPut(origin, [resident], [b""]),
         ):
-            with pytest.raises((BadRequest, NotReady), match=r"cannot ask|does not share"):
+            with pytest.raises(
+                (BadRequest, NotReady), match=r"not accepted from other regions|does not share"
+            ):
                 await globe.worlds["us"].call(
                     "us1", lambda _, it=request: link.call(region_config.me, it)
                 )

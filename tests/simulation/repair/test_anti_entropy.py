@@ -342,7 +342,7 @@ def test_removed_nodes_keys_are_replicated_to_remaining_nodes(seed: int) -> None
 LONE = replace(THREE, cluster=ClusterConfig(bucket_defaults={"n_val": 1, "allow_mult": True}))
 """Each key has one replica."""
 
-FULL_DISK = {"a write could not be stored", "a fact could not be written down"}
+FULL_DISK = {"failed to store a write", "a fact could not be written down"}
 
 
 async def orphans_at(world: World, name: str) -> list[Key]:

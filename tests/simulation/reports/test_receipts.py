@@ -456,7 +456,7 @@ def test_stored_write_reports_unknown_outcome_on_malformed_sibling() -> None:
         replies: list[Reply] = []
         first.replica.put(ReplicaPut(encode_key(key), state_of_no_value(), ""), replies.append)
         await until(lambda: bool(replies), within_s=5)
-        with pytest.raises(OutcomeUnknown, match="makes no sense") as caught:
+        with pytest.raises(OutcomeUnknown, match="could not be decoded") as caught:
             await put(world, first.view.me, key, "x", WRITE, return_state=True)
         assert not caught.value.definite
         assert caught.value.acks >= WRITE.w
@@ -476,7 +476,7 @@ def test_stored_write_reports_unknown_outcome_on_malformed_reply(
             return PutDone(reply.acks, state, reply.receipt)
 
         node, key = forwarding_to_a_liar(world, garbled)
-        with pytest.raises(OutcomeUnknown, match="makes no sense") as caught:
+        with pytest.raises(OutcomeUnknown, match="could not be decoded") as caught:
             await put(world, node, key, "x", WriteQuorum(n=3, w=3), return_state=True)
         assert not caught.value.definite
         assert caught.value.acks == 3

@@ -75,7 +75,7 @@ def test_failures_that_continue_after_healing_are_current():
         status = await health_status(world)
         assert ("Requests failed", True) in [(f.meaning, f.presses) for f in (status, *status.also)]
 
-    in_world(1, WorldOptions(), scenario, excused=["a write could not be stored"])
+    in_world(1, WorldOptions(), scenario, excused=["failed to store a write"])
 
 
 def test_failures_stay_current_while_another_peer_is_unreachable():

@@ -204,7 +204,7 @@ def test_failed_commit_report_expires_and_history_is_bounded():
 
     settings = replace(WorldOptions().settings, heartbeat_interval_s=60.0, gossip_interval_s=60.0)
     alone = WorldOptions(nodes=1, seeds=1, settings=settings)
-    in_world(1, alone, scenario, limit_s=4000, excused=["a write could not be stored"])
+    in_world(1, alone, scenario, limit_s=4000, excused=["failed to store a write"])
 
 
 @pytest.mark.slow

@@ -57,7 +57,7 @@ def test_replicas_log_request_id_and_version_of_forwarded_write(lines):
         return at, primaries[2]
 
     at, dead = in_world(1, WorldOptions(nodes=5), scenario)
-    [request], replicas = lines("request"), lines("replica after request")
+    [request], replicas = lines("request"), lines("replica state after request")
     assert sorted(getattr(line, "stands_in_for", "") for line in replicas) == ["", "", dead]
     [(*logged, version)] = {(r.request_id, r.via, r.key_hash, r.version) for r in replicas}
     assert logged == ["r-1", at, request.key_hash]

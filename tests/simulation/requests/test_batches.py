@@ -138,7 +138,7 @@ def test_full_disk_accepts_delete_batched_with_other_writes():
         )
         assert deleted.acks == 3
 
-    in_world(1, cluster(3), scenario, excused=["a write could not be stored"])
+    in_world(1, cluster(3), scenario, excused=["failed to store a write"])
 
 
 def test_crashed_replica_is_replaced_for_each_key_in_batch():

@@ -327,7 +327,7 @@ def test_sloppy_writes_succeed_with_degraded_node_during_rebalance(fault):
 
     options = replace(OPTIONS, nodes=5, partitions=16)
     in_world(
-        1, options, scenario, excused=["a write could not be stored", "a hint could not be stored"]
+        1, options, scenario, excused=["failed to store a write", "a hint could not be stored"]
     )
 
 
@@ -355,7 +355,7 @@ def test_stand_ins_replace_primaries_that_cannot_store_placement(fault):
         1,
         replace(OPTIONS, nodes=5, partitions=16),
         scenario,
-        excused=["a write could not be stored"],
+        excused=["failed to store a write"],
     )
 
 
@@ -372,7 +372,7 @@ def test_node_lags_while_it_cannot_store_placement():
         world.machines["n1"].disk.exhausted = False
         await until(lambda: not any(lagging(world)), within_s=10)
 
-    in_world(1, OPTIONS, scenario, excused=["a write could not be stored"])
+    in_world(1, OPTIONS, scenario, excused=["failed to store a write"])
 
 
 async def exhaust_disks_as_a_placement_arrives(world, names):

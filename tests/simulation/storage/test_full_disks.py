@@ -61,7 +61,7 @@ def story(options=THREE, level=LEVEL_MAX):
             await steps(world)
             assert not wrong_ledgers(world)
 
-        in_world(1, options, scenario, excused=["a write could not be stored"])
+        in_world(1, options, scenario, excused=["failed to store a write"])
 
     return run
 

@@ -28,7 +28,7 @@ def story(nodes):
             await steps(world)
 
         options = with_slow_heartbeats(WorldOptions(nodes=nodes, partitions=8))
-        in_world(1, options, scenario, excused=["a write could not be stored"])
+        in_world(1, options, scenario, excused=["failed to store a write"])
 
     return run
 

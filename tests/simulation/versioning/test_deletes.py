@@ -135,7 +135,7 @@ def test_down_node_blocks_tombstone_collection() -> None:
             await put_and_delete(world, "n1")
             world.crash(away)
             await asyncio.sleep(60)
-            assert reasons(world) <= {f"{away} cannot be reached", "not looked at yet"}
+            assert reasons(world) <= {f"{away} cannot be reached", "not checked yet"}
             assert len(holders(world, KEY)) >= 2
             await world.start(away)
             await world.wait_until_healthy()
@@ -162,7 +162,7 @@ def test_hint_blocks_tombstone_collection() -> None:
         await world.wait_until_healthy()
         assert await values(world, first[0]) == set()
         await asyncio.sleep(100)
-        assert reasons(world) == {f"{holder} keeps a hint"}
+        assert reasons(world) == {f"{holder} has an undelivered hint"}
         assert holders(world, KEY) == {*first, holder}
         world.options = UNHURRIED
         world.crash(holder)
@@ -185,7 +185,7 @@ def test_replica_missing_tombstone_blocks_collection() -> None:
         await world.start(first[1])
         await world.wait_until_healthy()
         await asyncio.sleep(100)
-        assert reasons(world) == {f"{first[1]} does not hold it"}
+        assert reasons(world) == {f"{first[1]} does not have the key"}
         assert holders(world, KEY) == {first[0], first[2]}
 
     in_world(1, UNHURRIED, scenario)

@@ -266,7 +266,9 @@ async def test_sorted_sets_and_pops_are_rejected_at_level_2():
     async with front_end() as at:
         at.node.view.level = 2
         writes = ("ZADD", "a", 1, "m"), ("ZREM", "a", "m"), ("ZPOPMIN", "a"), ("SPOP", "a")
-        assert all("needs level 3" in reply for reply in await at.client.pipeline(*writes))
+        assert all(
+            "requires feature level 3" in reply for reply in await at.client.pipeline(*writes)
+        )
         assert await at.client.ask("EXISTS", "a") == 0
 
 

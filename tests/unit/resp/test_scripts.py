@@ -111,7 +111,7 @@ async def test_scripts_and_script_grant_are_rejected_at_level_2():
     async with front_end() as at:
         at.node.view.level = 2
         for words in (("EVAL", COUNT, 0), ("EVALSHA", sha(COUNT), 0), ("SCRIPT", "LOAD", COUNT)):
-            assert "UNSUPPORTED a script needs level 3" in await at.client.ask(*words)
+            assert "UNSUPPORTED a script requires feature level 3" in await at.client.ask(*words)
         with pytest.raises(LevelTooLow):
             await at.api.users.create("web", UserChange(grant=[Grant(Permission.SCRIPT)]))
 

@@ -225,7 +225,7 @@ async def test_a_failing_callback_does_not_affect_other_calls(
     await tick()
     caller.data_received(reply(1) + reply(2))
     assert outcomes.all == [Done()]
-    assert "a reply could not be handled" in caplog.text
+    assert "reply callback failed" in caplog.text
     caller.abort()
 
 
@@ -236,7 +236,7 @@ async def test_expired_call_fails_and_late_reply_is_dropped() -> None:
     caller.send(Heartbeat(), 0.01, short)
     await until(lambda: short.all)
     assert short.kinds == [PeerLost]
-    assert str(short.all[0]) == "n2 did not answer in time"
+    assert str(short.all[0]) == "n2 did not reply in time"
     assert owner.seen.events == [("bad", N2)]
     caller.data_received(reply(2) + reply(1))
     assert len(short) == 1
@@ -316,7 +316,7 @@ async def test_calls_in_flight_are_bounded() -> None:
         caller.send(Heartbeat(), 5.0, outcomes)
     await tick()
     assert sent(transport) == [1, 2]
-    assert str(outcomes.all[0]).startswith("2 calls to n2 are unanswered")
+    assert str(outcomes.all[0]).startswith("too many pending requests to n2: 2 awaiting")
     caller.data_received(reply(1))
     caller.send(Heartbeat(), 5.0, outcomes)
     await tick()

@@ -46,8 +46,8 @@ def test_a_node_of_the_cluster_is_accepted() -> None:
 def test_only_first_release_may_omit_standing(with_tls, program):
     silent = replace(identity(N1), program=lambda: program)
     proven = node_uri("books", N1) if with_tls else None
-    assert "standing" in judge_hello(ME, encode_hello(silent, N2)[4:], proven).refusal
-    with pytest.raises(HandshakeRefused, match="standing"):
+    assert "node state" in judge_hello(ME, encode_hello(silent, N2)[4:], proven).refusal
+    with pytest.raises(HandshakeRefused, match="node state"):
         check_answer(ME, encode_welcome(silent)[4:], N1, proven)
 
 

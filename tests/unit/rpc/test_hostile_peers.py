@@ -125,7 +125,7 @@ def test_garbage_reply_does_not_affect_other_peers(greets: bool, data: bytes) ->
     [
         (b"GET / HTTP/1.1\r\nHost: n2\r\n\r\n", "http_port"),
         (b"*1\r\n$4\r\nPING\r\n", "redis_port"),
-        (b"\x16\x03\x01\x02\x00", "the most is 4096"),
+        (b"\x16\x03\x01\x02\x00", "the limit is 4096"),
     ],
 )
 async def test_wrong_protocol_client_is_logged_once(

@@ -75,7 +75,7 @@ async def test_resolver_follows_changes_and_survives_dns_outage(server):
         server.answers["n2.test"] = answer
         assert await name.addresses() == [f"127.0.0.{used}"]
     server.answers["n2.test"] = UNKNOWN
-    with pytest.raises(OSError, match="does not resolve"):
+    with pytest.raises(OSError, match="cannot resolve"):
         await name.addresses()
 
 
@@ -86,7 +86,7 @@ async def test_late_dns_response_is_used_by_next_dial(server, monkeypatch):
     patient = asyncio.create_task(name.addresses())
     await asyncio.sleep(0)
     monkeypatch.setattr(names, "WAIT_S_MAX", 0.001)
-    with pytest.raises(OSError, match="not answered"):
+    with pytest.raises(OSError, match="not responded"):
         await name.addresses()
     server.wakes.set()
     await patient
@@ -99,6 +99,6 @@ async def test_an_unknown_name_is_logged_once(server, caplog, failure):
     server.answers["n2.test"] = failure
     name = HostNameResolver("n2.test")
     for _ in range(3):
-        with pytest.raises(OSError, match="does not resolve"):
+        with pytest.raises(OSError, match="cannot resolve"):
             await name.addresses()
     assert [record.host for record in caplog.records] == ["n2.test"]

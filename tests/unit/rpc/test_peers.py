@@ -138,7 +138,7 @@ async def test_send_without_connection_fails_on_next_tick() -> None:
         assert outcomes.all == []
         await tick()
         assert outcomes.kinds == [PeerUnreachable]
-        assert str(outcomes.all[0]) == "n2 is being dialled"
+        assert str(outcomes.all[0]) == "still connecting to n2"
         await until(lambda: peers.connected_peers == {N2})
 
 
@@ -384,7 +384,7 @@ async def test_error_reports_lost_connection() -> None:
         outcomes = Outcomes()
         peers.send(N2, Heartbeat(), 5.0, outcomes)
         await tick()
-        assert str(outcomes.all[0]) == "the connection to n2 has ended"
+        assert str(outcomes.all[0]) == "connection to n2 is closed"
 
 
 async def test_dial_times_out() -> None:
@@ -421,7 +421,7 @@ async def test_a_malformed_address_only_fails_the_dial(caplog: pytest.LogCapture
             await peers.call(N2, Heartbeat(), 5.0)
         addresses[N2] = wire.address
         await until(lambda: peers.connected_peers == {N2})
-    assert "a dial failed" in caplog.text
+    assert "connection attempt failed" in caplog.text
 
 
 # -- which connections there are --
@@ -498,7 +498,7 @@ async def test_a_failing_hook_does_not_end_the_link(caplog: pytest.LogCaptureFix
         peers.reset_connection(N2)
         await until(lambda: len(seen.events) == 3)
         assert await peers.call(N2, Heartbeat(), 5.0) == Done()
-    assert "a hook failed" in caplog.text
+    assert "connection hook failed" in caplog.text
 
 
 async def test_failed_link_is_recreated_by_next_call(caplog: pytest.LogCaptureFixture) -> None:
@@ -510,7 +510,7 @@ async def test_failed_link_is_recreated_by_next_call(caplog: pytest.LogCaptureFi
     addresses: dict[NodeId, Address] = {}
     async with serving() as (_, wire), peering(addresses, seen=Failing()) as peers:
         peers.keep_connected_to([N2])
-        await until(lambda: "a link failed" in caplog.text)
+        await until(lambda: "peer link failed" in caplog.text)
         addresses[N2] = wire.address
         assert await peers.call(N2, Heartbeat(), 5.0) == Done()
 

@@ -85,7 +85,7 @@ async def test_only_region_ca_can_authenticate_its_nodes(tmp_path, shown):
 
 def test_a_link_port_beyond_loopback_needs_certificates():
     config = NodeConfig(node_id="n1", data_dir=Path("x"), rpc_host="n1.test", link_port=9099)
-    with pytest.raises(ConfigError, match="link_port needs certs_dir"):
+    with pytest.raises(ConfigError, match="link_port requires certs_dir"):
         region_wire(config, None)
 
 

@@ -122,7 +122,8 @@ async def test_server_sends_welcome_and_handles_requests() -> None:
 async def test_refusal_is_sent_and_logged_once_per_minute(caplog: pytest.LogCaptureFixture) -> None:
     async with World(answer_done) as world:
         sentence = (
-            "n2 is of cluster 'books', n1 of 'films': [cluster] name must be equal on all nodes"
+            "n2 belongs to cluster 'books', but n1 belongs to 'films':"
+            " [cluster] name must be the same on all nodes"
         )
         for _ in range(3):
             line = world.connect(identity(N1, cluster="films"))
@@ -244,7 +245,12 @@ async def test_handler_errors_are_sent_without_closing_connection(
         assert replies(line) == [
             (1, Failed(FailureCode.QUORUM, "W-value unsatisfied: 1/2", "W", 2, 1, False)),
             (2, Failed(FailureCode.BAD_REQUEST, "no such thing", "", 0, 0, True)),
-            (3, Failed(FailureCode.OTHER, "n2 failed at a GossipOffer", "", 0, 0, False)),
+            (
+                3,
+                Failed(
+                    FailureCode.OTHER, "n2 failed to handle a GossipOffer request", "", 0, 0, False
+                ),
+            ),
             (4, Done()),
         ]
         assert not line.is_closing()
@@ -277,7 +283,7 @@ async def test_unsendable_reply_becomes_failure() -> None:
         await tick()
         [(_, first), (_, second)] = replies(line)
         assert isinstance(first, Failed)
-        assert first.text.startswith("the reply of n2 cannot be sent: CopyReply takes")
+        assert first.text.startswith("n2 failed to send its reply: CopyReply is too large")
         assert isinstance(second, Failed)
         assert not first.definite
         assert not second.definite
@@ -293,8 +299,8 @@ async def test_oversized_reply_is_logged_once_per_minute(caplog: pytest.LogCaptu
         await tick()
         assert len(replies(line)) == 3
     [record] = caplog.records
-    assert (record.levelno, record.getMessage()) == (logging.WARNING, "a reply cannot be sent")
-    assert record.__dict__["reason"].startswith("CopyReply takes")
+    assert (record.levelno, record.getMessage()) == (logging.WARNING, "failed to send a reply")
+    assert record.__dict__["reason"].startswith("CopyReply is too large")
     assert record.exc_info is None
 
 

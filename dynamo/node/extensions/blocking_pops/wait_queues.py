@@ -158,7 +158,7 @@ class WaitQueues(Part):
             self._leases[node] = _TicketLease()
             self._has_leases.set()
         if (lease := self._leases.get(node)) is None:
-            raise NotReady(f"the tickets of {node} are lost")
+            raise NotReady(f"blocking pop registrations from {node} were lost")
         lease.until_s = self._ctx.clock_s() + LEASE_S
         for number in request.withdrawn:
             self._remove(node, lease, number)
@@ -170,7 +170,7 @@ class WaitQueues(Part):
     def _add(self, node: NodeId, lease: _TicketLease, ticket: Ticket) -> None:
         check_encoded_key(ticket.key)
         if lease.size_bytes >= TICKETS_BYTES_MAX:
-            raise Overloaded(f"{node} has too many tickets")
+            raise Overloaded(f"too many blocking pop registrations from {node}")
         lease.tickets[ticket.number] = ticket
         lease.size_bytes += ticket_memory_bytes(ticket.key)
         insort(self._queues[ticket.key].turns, _queued_ticket(node, ticket))

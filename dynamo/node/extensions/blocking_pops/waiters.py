@@ -136,7 +136,7 @@ class BlockedPopRegistry(Part):
         return {"renew tickets": self._renew}
 
     def metrics(self) -> Sequence[Metric]:
-        return [Gauge("blocked_clients", "clients that wait in a blocking pop", self.__len__)]
+        return [Gauge("blocked_clients", "clients waiting in a blocking pop", self.__len__)]
 
     @contextmanager
     def register_waiter(
@@ -151,7 +151,7 @@ class BlockedPopRegistry(Part):
         tickets = [Ticket(next(self._numbers), encode_key(key), kind, since_ms) for key in keys]
         size_bytes = sum(ticket_memory_bytes(ticket.key) for ticket in tickets)
         if self._size_bytes + size_bytes > TICKETS_BYTES_MAX // 2:
-            raise Overloaded("clients wait for too many keys at this node; use another node")
+            raise Overloaded("too many keys are being waited on at this node; use a different node")
         for key, ticket in zip(keys, tickets, strict=True):
             self._route(_IssuedTicket(waiter, key, ticket))
         self._size_bytes += size_bytes

@@ -57,7 +57,7 @@ class ChunkRequestHandler(Part):
     def _chunks_of(self, key: bytes, ids: Sequence[bytes]) -> KeyChunks:
         check_encoded_key(key)
         if any(len(one) != CHUNK_ID_BYTES for one in ids):
-            raise BadRequest(f"the id of a chunk has {CHUNK_ID_BYTES} bytes")
+            raise BadRequest(f"chunk ID must be {CHUNK_ID_BYTES} bytes long")
         return self._store.chunks_of(key)
 
     def _fill(self, request: StoreChunks, asked: IncomingCall) -> None:

@@ -94,7 +94,13 @@ class ChunkCopier(Part):
         self.copied = 0
 
     def metrics(self) -> Sequence[Metric]:
-        return [CounterMetric("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
+        return [
+            CounterMetric(
+                "chunks_copied",
+                "chunks copied to a replica that was missing them",
+                lambda: self.copied,
+            )
+        ]
 
     def chunk_sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
         """The nodes to ask for chunks of a key, in order."""
@@ -118,7 +124,9 @@ class ChunkCopier(Part):
             if held.chunks and chunk_id_of(held.chunks[0]) in request.ids:
                 sources.sort(key=node.__ne__)
                 return held
-        raise ChunksMissing("no node in reach has a part of this large collection; try again")
+        raise ChunksMissing(
+            "part of this large collection is not available on any reachable node; try again"
+        )
 
     # -- whole tries -----------------------------------------------------------------------------
 

@@ -60,8 +60,8 @@ class ChunkDumper:
                 continue
             if wanted.format < 2:
                 raise BadRequest(
-                    "this cluster has large collections, which need a newer format: begin the dump"
-                    " again, with the same release as the nodes"
+                    "this cluster contains large collections, which require a newer dump format;"
+                    " restart the dump using the same release as the nodes"
                 )
             before = DumpCursor(start.partition, page.keys[at - 1]) if at else start
             if have_enough_chunks_for_page(pieces):
@@ -72,16 +72,16 @@ class ChunkDumper:
                     continue
                 cursor = replace(before, open=PartlyDumpedKey(key, state, awaited))
             except CodecError as error:
-                raise BadRequest(f"a large collection cannot be dumped: {error}") from error
+                raise BadRequest(f"cannot dump a large collection: {error}") from error
             except ChunksMissing as error:
                 cursor = replace(before, open=None, restarts=before.restarts + 1)
                 if cursor.restarts > RESTARTS_MAX and wanted.best_effort:
                     cursor, may_lack = DumpCursor(start.partition, key), True
                 elif cursor.restarts > RESTARTS_MAX:
                     raise NotReady(
-                        f"no node in reach has all of the collection {decode_key(key).key!r:.100}:"
-                        " start the nodes that are down and dump again, or leave it out with"
-                        " --best-effort"
+                        "no reachable node has a complete copy of collection"
+                        f" {decode_key(key).key!r:.100}; start the nodes that are down and repeat"
+                        " the dump, or skip the collection with --best-effort"
                     ) from error
             return DumpPage(page.keys[:at], page.states[:at], cursor, may_lack, pieces)
         return replace(page, pieces=pieces)
@@ -130,14 +130,14 @@ class ChunkDumper:
                 nodes = [one for one in nodes if one not in view.lagging] or nodes
                 failed = [*filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))]
                 if not nodes or 2 * len(failed) > len(nodes):
-                    errors.extend(failed or [NotReady("no primary of a key can be reached")])
+                    errors.extend(failed or [NotReady("none of the key's primaries is reachable")])
 
         by_key = ([*own] for _, own in groupby(pieces, lambda piece: piece.key))
         await asyncio.gather(*map(work, [by_key] * KEYS_AT_ONCE))
         if errors and isinstance(errors[0], CodecError):
-            raise BadRequest(f"a large collection cannot be restored: {errors[0]}")
+            raise BadRequest(f"cannot restore a large collection: {errors[0]}")
         if errors:
-            raise NotReady(f"a large collection was not stored: {errors[0]}")
+            raise NotReady(f"failed to store a large collection: {errors[0]}")
 
     async def _give(
         self, node: NodeId, pieces: Sequence[CollectionChunkBatch]

@@ -87,7 +87,7 @@ class CollectionHints(Part):
                 return await send_state(
                     self._send, node, key, encode_siblings(state), self._timeout_s
                 )
-        raise ChunksMissing("the primaries of a large collection answer too slowly")
+        raise ChunksMissing("timed out waiting for the primaries of a large collection")
 
     async def _current(self, node: NodeId, target: NodeId, key: bytes) -> tuple[Siblings, Siblings]:
         """Read the primaries. Returns the state to send, and the state that `node` holds now."""
@@ -114,7 +114,9 @@ class CollectionHints(Part):
             return joined, held
         for primary in primaries:
             if not (view.is_removed(primary) or _has_answered(replies.get(primary))):
-                raise NotReady(f"only {primary} may hold the write of a hint")
+                raise NotReady(
+                    f"{primary} did not reply, and may hold the only copy of the hinted write"
+                )
         # No primary has the hinted version of the collection any more, so its chunks are lost.
         # Siblings in the hint that need no chunks are intact, so only those are delivered.
         return state.merge(_without_large_collections(hint)), held

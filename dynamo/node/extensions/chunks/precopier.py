@@ -117,7 +117,7 @@ class ChunkPrecopier(Part):
                 # Stop if a damaged row key sorts before `start`, or the scan could loop forever.
                 start = prefix_range_end(prefix) if prefix >= start else None
         except StorageError as error:
-            log.warning("chunks could not be listed", extra={"reason": str(error)})
+            log.warning("failed to list chunks", extra={"reason": str(error)})
 
     def _is_due(self, partition: int, targets: Replicas) -> bool:
         view, placement = self._view, self._view.placement
@@ -163,7 +163,9 @@ class ChunkPrecopier(Part):
                 await self._pacer.admit(1 / _KEYS_PER_PACER_UNIT)
                 await asyncio.sleep(0)
         except DynamoError as error:
-            log.debug("chunks were not sent ahead of a move", extra={"reason": str(error)})
+            log.debug(
+                "failed to send chunks ahead of a partition transfer", extra={"reason": str(error)}
+            )
             rounds.caught_up_until_s, rounds.failures = -math.inf, rounds.failures + 1
             return
         took_s, before_s = self._clock_s() - began_s, rounds.last_s

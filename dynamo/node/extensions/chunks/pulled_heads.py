@@ -98,7 +98,9 @@ class PulledCollectionMerger:
             await self._copier.copy_chunks_to(
                 self._me, key, root_chunk_ids_in_encoded(state), first=[peer], pace=pace
             )
-        raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")
+        raise ChunksMissing(
+            f"large collection is changing faster than it can be copied from {peer}"
+        )
 
     async def _read(self, peer: NodeId, key: bytes) -> bytes:
         try:

@@ -78,7 +78,7 @@ class ChunkUpkeep(Part):
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Gauge("chunks_damaged", "chunks that wait for a repair", lambda: len(self._missing)),
+            Gauge("chunks_damaged", "damaged chunks awaiting repair", lambda: len(self._missing)),
             CounterMetric(
                 "chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired_count
             ),
@@ -157,7 +157,7 @@ class ChunkUpkeep(Part):
             for prefix in [*cursors]:
                 await self._sweep_page(prefix)
         except DynamoError as error:
-            log.warning("chunks could not be swept", extra={"reason": str(error)})
+            log.warning("chunk sweep failed", extra={"reason": str(error)})
             await asyncio.sleep(RETRY_S)
 
     async def _sweep_page(self, prefix: bytes) -> None:
@@ -193,7 +193,8 @@ class ChunkUpkeep(Part):
                 self._missing[one] = None
                 self._has_missing.set()
                 log.error(
-                    "a chunk is damaged", extra={"storage_key": f"{one.chunks.storage_key!r:.100}"}
+                    "damaged chunk detected",
+                    extra={"storage_key": f"{one.chunks.storage_key!r:.100}"},
                 )
 
     async def _repair(self) -> None:
@@ -208,7 +209,7 @@ class ChunkUpkeep(Part):
                     del self._missing[one]
                     one.chunks.sweep_later()
             except DynamoError as error:
-                log.warning("a chunk was not repaired", extra={"reason": str(error)})
+                log.warning("chunk repair failed", extra={"reason": str(error)})
         if self._missing:
             self._has_missing.set()
             await asyncio.sleep(RETRY_S)
@@ -237,7 +238,10 @@ class ChunkUpkeep(Part):
                 isinstance(one, CopyReply) and one.data not in (b"", own) for one in clocks.values()
             )
             if is_elsewhere and await self._is_needed(missing):
-                log.error("a damaged copy is given up", extra={"key": f"{decode_key(key)}"[:200]})
+                log.error(
+                    "discarding damaged copy of a large collection",
+                    extra={"key": f"{decode_key(key)}"[:200]},
+                )
                 await await_commit(partial(self._objects.mark_lost, key))
 
 

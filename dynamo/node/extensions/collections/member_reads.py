@@ -53,7 +53,7 @@ _HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
 _BUSY_S: Final = 0.05
 
 _unpack_queries = make_unpacker(list[MemberQuery], "queries")
-_unpack_answers = make_unpacker(list[MemberQueryResult | None], "answers to queries")
+_unpack_answers = make_unpacker(list[MemberQueryResult | None], "a list of query results")
 
 
 class _QueryRun:
@@ -104,7 +104,9 @@ class _QueryRun:
                 self._size_bytes += 0 if one.selected.is_too_large else one.size_bytes
                 self._count += len(one.selected.members)
                 if self._size_bytes + _MEMBER_BYTES * self._count > _HELD_BYTES_MAX:
-                    raise BadRequest("too many large reads of one key at once; send fewer")
+                    raise BadRequest(
+                        "too many concurrent large reads of the same key; send fewer at a time"
+                    )
             del self._waiting[-1]
         return ReadResult(content, answers=self._answers, size_bytes=self._size_bytes)
 
@@ -228,7 +230,7 @@ class CollectionMemberReader(Part):
                     ):
                         await held.enter_async_context(self._large)
                 except TimeoutError:
-                    raise Overloaded("too many large collections are being read") from None
+                    raise Overloaded("too many concurrent reads of large collections") from None
             await self._workspaces.wait_for_next_time_slice()
             work.workspace.steps = 0
             try:

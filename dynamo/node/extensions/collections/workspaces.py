@@ -101,7 +101,7 @@ class ChunkWorkspaceProvider(Part):
         self._slices = 0
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "slices of long reads, merges and removals in large collections"
+        meaning = "time slices used by long reads, merges and removals in large collections"
         return [CounterMetric("collection_slices", meaning, lambda: self._slices)]
 
     def workspace_for_read(self, key: bytes, refusal: str = "") -> ChunkWorkspace:
@@ -247,7 +247,7 @@ class ChunkWorkspaceProvider(Part):
             await self._spill(key, work, workspace)
             self._keep(key, work)
         except DynamoError as error:
-            work.error = NotReady(f"the work on this large collection has failed: {error}")
+            work.error = NotReady(f"operation on this large collection failed: {error}")
         finally:
             if work.timer is None:
                 del self._work[key]
@@ -318,7 +318,10 @@ class ChunkWorkspaceProvider(Part):
             sum(one.fetched_bytes + one.made_bytes for one in self._work.values())
             > IN_MEMORY_CHUNK_BYTES_MAX
         ):
-            raise NotReady("it is too large for a node without free space; add space")
+            raise NotReady(
+                "the collection is too large to process while the node's disk is full; add disk"
+                " space"
+            )
 
     def _hand_over(self, key: bytes, workspace: ChunkWorkspace, roots: Sequence[ChunkId]) -> None:
         """Pass the new chunks under `roots` to the key's chunk store."""

@@ -130,6 +130,6 @@ class BulkReplicaClient:
     async def _read_large(self, node: NodeId, key: bytes, epoch: int) -> bytes:
         [held] = await self.ask_all([(node, ReplicaGet(key, "", False, epoch))])
         if isinstance(held, DynamoError) or not held.data:
-            why = held if isinstance(held, DynamoError) else "it has just dropped its copy"
-            raise NotReady(f"{node} did not send the key {key!r:.80}: {why}")
+            why = held if isinstance(held, DynamoError) else "its copy was just dropped"
+            raise NotReady(f"failed to fetch key {key!r:.80} from {node}: {why}")
         return held.data

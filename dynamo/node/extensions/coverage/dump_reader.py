@@ -259,7 +259,7 @@ def _is_valid(page: KeysPage) -> bool:
 
 def _too_few_nodes_error(nodes: Set[NodeId], needed: int) -> NotReady:
     return NotReady(
-        f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
-        f" {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo"
+        f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or out of date, and writes require"
+        f" only {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo"
         " status`)"
     )

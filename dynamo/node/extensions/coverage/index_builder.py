@@ -59,12 +59,12 @@ class IndexBuilder(Part):
         return [
             Gauge(
                 "index_building",
-                "1 while values from before the upgrade are being indexed",
+                "1 while values written before the upgrade are being indexed",
                 lambda: int(self._due.is_set()),
             ),
             CounterMetric(
                 "index_entries_mended",
-                "keys whose wrong index entries were repaired",
+                "keys whose incorrect index entries were repaired",
                 lambda: self._repaired_count,
             ),
         ]
@@ -77,7 +77,7 @@ class IndexBuilder(Part):
         await self._due.wait()
         try:
             if self._lock.level < FindRows.level:
-                raise NotReady("older programs are not locked out of the data yet")
+                raise NotReady("data directory is not yet locked against older releases")
             self._terms.is_kept = True
             # An empty commit, to wait until all earlier changes are on disk.
             await await_commit(partial(self._terms.repair, ()))
@@ -85,7 +85,7 @@ class IndexBuilder(Part):
             await self._wait_for_repairs()
             await await_commit(self._terms.mark_complete)
         except DynamoError as error:
-            log.warning("the index is not complete yet", extra={"reason": str(error)})
+            log.warning("index build incomplete", extra={"reason": str(error)})
             await asyncio.sleep(RETRY_S)
         else:
             self._terms.is_complete = True
@@ -97,7 +97,7 @@ class IndexBuilder(Part):
             if not self._objects.has_lost_records:
                 return
             if waited_s % _WARNING_INTERVAL_S == 0:
-                log.warning("the index waits for damaged records to be replaced")
+                log.warning("index build is waiting for damaged records to be replaced")
             await asyncio.sleep(1)
 
     async def _index_all(self) -> None:

@@ -161,7 +161,10 @@ class KeyCounter(Part):
             and len(request.bucket) < CUT_BYTES
             and len(request.start) <= KEY_BYTES_MAX
         ):
-            raise BadRequest("not a page of a bucket in a partition")
+            raise BadRequest(
+                "invalid key count request: partition, conflict policy or key range is out of"
+                " bounds"
+            )
         if not self._refill.has_all_data:
             raise NotReady("some keys may have been lost with the disk")
         objects, whole = self._objects, partition_prefix(request.partition) + request.bucket

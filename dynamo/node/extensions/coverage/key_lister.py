@@ -286,13 +286,13 @@ class KeyLister(Part):
         With `logs`, log a quorum failure, which the listing's client may not see.
         """
         if self._running_count >= LISTINGS_MAX:
-            raise Overloaded(f"{self._running_count} listings are under way, which is the most")
+            raise Overloaded(f"too many concurrent listings (limit: {self._running_count})")
         self._running_count += 1
         try:
             yield
         except QuorumError as error:
             if logs and error.reason:
-                log.error("a list could not be made", extra={"reason": error.reason})
+                log.error("key listing failed", extra={"reason": error.reason})
             raise
         finally:
             self._running_count -= 1
@@ -366,6 +366,6 @@ class KeyLister(Part):
                     return set()
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.
-            log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
+            log.warning("key listing stopped at an unreadable key", extra={"key": repr(key)})
             raise
         return visible_term_prefixes(field, state, coverage.conflicts, self._cluster_ms)

@@ -106,7 +106,7 @@ class IndexSearch:
                     raise reply
                 if isinstance(reply, DynamoError) or not self._is_valid(reply):
                     coverage.failed.add(node)
-                    why = reply if isinstance(reply, DynamoError) else "its answer is malformed"
+                    why = reply if isinstance(reply, DynamoError) else "malformed reply"
                     coverage.reasons[node] = str(why)
                 else:
                     pages.append(reply)

@@ -74,15 +74,18 @@ class LocalRangeQueryHandler(Part):
     def _check(self, request: FindRows) -> None:
         partitions = request.partitions
         if not 0 < request.limit <= ROWS_MAX or len(partitions) > PARTITIONS_MAX:
-            raise BadRequest(f"a page has 1 to {ROWS_MAX} rows of {PARTITIONS_MAX} partitions")
+            raise BadRequest(
+                f"query page must request between 1 and {ROWS_MAX} rows from at most"
+                f" {PARTITIONS_MAX} partitions"
+            )
         if not all(0 <= partition < self._view.ring.partitions for partition in partitions):
-            raise BadRequest("there is no such partition")
+            raise BadRequest("partition number is out of range")
         if request.policy not in _POLICIES:
-            raise BadRequest(f"{request.policy} is not a conflict policy")
+            raise BadRequest(f"{request.policy} is not a valid conflict policy")
         if not self._refill.has_all_data:
             raise Corrupted("some keys may have been lost with the disk")
         if request.field != KEYS and not self._terms.is_complete:
-            raise NotReady("it is still indexing the values from before the upgrade")
+            raise NotReady("values written before the upgrade are still being indexed")
 
     def _candidates(self, request: FindRows) -> Iterator[Candidate]:
         return find_candidates(self._engine, _query_of(request), request.partitions, request.limit)
@@ -157,9 +160,10 @@ class _QueryPage:
         for count, candidate in enumerate(alike):
             if count == ALIKE_MAX or (count and self._read_bytes > ALIKE_BYTES_MAX):
                 raise BadRequest(
-                    f"more than {ALIKE_MAX} results, or {ALIKE_BYTES_MAX >> 20} MiB of values,"
-                    f" agree in the first {len(candidate.stem)} bytes of term and key, and cannot"
-                    " be put in order; use shorter terms and keys"
+                    f"cannot sort the results: more than {ALIKE_MAX} results, or"
+                    f" {ALIKE_BYTES_MAX >> 20} MiB of values, share the first"
+                    f" {len(candidate.stem)} bytes of their term and key; use shorter terms and"
+                    " keys"
                 )
             self._candidates += 1
             key = candidate.key or self._key_at(candidate.object_storage_key)
@@ -168,7 +172,7 @@ class _QueryPage:
 
     def _key_at(self, object_storage_key: bytes) -> bytes | None:
         if not object_storage_key:
-            raise Corrupted("an entry of the index is damaged")
+            raise Corrupted("index entry is damaged")
         if int.from_bytes(object_storage_key[:PARTITION_BYTES]) not in self._partitions:
             return None
         key = self._objects.key_at_storage_key(object_storage_key)
@@ -194,7 +198,7 @@ class _QueryPage:
     def _recover_truncated_term(self, candidate: Candidate, key: bytes) -> bytes | None:
         """Recover the full term of a truncated index entry; None if its object has no such term."""
         if (local_rows := self._rows_by_key[key]) is None:
-            raise Corrupted("a record is damaged, and its long term is lost with it")
+            raise Corrupted("cannot recover a long index term because its record is damaged")
         head, name = encoded_term_in_row(candidate.stem), key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
             self._starts[key, head] = starts = {

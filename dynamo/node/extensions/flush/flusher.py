@@ -45,7 +45,7 @@ class Flusher(Part):
         self._flushed_count = 0
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "buckets and databases that were flushed through this node"
+        meaning = "bucket and database flushes coordinated by this node"
         return [CounterMetric("buckets_flushed", meaning, lambda: self._flushed_count)]
 
     async def flush(self, buckets: Sequence[Bucket]) -> None:
@@ -71,11 +71,11 @@ class Flusher(Part):
             self._check_shared(encoded, shared)
         except DynamoError as error:
             raise OutcomeUnknown(
-                f"the flush may still take effect, so repeat it until it succeeds: {error}"
+                f"the flush may still take effect; retry until it succeeds: {error}"
             ) from error
         self._flushed_count += len(buckets)
         names = [b"/".join(bucket).decode(errors="replace") for bucket in buckets]
-        log.info("buckets were flushed", extra={"buckets": " ".join(names)})
+        log.info("buckets flushed", extra={"buckets": " ".join(names)})
 
     def _check(self, buckets: Sequence[Bucket]) -> None:
         view, known = self._view, self._generations.known
@@ -84,8 +84,9 @@ class Flusher(Part):
             view.regions.check_bucket_is_served(encoded := encode_bucket(bucket))
             if len(known) >= FLUSHED_BUCKETS_MAX and not (encoded in known or bucket in DATABASES):
                 raise BadRequest(
-                    f"{len(known)} different buckets were flushed, which is the most in the life"
-                    " of a cluster: delete the keys of this one, or use one of those again"
+                    f"the cluster has reached its lifetime limit of {len(known)} distinct flushed"
+                    " buckets; delete this bucket's keys individually, or reuse a bucket that was"
+                    " flushed before"
                 )
 
     def _shared(self, buckets: Sequence[bytes]) -> list[Share | None]:
@@ -93,7 +94,7 @@ class Flusher(Part):
 
     def _check_shared(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
         if self._shared(buckets) != before:
-            raise NotReady("the regions of the bucket have just changed: try again")
+            raise NotReady("the bucket's regions changed during the flush; try again")
 
     async def _store(self, generations: Sequence[Generation]) -> None:
         """Store buckets' flush counters on a quorum, here and in each region that shares them."""
@@ -114,15 +115,15 @@ class Flusher(Part):
         region_config, (bucket, _, number) = self._view.regions.region_config, generation
         try:
             if not region_config.may_replicate_keys(shared.origin, region, [bucket]):
-                raise NotReady("the link is paused")
+                raise NotReady("the region link is paused")
             request = RegionGeneration(shared.origin, bucket, number, [*among])
             held = await self._ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
                 self._view.merge_fact(_numbered(generation, held.number).to_fact())
         except DynamoError as error:
             raise NotReady(
-                f"a flush of {shared} needs the region {region_config.name_of(region)} (see `dynamo"
-                f" region status`): {error}"
+                f"cannot flush {shared} without region {region_config.name_of(region)} (see"
+                f" `dynamo region status`): {error}"
             ) from error
         if number:
             self._confirmed_numbers[shared.origin, region, bucket] = number
@@ -168,7 +169,7 @@ class Flusher(Part):
         else:
             self._view.merge_fact(generation.to_fact())
             if not self._generations.is_generation_on_disk(request.key):
-                raise NotReady(f"{self._view.me} is still storing it")
+                raise NotReady(f"{self._view.me} is still storing the bucket's new generation")
         self._check_asker(request, asked)
         return GenerationReply(self._generations.current_generation(request.key).number)
 
@@ -178,13 +179,13 @@ class Flusher(Part):
             request.origin, RegionId(asked.node), [request.key]
         ):
             raise NotReady(
-                f"{region_config.name} does not share that with this region now;"
+                f"{region_config.name} does not share the bucket with this region;"
                 " run `dynamo region share` there, or see `dynamo region status`"
             )
         if request.among and not {
             *region_config.other_regions_of(region_config.shares[request.origin])
         } <= {*request.among}:
-            raise NotReady(f"{region_config.name} shares it with further regions")
+            raise NotReady(f"{region_config.name} replicates the bucket with additional regions")
 
 
 async def _all(steps: Sequence[Awaitable[None]]) -> None:
@@ -199,5 +200,5 @@ def _numbered(generation: Generation, number: int) -> Generation:
     Raises `ProtocolError` or `CodecError` if that number is not valid.
     """
     if not 0 <= number <= NUMBER_MAX:
-        raise ProtocolError(f"{number} is not the number of a generation")
+        raise ProtocolError(f"{number} is not a valid generation number")
     return decode_generation(generation._replace(number=number).to_fact())

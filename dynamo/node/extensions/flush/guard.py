@@ -108,7 +108,7 @@ class FlushAgreementGuard(Part):
             if asked.node not in self._held:
                 self._tasks.spawn(self._release(asked.node), "telling generations")
             if len(held := self._held.setdefault(asked.node, [])) >= HELD_REPLIES_MAX:
-                raise Overloaded(f"{len(held)} replies wait for that")
+                raise Overloaded(f"{len(held)} replies are already waiting for the comparison")
             held.append((asked.respond, outcome))
         except DynamoError as error:
             asked.respond(self._failure(asked.node, error))
@@ -129,4 +129,6 @@ class FlushAgreementGuard(Part):
                 respond(failure or outcome)
 
     def _failure(self, peer: NodeId, error: DynamoError) -> OutcomeUnknown:
-        return OutcomeUnknown(f"{self._view.me} cannot compare flushes with {peer}: {error}")
+        return OutcomeUnknown(
+            f"{self._view.me} failed to compare flush generations with {peer}: {error}"
+        )

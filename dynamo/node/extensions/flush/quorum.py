@@ -89,8 +89,8 @@ class FlushQuorum:
                 break
             await asyncio.sleep(RETRY_S)
         raise NotReady(
-            f"a flush needs more nodes: {list_nodes(missing)} did not confirm it, and could go on"
-            " serving the old keys (see `dynamo status`)"
+            f"not enough nodes for the flush: {list_nodes(missing)} did not confirm it and could"
+            " continue to serve the old keys (see `dynamo status`)"
         )
 
     def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:

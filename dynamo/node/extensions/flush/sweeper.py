@@ -65,7 +65,7 @@ class FlushedKeySweeper(Part):
         return {"flushed keys": self.step}
 
     def metrics(self) -> Sequence[Metric]:
-        waiting = "flushed buckets whose old keys are still being removed from the disk"
+        waiting = "flushed buckets whose old keys are still being removed from disk"
         return [
             CounterMetric(
                 "flushed_keys_dropped", "flushed keys removed from disk", lambda: self._dropped
@@ -93,7 +93,7 @@ class FlushedKeySweeper(Part):
                     self._swept_below[bucket] = below
                 await asyncio.sleep(0)
         except DynamoError as error:
-            log.warning("flushed keys could not be removed yet", extra={"reason": str(error)})
+            log.warning("failed to remove flushed keys; will retry", extra={"reason": str(error)})
 
     async def _sweep(self, bucket: bytes, below: int) -> bool:
         """Drop a bucket's flushed keys, whose generation (flush counter) is less than `below`.

@@ -99,7 +99,7 @@ class Acceptor(Part):
         elif timestamp_us_of(stamp) <= self.promises.floor_us:
             raise BallotTooLow
         if not (self._refill.has_all_data or self.knows_promises(key)):
-            raise NotReady(f"{self._view.me} has lost its disk, and is being refilled")
+            raise NotReady(f"{self._view.me} lost its disk and is being rebuilt")
 
     def knows_promises(self, key: bytes) -> bool:
         """Whether this node knows all Paxos promises that it has made for a key.
@@ -122,7 +122,7 @@ class Acceptor(Part):
         """
         terms = self.promises.terms
         if not all(0 <= partition < len(terms) for partition in partitions):
-            raise BadRequest(f"partitions are 0 to {len(terms) - 1}")
+            raise BadRequest(f"partition number must be between 0 and {len(terms) - 1}")
         return PromisesReply([terms[partition] for partition in partitions], self.promises.floor_us)
 
     async def fetch_promises(self, source: NodeId, partitions: Sequence[int]) -> None:
@@ -136,7 +136,7 @@ class Acceptor(Part):
         request = ReadPromises(list(partitions), self._view.ring.epoch)
         theirs = await call(self._send, source, request, FETCH_S_MAX)
         if len(theirs.terms) != len(partitions):
-            raise ProtocolError("not a term for each partition")
+            raise ProtocolError("invalid reply: expected one term per partition")
         if theirs.floor_us or any(theirs.terms):
             terms = dict(zip(partitions, theirs.terms, strict=True))
             await await_commit(partial(self.promises.promise, terms, theirs.floor_us))

@@ -78,7 +78,7 @@ class UpdateModeSelector:
         for only in update.operations[:1]:
             if isinstance(only, ObjectOperation) and is_on_consistent_bucket(only):
                 if not are_strict_majority_quorums(read, write):
-                    raise BadRequest("a consistent bucket needs strict majority quorums")
+                    raise BadRequest("consistent buckets require strict majority quorums")
                 return UpdateMode.ORDERED
         bucket = key[:2]
         if bucket in self.ordered and are_strict_majority_quorums(read, write):

@@ -133,12 +133,12 @@ class TermRegistry(Part):
         return [
             Gauge(
                 "coordinated_partitions",
-                "partitions whose ordered requests this node coordinates",
+                "partitions for which this node coordinates ordered requests",
                 lambda: sum(map(self.is_current, self._terms.values())),
             ),
             CounterMetric(
                 "coordinator_changes",
-                "times that this node became the coordinator of a partition",
+                "times this node became the coordinator of a partition",
                 lambda: self._terms_begun,
             ),
         ]
@@ -227,7 +227,7 @@ class TermRegistry(Part):
 
         def give_up_if_stalled() -> bool:
             if is_stalled := self._is_disk_straggling(key, began_s):
-                outcomes.put_nowait(StorageError("its disk has stalled"))
+                outcomes.put_nowait(StorageError("disk has stalled"))
             return not is_stalled
 
         if self._stragglers.is_hedging:

@@ -111,19 +111,23 @@ class Broker(Part):
                 lambda: self._subscriptions,
             ),
             CounterMetric(
-                "messages_published", "messages published here", lambda: self._published_count
+                "messages_published",
+                "messages published on this node",
+                lambda: self._published_count,
             ),
             CounterMetric(
-                "messages_delivered", "messages to subscribers here", lambda: self._delivered_count
+                "messages_delivered",
+                "messages delivered to subscribers on this node",
+                lambda: self._delivered_count,
             ),
             CounterMetric(
                 "messages_forwarded",
-                "messages that a peer has taken for its subscribers",
+                "messages accepted by a peer for delivery to its subscribers",
                 lambda: self._sender.forwarded,
             ),
             CounterMetric(
                 "messages_dropped",
-                "messages that a peer with subscribers has not confirmed",
+                "messages sent to a peer with subscribers but not acknowledged",
                 lambda: self._sender.dropped,
             ),
         ]
@@ -161,7 +165,7 @@ class Broker(Part):
     def require_send_capacity(self) -> None:
         """Raise `Overloaded` if too many messages are on their way."""
         if self._sender.unconfirmed_bytes >= UNCONFIRMED_BYTES_MAX:
-            raise Overloaded("too many messages are on their way to other nodes")
+            raise Overloaded("too many messages are in flight to other nodes")
 
     def publish(self, channel: bytes, message: bytes) -> PublishResult:
         """Deliver a message to local subscribers, and to peers after this event loop iteration."""
@@ -228,7 +232,9 @@ class Broker(Part):
         if len(sequences) > _SOURCES_MAX:
             del sequences[next(iter(sequences))]
         if request.sequence <= last:
-            raise DeadlineExceeded("later messages have overtaken these", definite=True)
+            raise DeadlineExceeded(
+                "messages arrived out of order, after newer messages were delivered", definite=True
+            )
 
     def _deliver(self, topics: Iterable[Topic], channel: bytes, message: bytes) -> None:
         for topic in topics:

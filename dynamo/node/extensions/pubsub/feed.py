@@ -131,4 +131,4 @@ class SubscriptionFeed(Part):
         follower.set_timer(None)
         follower.confirm(follower.sent + len(follower.changed))
         if follower.respond is not None:
-            follower.respond(NotReady(f"{self._me} has ended this poll"))
+            follower.respond(NotReady(f"{self._me} closed the subscription poll"))

@@ -49,8 +49,8 @@ class SubscriptionTable:
         """Raise `BadRequest` if one more subscription to each topic would exceed the limits."""
         if topics and self._size_bytes + sum(map(_size_bytes, topics)) > SIZE_BYTES_MAX:
             raise BadRequest(
-                f"the cluster has too many subscriptions: each counts {SUBSCRIPTION_BYTES} bytes"
-                f" and its name, of {SIZE_BYTES_MAX} in all"
+                f"too many subscriptions in the cluster: the limit is {SIZE_BYTES_MAX} bytes, and"
+                f" each subscription uses {SUBSCRIPTION_BYTES} bytes plus the length of its name"
             )
         steps = self._pattern_steps
         for topic in topics:
@@ -58,8 +58,8 @@ class SubscriptionTable:
                 steps += _steps(topic, GlobPattern(topic.name, self.work))
                 if steps > PATTERN_STEPS_MAX:
                     raise BadRequest(
-                        "the cluster's patterns would take too long to match; subscribe to"
-                        " channels, or use fewer and shorter patterns with one star"
+                        "the cluster's subscription patterns would take too long to match;"
+                        " subscribe to channels, or use fewer, shorter patterns with a single `*`"
                     )
 
     def record_subscriber_count(self, node: NodeId, topic: Topic, count: int) -> None:

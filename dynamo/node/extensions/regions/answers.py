@@ -152,13 +152,15 @@ class RegionRequestHandler(Part):
 
     def _not_shared_error(self) -> NotReady:
         return NotReady(
-            f"{self._local.config.name} does not share that with this region now;"
+            f"{self._local.config.name} does not share the bucket with this region;"
             " run `dynamo region share` there, or see `dynamo region status`"
         )
 
     def _as_task_handler(self, answer: Callable[[Any, IncomingCall], Awaitable[Reply]]) -> Handler:
         async def respond(request: object, asked: IncomingCall) -> None:
-            reply: Reply | DynamoError = OutcomeUnknown(f"{self._view.me} has failed or stopped")
+            reply: Reply | DynamoError = OutcomeUnknown(
+                f"{self._view.me} failed or stopped while handling the request"
+            )
             try:
                 reply = await answer(request, asked)
             except DynamoError as error:
@@ -270,7 +272,9 @@ class RegionRequestHandler(Part):
 
     def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
         if len(asked) > most:
-            raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
+            raise BadRequest(
+                f"too many digests in one request: the limit is {most}, got {len(asked)}"
+            )
         if origin not in self._local.config.shares:
             raise self._not_shared_error()
         return self._local.config.shares[origin].prefix
@@ -281,12 +285,12 @@ class RegionRequestHandler(Part):
             self._view.ring.partitions,
         )
         if len(request.partitions) != in_all // 8:
-            raise BadRequest(f"not a bit for each of {in_all} partitions")
+            raise BadRequest(f"partition bitmap does not match the ring's {in_all} partitions")
         tree = share_hash_tree(
             self._stores.trees, partitions_from_bits(request.partitions), prefix, in_all
         )
         if not all(0 < node < tree.nodes for node in request.nodes):
-            raise BadRequest(f"the tree has {tree.nodes} nodes")
+            raise BadRequest(f"hash tree node is out of range for a tree of {tree.nodes} nodes")
         return DigestsReply([tree.digest(node) for node in request.nodes])
 
     def _answer_digests(self, request: messages.RegionReadDigests) -> DigestsReply:

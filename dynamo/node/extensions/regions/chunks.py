@@ -85,7 +85,9 @@ class CollectionTransfer:
         if await self._local.send_states(
             self._region, self._head, TrafficLane.LARGE, is_paced=is_paced
         ):
-            raise ChunksMissing("it has crossed, and is being copied within that region")
+            raise ChunksMissing(
+                "the key was transferred and is still being copied within that region"
+            )
 
     async def _admit(self) -> None:
         ctx, head = self._ctx, self._head
@@ -94,9 +96,9 @@ class CollectionTransfer:
         if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
             ctx.cluster.stragglers_s_max
         ):
-            raise NotReady("the state must be read again")
+            raise NotReady("the transfer expired or was cancelled; the key must be read again")
         if not self._link.can_replicate_to(head.origin, self._region, head.keys):
-            raise NotReady("the link is closed")
+            raise NotReady("the region link is closed")
         self._recorded_s = now_s
         self._stores.watch.record_key_removal(head.keys[0])
 
@@ -132,7 +134,7 @@ async def _fill_here(services: RegionServices, page: StoreChunks) -> MissingChun
         try:
             return await services.chunks.store_page_at(node, replace(page, pin_s=PIN_S_MAX))
         except DynamoError as error:
-            problem = f"{node} of {name}: {error}"
+            problem = f"{node} in {name}: {error}"
     raise NotReady(problem)
 
 

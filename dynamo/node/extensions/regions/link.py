@@ -66,7 +66,7 @@ class RegionContact:
 
     def __init__(self, slot: int, stragglers_s_max: float) -> None:
         self.slot = slot
-        self.problem = "it was not dialled yet"
+        self.problem = "no connection has been attempted yet"
         self.window = CongestionWindow(stragglers_s_max)
         self.turns = defaultdict[int, asyncio.Lock](asyncio.Lock)
         self.carried = self.pings_apart = 0
@@ -144,7 +144,9 @@ class RegionLink:
         if refusal := self._party.why_refused(region, node):
             raise NotReady(refusal)
         if type(request) not in self.handlers:
-            raise BadRequest(f"another region cannot ask for a {type(request).__name__}")
+            raise BadRequest(
+                f"{type(request).__name__} requests are not accepted from other regions"
+            )
         self.handlers[type(request)](request, IncomingCall(NodeId(region), until_s, respond))
 
     # -- calling ---------------------------------------------------------------------------------
@@ -232,7 +234,9 @@ class RegionLink:
             raise PeerUnreachable(refusal)
         if answered != region and dialled in self._peers.connected_peers:
             self._peers.reset_connection(dialled)
-            raise PeerUnreachable("its name was that of a removed region until now")
+            raise PeerUnreachable(
+                "the existing connection belongs to a removed region with the same name"
+            )
 
     async def ping(self, region: RegionId) -> RegionPingReply | None:
         """Ping the node that this one dials in a linked region. Returns its reply, or None.

@@ -125,7 +125,7 @@ class LocalRegion:
             DynamoError: the region has not confirmed that it stored the states.
         """
         if not self._link.can_replicate_to(page.origin, region, page.keys):
-            raise NotReady("the link is closed")
+            raise NotReady("the region link is closed")
         page, cache = replace(page, is_timed=True), self._objects.chunks.cache
         if cache.receivers and lane is TrafficLane.QUEUE:
             roots = [root for state in page.states for root in root_chunk_ids_in_encoded(state)]
@@ -156,13 +156,13 @@ class LocalRegion:
             NotReady: one of the nodes cannot be reached, or has answered with an error.
         """
         if away := sorted(requests.keys() - self._view.reachable):
-            raise NotReady(f"{away[0]} of {self.config.name or 'this cluster'} cannot be reached")
+            raise NotReady(f"{away[0]} in {self.config.name or 'this cluster'} cannot be reached")
         replies = {}
         for node, reply in (
             await call_all(self._send, requests, self._ctx.config.replica_timeout_s)
         ).items():
             if isinstance(reply, DynamoError):
-                raise NotReady(f"{node} of {self.config.name or 'this cluster'}: {reply}")
+                raise NotReady(f"{node} in {self.config.name or 'this cluster'}: {reply}")
             replies[node] = reply
         return replies
 
@@ -181,7 +181,9 @@ class LocalRegion:
         self._view.require_feature(Feature.REGIONS)
         if region_config != self.config:
             if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
-                raise BadRequest("too many regions and shares were added in this cluster's life")
+                raise BadRequest(
+                    "the cluster has reached its lifetime limit on regions and replicated buckets"
+                )
             await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def pause_after_sending(self, states: Sequence[bytes]) -> None:

@@ -97,8 +97,8 @@ class RegionPinger:
         refusal = self._link.expulsions.pop(region, known)
         if (reason := "" if has_answered else refusal) != known:
             log.warning(
-                "a region %s this one",
-                "refuses" if reason else "accepts",
+                "remote region %s this region",
+                "rejects" if reason else "accepts",
                 extra={"reason": reason, "region": self._local.config.name_of(region)},
             )
             with suppress(Overloaded):  # the next refused dial leads to another try

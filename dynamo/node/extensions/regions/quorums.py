@@ -55,7 +55,7 @@ def _quorum(preference: PreferenceList, w: int, n: int) -> KeyWriteQuorum:
 
 def too_few_primaries_error(region: str) -> NotReady:
     """The error for a key that too few of its primaries in `region` have stored."""
-    return NotReady(f"too few primaries in {region} store a key: see `dynamo status` there")
+    return NotReady(f"too few primaries in {region} stored a key; run `dynamo status` there")
 
 
 def write_quorum_of(view: ClusterView, key: bytes) -> KeyWriteQuorum:
@@ -67,9 +67,7 @@ def write_quorum_of(view: ClusterView, key: bytes) -> KeyWriteQuorum:
     """
     properties = view.properties.properties_of(decode_key(key)[:2])
     if properties is None:
-        raise NotReady(
-            f"{view.me} of {view.regions.region_config.name} does not know that bucket type"
-        )
+        raise NotReady(f"bucket type is unknown to {view.me} in {view.regions.region_config.name}")
     n = properties.n_val
     return _quorum(view.preference_list(key, n), properties.write_quorum().w, n)
 

@@ -40,7 +40,7 @@ def store_states_from_region(
     """
     view = services.view
     if not 0 < len(page.keys) == len(page.states) <= KEYS_MAX:
-        raise BadRequest(f"a page has 1 to {KEYS_MAX} keys, and a state for each")
+        raise BadRequest(f"page must contain between 1 and {KEYS_MAX} keys, with one state per key")
     quorums = write_quorums_of(view, page.keys)
     positions = defaultdict[NodeId, list[int]](list)
     for position, quorum in enumerate(quorums):

@@ -258,7 +258,7 @@ class RegionReplication:
 
     async def _search(self, region: RegionId, request: RegionSessionSearch) -> Siblings:
         if not self._link.can_replicate_to(request.origin, region, [request.key]):
-            raise NotReady("the link is closed")
+            raise NotReady("the region link is closed")
         state = decode_siblings((await self._link.call(region, request)).data)
         if roots := root_chunk_ids_in_siblings(state):
             await fetch_chunks_from_region(

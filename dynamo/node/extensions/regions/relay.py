@@ -47,7 +47,7 @@ class TombstoneRelay:
         """
         ctx, view, region_config = self._ctx, self._view, self._local.config
         if origin not in region_config.shares:
-            raise NotReady(f"{region_config.name} does not share it any more")
+            raise NotReady(f"{region_config.name} no longer replicates the bucket")
         terms, members = (
             self._local.share_settings_hash(region_config.shares[origin]),
             view.members_hash,
@@ -56,7 +56,10 @@ class TombstoneRelay:
         clocks = await self._local.ask_all(TombstoneClockPoll())
         for node, clock in clocks.items():
             if clock.members != members:
-                raise NotReady(f"{node} of {region_config.name} knows other members or shares")
+                raise NotReady(
+                    f"{node} in {region_config.name} has a different view of the members or"
+                    " replicated buckets"
+                )
         return RegionClocks(
             terms,
             fingerprint,
@@ -70,9 +73,9 @@ class TombstoneRelay:
     async def ask_why_not_collectable(self, request: RegionTombstoneCheck) -> CollectionBlockers:
         """For each deleted or expired key, why this region cannot collect it yet; "" if it can."""
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
-            raise BadRequest("not a clock for each node")
+            raise BadRequest("invalid request: expected one clock per node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
-            raise NotReady(f"the members of {self._local.config.name} changed meanwhile")
+            raise NotReady(f"the membership of {self._local.config.name} changed during the check")
         moments = map(ProcessTimestamp, request.processes, request.clocks_ms)
         settled = ClockPoll(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
@@ -97,7 +100,9 @@ class TombstoneRelay:
 
     def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[CollectableKey]:
         if not len(keys) == len(digests) <= KEYS_MAX or not all(digests):
-            raise BadRequest(f"at most {KEYS_MAX} keys at once, and a digest for each")
+            raise BadRequest(
+                f"request must contain at most {KEYS_MAX} keys, with one digest per key"
+            )
         return [*map(CollectableKey, keys, map(self._view.ring.partition_of, keys), digests)]
 
     def _questions(

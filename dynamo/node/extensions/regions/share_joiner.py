@@ -70,7 +70,8 @@ class ShareJoiner:
         region_config = self._local.config
         if region_config.shares.get(share.origin) == share:
             log.info(
-                "a share has advanced", extra={"share": str(share), "stage": stage.name.lower()}
+                "replicated bucket entered a new stage",
+                extra={"share": str(share), "stage": stage.name.lower()},
             )
             await self._local.publish(
                 region_config.with_share(replace(share, stage=stage)).to_fact()

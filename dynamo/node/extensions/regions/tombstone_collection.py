@@ -121,7 +121,7 @@ class CrossRegionClockPoller(ClockPoller):
             seal = blake2b(self.origin + region_configs, digest_size=16).digest()
             inner = await self._inner_actors_of(linked, seal) if paused else []
             if self._local.config is not region_config:
-                raise NotReady("the regions changed meanwhile")
+                raise NotReady("the region configuration changed during the check")
         except DynamoError as error:
             self.obstacle = str(error)
             return
@@ -136,20 +136,23 @@ class CrossRegionClockPoller(ClockPoller):
         region_config = self._local.config
         for region in linked:
             if not self._link.is_up(region):
-                raise NotReady(f"the region {region_config.name_of(region)} cannot be reached")
+                raise NotReady(f"region {region_config.name_of(region)} cannot be reached")
         asked = {region: self._link.call(region, RegionClockPoll(self.origin)) for region in linked}
         answers = await _gather_answers(
             {region_config.me: self._relay.poll_clocks(self.origin), **asked}
         )
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
-                raise ProtocolError(f"{region_config.name_of(region)} gave an invalid answer")
+                raise ProtocolError(f"{region_config.name_of(region)} sent an invalid reply")
             self._check_terms(region, clocks.terms, answers[region_config.me].terms)
         return answers
 
     def _check_terms(self, region: RegionId, theirs: bytes, ours: bytes) -> None:
         if theirs != ours:
-            raise NotReady(f"{self._local.config.name_of(region)} shares it on other terms")
+            raise NotReady(
+                f"{self._local.config.name_of(region)} replicates the bucket with different"
+                " settings"
+            )
 
     async def _inner_actors_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
         theirs = await _gather_answers(
@@ -216,7 +219,7 @@ class CrossRegionTombstoneCheck:
                 decode_clock(clock_of(state)).entries, self._inner_actors
             )
         ):
-            return f"the paused region {self._paused_regions[0]} may hold it"
+            return f"paused region {self._paused_regions[0]} may still hold the key"
         return ""
 
     async def collect(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]:
@@ -233,7 +236,7 @@ class CrossRegionTombstoneCheck:
                     for kept in (
                         await _gather_answers({r: self._collect(r, left) for r in regions})
                     ).values():
-                        waits |= dict.fromkeys(kept, "not all replicas have collected it yet")
+                        waits |= dict.fromkeys(kept, "not yet collected by all replicas")
         except DynamoError as error:
             return {one.key: str(error) for one in collectable}
         return waits
@@ -243,7 +246,7 @@ class CrossRegionTombstoneCheck:
     ) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in collectable]
         if region != self._me and not self._link.can_replicate_to(self._origin, region, keys):
-            raise NotReady(f"the region {self._local.config.name_of(region)} cannot be reached")
+            raise NotReady(f"region {self._local.config.name_of(region)} cannot be reached")
         return keys, [one.digest for one in collectable]
 
     async def _ask(
@@ -265,7 +268,7 @@ class CrossRegionTombstoneCheck:
             else self._link.call(region, request)
         )
         if len(answer.reasons) != len(collectable):
-            raise ProtocolError(f"{name} gave an invalid answer")
+            raise ProtocolError(f"{name} sent an invalid reply")
         reasons = zip(request.keys, answer.reasons, strict=True)
         return {key: why if is_own else f"in {name}: {why:.100}" for key, why in reasons if why}
 

@@ -91,7 +91,7 @@ class SpaceReclaimer(Part):
             try:
                 is_freed = self._is_serving() and await self._free()
             except DynamoError as error:  # probably the disk
-                log.warning("space could not be freed", extra={"reason": str(error)})
+                log.warning("failed to free disk space", extra={"reason": str(error)})
                 is_freed = False
             if not is_freed:
                 space.give_up_freeing_space()

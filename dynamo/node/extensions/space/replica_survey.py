@@ -151,7 +151,7 @@ class EvictionReplicaReader:
                     theirs
                 )
         if not all(merged.clock().covers(decode_clock_reply(hint)) for hint in answers.hints):
-            raise NotReady("a hint of the key has not been delivered yet")
+            raise NotReady("a hint for the key has not been delivered yet")
         return merged
 
     def _are_enough(

@@ -79,7 +79,7 @@ class UpdateForwarder:
             return False
         bytes_max, quorum = self._ctx.config.siblings_bytes_max, request.write
         if request.phase is QUEUED and (size := len(pack(request.change))) > bytes_max:
-            raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
+            raise BadRequest(f"update is too large: {size} bytes, the limit is {bytes_max}")
         if request.probes_coordinator:
             route = await self._without_silent_nodes(route, request.deadline_s)
         if await self._forwarder.forward(request, route):
@@ -159,4 +159,4 @@ class UpdateForwarder:
         except QuorumError as error:
             if not error.definite:
                 raise
-        raise NotReady(f"{self._ctx.me} reaches no coordinator that comes before {sender}")
+        raise NotReady(f"{self._ctx.me} cannot reach any coordinator that precedes {sender}")

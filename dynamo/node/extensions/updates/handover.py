@@ -103,7 +103,7 @@ class CoordinatorHandover:
             if not isinstance(reply, DynamoError):
                 winners.append(reply)
             elif is_strict:
-                raise BallotTooLow(f"the former coordinator {node} does not answer: {reply}")
+                raise BallotTooLow(f"former coordinator {node} is not responding: {reply}")
         return winners
 
     async def merge_former_winner(
@@ -116,5 +116,7 @@ class CoordinatorHandover:
         """
         if not request.state.clock().has_seen(dot := decode_context(winner.dot)):
             if winner.is_running:
-                raise BallotTooLow("an earlier conditional write of the key is not stored yet")
+                raise BallotTooLow(
+                    "an earlier conditional write to the key has not been stored yet"
+                )
             await self._winners.search_and_merge_write(request, dot, until_s)

@@ -33,9 +33,11 @@ class WriteRefusalHooks(WriteHooks):
         if type(refusal) is not BallotTooLow:
             return None
         if not term_of(condition):
-            return OutcomeUnknown("the write was held up for seconds, or clocks have jumped ahead")
+            return OutcomeUnknown(
+                "the write was delayed by several seconds, or a clock jumped forward"
+            )
         self._terms.on_write_refused(key, condition)
-        return OutcomeUnknown("the key's coordinator changed while it was written")
+        return OutcomeUnknown("the key's coordinator changed during the write")
 
     def is_collection_root(self, state: bytes) -> bool:
         return bool(root_chunk_ids_in_encoded(state))

@@ -67,7 +67,7 @@ class LastConditionalWrites:
         winner = self._by_key_hash.get(hash(request.encoded))
         if winner is not None and not state.clock().has_seen(winner.dot):
             request.has_missed_winner = True
-            raise BallotTooLow("an earlier conditional write of the key is not stored yet")
+            raise BallotTooLow("an earlier conditional write to the key has not been stored yet")
 
     async def fetch_and_merge_last_write(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Merge the key's last conditional write into `request.state`.

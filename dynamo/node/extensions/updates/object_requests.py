@@ -124,7 +124,7 @@ def object_result(request: AnyUpdateRequest) -> ObjectResult:
     try:
         result = unpack_object_result(request.results[0].packed)
     except CodecError as error:
-        raise request.unknown_outcome_error("the coordinator's answer makes no sense") from error
+        raise request.unknown_outcome_error("the coordinator sent a malformed reply") from error
     operation = request.object_operation
     assert operation is not None, "`ObjectRequests.update` has made the request"
     require_match(

@@ -64,7 +64,7 @@ class ObjectUpdater:
         operation = request.object_operation
         assert operation is not None, "the caller has checked it"
         if len(request.change.operations) > 1:
-            raise BadRequest("an operation on an object is the only one of its update")
+            raise BadRequest("an object update must contain exactly one operation")
         if type(operation) is ReplaceObject:
             if request.forwarded is not None:
                 decode_value(operation.value)  # raises if a peer has sent a malformed value

@@ -76,7 +76,7 @@ async def await_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> None:
         async with asyncio.timeout_at(min(request.deadline_s, until_s)):
             await terms.ensure_term_and_promise(request.encoded)
     except TimeoutError:
-        raise BallotTooLow("the coordinator waits for its disk or its peers") from None
+        raise BallotTooLow("the coordinator timed out waiting for its disk or its peers") from None
     if not take_ballot(terms, request):
         raise BallotTooLow
 

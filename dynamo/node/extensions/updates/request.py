@@ -124,7 +124,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         A pop that ran for that client would lose its element.
         """
         if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
-            raise NotReady("a client of the group has left")
+            raise NotReady("a client in the update group disconnected")
 
     def make_follow_up_update(self, update: Update) -> "UpdateRequest[Siblings]":
         """Make an extra update of the same key, whose result is the state that it reads."""

@@ -39,7 +39,7 @@ from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import ANY_EPOCH
 from dynamo.rpc.messages.replicas import LastWinnerReply, ReadLastWinner
 
-_CONTESTED: Final = "another node is coordinating a conditional write of the key"
+_CONTESTED: Final = "another node is coordinating a conditional write to the key"
 
 
 class _GrantedClaims(NamedTuple):

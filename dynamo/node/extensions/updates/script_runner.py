@@ -66,11 +66,11 @@ class ScriptRunner:
             result = self.run(script, draft, work)
             if self._turn_steps < GROUP_STEPS_MAX:
                 return result
-        raise Overloaded("this node is busy with long scripts")
+        raise Overloaded("this node is busy running long scripts")
 
     def _require_time(self, own: WorkCounter) -> None:
         if self._turn_steps >= TURN_STEPS_MAX and not own.steps:
-            raise Overloaded("this node is busy with long scripts")
+            raise Overloaded("this node is busy running long scripts")
 
     def _count(self, steps: int) -> None:
         if not self._turn_steps:

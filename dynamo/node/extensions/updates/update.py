@@ -364,11 +364,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             decode_clock(reply.clock)
             request.clock, request.results = reply.clock, _unpack_results(reply.results)
             if len(request.results) != len(request.change.operations):
-                raise CodecError(f"{len(request.results)} results")
+                raise CodecError(f"unexpected number of results: {len(request.results)}")
         except CodecError as error:
-            raise OutcomeUnknown(
-                f"{node} stored the update, but its answer makes no sense"
-            ) from error
+            raise OutcomeUnknown(f"{node} stored the update but sent a malformed reply") from error
         return True
 
     def end(self, request: AnyUpdateRequest) -> None:
@@ -383,7 +381,10 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if request.error is None and (updated := request.attempt.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.attempt.written)
             if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:
-                reason = "it was stored too late: the old expiry had passed, or a claim took 3 s"
+                reason = (
+                    "the update was stored too late: the previous TTL had expired, or a claim took"
+                    " 3 s or longer"
+                )
                 request.error = request.unknown_outcome_error(reason)
         if request.members:
             self._groups.finish_group(request)

@@ -206,9 +206,7 @@ class Updater:
         with suppress(QuorumError):
             request.state = request.state.merge(await make_extra_read(request, everywhere, until_s))
         if not request.state.clock().has_seen(needed):
-            unseen = RequestError(
-                "no replica that can be reached has seen this context; read the key again"
-            )
+            unseen = RequestError("no reachable replica has seen this context; read the key again")
             unseen.definite = True
             raise unseen
 
@@ -316,7 +314,7 @@ class Updater:
         """
         bucket, generation = generation_of(key)
         if (known := self._view.generations.known.get(bucket)) and generation < known.number:
-            flushed = RequestError("the bucket was flushed meanwhile; try again")
+            flushed = RequestError("the bucket was flushed during the request; try again")
             flushed.definite = True
             raise flushed
         return generation
@@ -339,7 +337,7 @@ class Updater:
         """
         needed_s = request.attempt.round_trip_s * (2 if request.forwarded else 1)
         if self._clock_s() + needed_s >= request.deadline_s:
-            raise DeadlineExceeded("too little time was left to store the update", definite=True)
+            raise DeadlineExceeded("not enough time remained to store the update", definite=True)
 
     def _dot_counter_base(
         self, workspace: ChunkWorkspace, before: Siblings, own: tuple[Actor, int, float]
@@ -373,13 +371,14 @@ class Updater:
             return None
         refusal = ""
         if self._view.level < Feature.LARGE_COLLECTIONS.level:
-            refusal = "larger keys need level 4 (run `dynamo cluster upgrade`)"
+            refusal = "larger keys require feature level 4 (run `dynamo cluster upgrade`)"
         elif request.write.sloppy:
             refusal = (
-                "a stand-in cannot hold a larger key (set the bucket's sloppy_quorum to false)"
+                "larger keys cannot be stored on stand-ins (set the bucket's sloppy_quorum to"
+                " false)"
             )
         elif request.key[:2] == SCRIPTS_BUCKET:
-            refusal = "stored scripts keep the order in which they were added"
+            refusal = "stored scripts must remain in insertion order"
         workspace = self._workspaces.workspace_for_update(request.encoded, refusal)
         # An update may pause and save its progress only if this node has the key and free space.
         has_key = not held.is_empty or before.is_empty
@@ -407,7 +406,7 @@ class Updater:
                 and not self._view.regions.is_actor_of_other_region(one)
                 for one in unseen
             ):
-                raise OutcomeUnknown("another node has written the key at the same time")
+                raise OutcomeUnknown("another node wrote the key concurrently")
 
         try:
             check_alone(found := await make_extra_read(request, request.read, request.deadline_s))
@@ -427,4 +426,6 @@ class Updater:
                 if second.attempt.minted_by is None and second.attempt.updated is not None:
                     check_alone(second.attempt.updated.state)
         except DynamoError as error:
-            raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
+            raise OutcomeUnknown(
+                f"the update was stored but could not be confirmed: {error}"
+            ) from error

@@ -87,7 +87,9 @@ class UpdateWriter:
             if self.space.may_lack_space(request.encoded, request.write):
                 if type(request.change) is GroupUpdate:
                     # Not `NotReady`: that error would make a forwarding node try another primary.
-                    raise Overloaded("space is short, so each command is judged alone")
+                    raise Overloaded(
+                        "disk space is low, so grouped commands must be checked individually"
+                    )
                 if not attempt.is_settled and would_restamp(request):
                     attempt.is_settled = await self._settled_keys.is_settled(
                         request.encoded, attempt.read_condition, request.state.clock(), until_s

@@ -88,5 +88,5 @@ class HedgedCall:
         self._latencies.record_answer(
             node, ctx.config.replica_timeout_s, was_overdue=self._is_overdue
         )
-        error = reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")
+        error = reply if isinstance(reply, DynamoError) else PeerLost("malformed reply")
         self._on_failure(error)

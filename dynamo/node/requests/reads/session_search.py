@@ -87,12 +87,13 @@ class SessionSearch(Part):
         return [
             CounterMetric(
                 "session_searches",
-                "reads that asked more nodes because the answer was older than their session token",
+                "reads that queried additional nodes because the result was older than their"
+                " session token",
                 lambda: self._searches,
             ),
             CounterMetric(
                 "session_searches_failed",
-                "reads that found no answer as new as their session token",
+                "reads that found no result as recent as their session token",
                 lambda: self._failed_count,
             ),
         ]
@@ -153,8 +154,9 @@ class SessionSearch(Part):
             self._failed_count += 1
             silent = ", ".join(sorted({*search.silent, *search.regions})) or "some"
             raise DeadlineExceeded(
-                "the nodes that answer lack what this session has read or written (no answer from"
-                f" {silent}): try again, or read without the token to accept an older value",
+                "the nodes that responded do not have the data that this session has read or"
+                f" written (no response from {silent}); try again, or read without the token to"
+                " accept an older value",
                 definite=True,
             ) from None
         return search.known

@@ -222,7 +222,7 @@ class SlowPathRead:
         try:
             self._copies.add(node, reply.data, whole=whole)
         except CodecError as error:
-            log.error("a replica's answer does not decode", extra={"peer": node, "why": str(error)})
+            log.error("replica reply does not decode", extra={"peer": node, "why": str(error)})
             return None
         return self._copies.clocks[node]
 

@@ -44,9 +44,9 @@ class ForwardedWriteHandler(Part):
 
     def _begin(self, steps: AnyWriteSteps, message: ForwardWrite, asked: IncomingCall) -> None:
         if not self._is_serving():
-            raise NotReady(f"{self._ctx.me} has not joined yet")
+            raise NotReady(f"{self._ctx.me} has not joined the cluster yet")
         if self.at_work >= AT_WORK_MAX:
-            raise Overloaded(f"{self.at_work} forwarded writes are under way, which is the most")
+            raise Overloaded(f"too many forwarded writes are in progress (limit: {self.at_work})")
         numbers = message.quorum
         if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")

@@ -266,7 +266,7 @@ class WriteForwarder:
         if is_lost and ctx.loop.time() >= request.deadline_s:
             raise DeadlineExceeded
         if is_lost:
-            raise OutcomeUnknown(f"the connection to {node}, which coordinated the write, was lost")
+            raise OutcomeUnknown(f"lost the connection to {node}, which was coordinating the write")
         reply.receipt = ""  # the client gets only the validated receipt in the trace
         raise reply
 

@@ -108,8 +108,8 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         bytes_max = self._ctx.config.siblings_bytes_max
         if request.phase is QUEUED and size_bytes > bytes_max and self._view.peers():
             raise BadRequest(
-                f"the object has {size_bytes} bytes, the most that can be sent"
-                f" between nodes is {bytes_max}"
+                f"object is too large to send between nodes: {size_bytes} bytes, the limit is"
+                f" {bytes_max}"
             )
         route = self._forwarder.route_to_forward(request)
         if route is None or not await self._forwarder.forward(request, route):
@@ -121,7 +121,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             try:
                 request.state = await make_extra_read(request, read, request.deadline_s)
             except DynamoError as error:
-                reason = "the write is stored, but its key cannot be read"
+                reason = "the write was stored, but the key could not be read back"
                 raise request.unknown_outcome_error(reason) from error
         return True
 
@@ -221,7 +221,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
                 for _, value in request.state.dots():
                     decode_value(value)
             except CodecError:  # raising it would tell the client that nothing was stored
-                reason = "the write is stored, but the state after it makes no sense"
+                reason = "the write was stored, but the resulting state could not be decoded"
                 request.error = request.unknown_outcome_error(reason)
                 return
         if request.session is not None:
@@ -236,4 +236,4 @@ def _conflicts(number: int) -> Conflicts:
     try:
         return Conflicts(number)
     except ValueError as error:
-        raise ProtocolError(f"{number} is not a conflict policy") from error
+        raise ProtocolError(f"{number} is not a valid conflict policy") from error

@@ -74,7 +74,9 @@ _FAILURE_BY_ERROR: Mapping[type[DynamoError], Failure] = {
     Overloaded: Failure.OVERLOADED,
 }
 
-_HINTS_FULL = "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max"
+_HINTS_FULL = (
+    "no free space for hints on {}: start the nodes that are down, or increase hints_bytes_max"
+)
 
 
 class WriteHooks(Protocol):
@@ -623,11 +625,11 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
 
 def no_space_message(nodes: Iterable[NodeId], *, evicts: bool) -> str:
     """The error message for nodes that lack disk space. `evicts`: the bucket has eviction on."""
-    remedy = "let more keys be evicted (TTLs, or allkeys-random)"
+    remedy = "make more keys evictable (with TTLs or allkeys-random)"
     return (
         f"no free space on {', '.join(sorted(nodes))}: delete keys,"
-        f" {remedy if evicts else 'set eviction for a cache'},"
-        " or add space (nodes, disk, or map_bytes_max if set)"
+        f" {remedy if evicts else 'enable eviction for a cache'}, or add space (nodes, disk, or"
+        " map_bytes_max if set)"
     )
 
 

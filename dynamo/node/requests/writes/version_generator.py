@@ -196,7 +196,7 @@ class VersionGenerator:
         try:
             states = self._objects.write_batch(writes, stored)
         except StorageError as error:
-            log.error("own copy cannot be read", extra={"reason": str(error)})
+            log.error("failed to read the local copy", extra={"reason": str(error)})
             return []
         except Overloaded:
             if self._engine.commit_delay_s < self._commit_s_max and not self._is_disk_straggling():
@@ -222,7 +222,7 @@ class VersionGenerator:
             DynamoError: raised by `check`.
         """
         if is_touch(put.value):
-            raise NotReady("a touch needs a primary that holds the key's newest value")
+            raise NotReady("changing the TTL requires a primary that holds the key's latest value")
         make_state, replaces_for_good = partial(self.state_after_put, put), put.replaces_all_values
         known = self.known(put.key)
         return self.change_without_local_copy(
@@ -292,7 +292,7 @@ class VersionGenerator:
         if size >= OBJECT_BYTES_LARGE or siblings >= SIBLINGS_MANY > len(state):
             key = decode_key(put.key)
             log.warning(
-                "an object is large",
+                "large object detected",
                 extra={
                     "bucket": f"{key.bucket!r:.80}",
                     "key": f"{key.key!r:.80}",
@@ -308,11 +308,11 @@ class VersionGenerator:
         """
         if siblings > max(self._siblings_max, len(state)):
             raise BadRequest(
-                f"the key has {len(state)} siblings, the most is {self._siblings_max};"
-                " read it and write with its context"
+                f"too many siblings: the key has {len(state)}, the limit is {self._siblings_max};"
+                " read the key and write it back with its context"
             )
         if size > self._siblings_bytes_max and size > siblings_bytes(state):
             raise BadRequest(
-                f"the key's siblings would have {size} bytes, the most is"
-                f" {self._siblings_bytes_max}; read it and write with its context"
+                f"the key's siblings would total {size} bytes, the limit is"
+                f" {self._siblings_bytes_max}; read the key and write it back with its context"
             )

@@ -83,7 +83,7 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
         Corrupted: the file lacks something that was durable, or is of another store.
     """
     if not content.startswith(_MAGIC + salt):
-        raise Corrupted("it does not begin as the log of this store does")
+        raise Corrupted("the header does not match this store's log")
     batches: list[Batch] = []
     last = end = BLOCK_BYTES
     end_before = 0
@@ -109,7 +109,9 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
 
 def _require_block_at(content: bytes, offset: int) -> None:
     if len(content) < offset + BLOCK_BYTES:
-        raise Corrupted(f"it was cut off: needed {offset + BLOCK_BYTES} bytes, got {len(content)}")
+        raise Corrupted(
+            f"the file is truncated: expected {offset + BLOCK_BYTES} bytes, got {len(content)}"
+        )
 
 
 def _require_last(content: bytes, end: int, salt: bytes, generation: int) -> None:
@@ -119,9 +121,13 @@ def _require_last(content: bytes, end: int, salt: bytes, generation: int) -> Non
         if head is None or head.generation < generation:
             continue
         if head.generation > generation:
-            raise Corrupted(f"needed generation {generation}, got the later {head.generation}")
+            raise Corrupted(
+                f"expected generation {generation}, got the later generation {head.generation}"
+            )
         if head.offset > end:
-            raise Corrupted(f"the frame at byte {end} is unreadable, and later ones follow")
+            raise Corrupted(
+                f"the frame at byte {end} is unreadable but is followed by later frames"
+            )
 
 
 def _head_at(content: bytes, offset: int, salt: bytes) -> _FrameHead | None:

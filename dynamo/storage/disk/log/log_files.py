@@ -53,8 +53,8 @@ def read_log(store: Path, position: CheckpointPosition) -> tuple[LogFile, LogFil
     older = _read(store, position.salt, position.generation)
     if older.frames.end < newer.frames.end_before:
         raise Corrupted(
-            f"{older.path} is damaged: needed frames up to byte {newer.frames.end_before},"
-            f" got them up to {older.frames.end}"
+            f"{older.path} is damaged: expected frames up to byte {newer.frames.end_before}, but"
+            f" they end at byte {older.frames.end}"
         )
     return older, newer
 
@@ -127,7 +127,7 @@ class LogWriter:
         last, self.end = found.frames.last, found.frames.end
         if found.frames.is_torn:
             log.warning(
-                "the log ends in an incomplete frame, as a crash leaves it; the frame is dropped",
+                "discarding an incomplete frame at the end of the log, probably left by a crash",
                 extra={"file": found.path, "offset": self.end},
             )
         with suppress(NoDiskSpace):  # a node must be able to start on a full disk

@@ -145,7 +145,7 @@ class LoggedStore:
 
     def _fail(self, error: Exception) -> None:
         if self.failure is None:
-            self.failure = CommitFailed(f"the disk failed, and may have lost data: {error}")
+            self.failure = CommitFailed(f"the disk failed and may have lost data: {error}")
 
     # -- groups ----------------------------------------------------------------------------------
 
@@ -208,7 +208,7 @@ class LoggedStore:
         return None
 
     def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:
-        refusal = NoDiskSpace("no room on the disk: the store cannot take what its log holds")
+        refusal = NoDiskSpace("no room on the disk: cannot checkpoint the log into the store")
         has_free_space = self._fill_fraction(log) < _STUCK_FILL_MAX
         errors: Errors = [
             None if has_free_space and not self._adds_data(batch) else refusal for batch in batches

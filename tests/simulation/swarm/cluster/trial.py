@@ -65,10 +65,10 @@ times that between them, and the same again for what only became one at the end 
 
 BAD_DISK_ERRORS = frozenset(
     {
-        "a write could not be stored",
+        "failed to store a write",
         "a fact could not be written down",
-        "a delivered hint could not be dropped",
-        "own copy cannot be read",
+        "failed to delete a delivered hint",
+        "failed to read the local copy",
     }
 )
 """What nodes may complain of in a world with bad disks, or with too many writes for them."""
@@ -114,9 +114,9 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     bad_disks = small_queue or {*DISKS, *LOSSES, FULL_IN_MOVE, SHORT} & set(plan.troubles.kinds)
     excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
     if "scan" in plan.commands.styles:  # a node that has just joined may not list yet
-        excused |= {"a list could not be made"}
+        excused |= {"key listing failed"}
     if plan.has_losses and plan.keys and "rot" in plan.keys.events:
-        excused |= {"a chunk is damaged", "a damaged copy is given up"}
+        excused |= {"damaged chunk detected", "discarding damaged copy of a large collection"}
     excused = excused.union(*(feature.excused for feature in plan.features))
     return in_world(seed, options, lambda world: run_plan(world, seed, plan), excused=excused)
 

@@ -31,7 +31,7 @@ class ConsistentClients(FeatureClients):
     """They send bursts of requests for one key through several nodes."""
 
     share = 0.3
-    excused = frozenset({"a list could not be made"})
+    excused = frozenset({"key listing failed"})
 
     @classmethod
     def adapt(cls, plan, rng):

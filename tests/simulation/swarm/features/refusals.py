@@ -27,7 +27,7 @@ class RefusalClients(FeatureClients):
     """One client, which writes an object and a Redis set through each node."""
 
     share = 0.1
-    excused = frozenset({"a write could not be stored", "a fact could not be written down"})
+    excused = frozenset({"failed to store a write", "a fact could not be written down"})
 
     async def run(self, until_s):
         """Nothing: amid other faults, an outcome may rightly be unknown."""

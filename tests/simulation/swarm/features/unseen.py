@@ -40,7 +40,7 @@ class UnseenClients(FeatureClients):
     """Two clients, each of which takes any of the `steps` at any node."""
 
     share = 0.15
-    excused = frozenset({"a list could not be made"})
+    excused = frozenset({"key listing failed"})
 
     def __init__(self, world, plan):
         super().__init__(world, plan)

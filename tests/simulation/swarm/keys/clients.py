@@ -45,7 +45,7 @@ class KeyClients(FeatureClients):
     """
 
     share = 0.9
-    excused = frozenset({"a list could not be made"})
+    excused = frozenset({"key listing failed"})
 
     @classmethod
     def adapt(cls, plan, rng):

@@ -78,7 +78,7 @@ def play(*schedules, seed=0):
     """The violations of some schedules, which run one after the other with a key each."""
     player = SchedulePlayer()
     options = replace(OPTIONS, nodes=3 + any("leave" in one for one in schedules))
-    logged = {"a write could not be stored" for one in schedules if "fill" in one}
+    logged = {"failed to store a write" for one in schedules if "fill" in one}
     with replaced(Peers, "send", lambda send: lambda *call: player.send(send, *call)):
         return in_world(seed, options, lambda world: player.run(world, schedules), excused=logged)
 

@@ -34,7 +34,7 @@ def story(scenario, level=None):
         await redis(world, "n1", "DEL k")  # begins the term
         await scenario(world, primaries(world.node("n1"), KEY))
 
-    in_world(0, WorldOptions(partitions=8), run, excused=["a write could not be stored"])
+    in_world(0, WorldOptions(partitions=8), run, excused=["failed to store a write"])
 
 
 async def from_many(world, node, commands):
@@ -111,7 +111,7 @@ class TestMembers:
             counts, endless = script("return redis.call('incr', KEYS[1])"), script("while 1 do end")
             first, refused, last = await send(world, nodes[1], [counts, endless, counts])
             assert (first, "takes too long" in refused) == (1, True)
-            assert last == 2 or "busy with long scripts" in last
+            assert last == 2 or "busy running long scripts" in last
 
     def test_commands_with_large_replies_are_not_grouped(self, send):
         @story

@@ -71,7 +71,7 @@ def test_planted_group_bug_is_detected(bug):
 def test_set_error_mentions_clock_jump():
     seed = 1798451619009
     result = follow(seed, draw(seed), keep_all=True)
-    assert "outcome unknown: the write was held up for seconds, or clocks have" in result.trace
+    assert "outcome unknown: the write was delayed by several seconds" in result.trace
     assert not result.violations
 
 

@@ -75,7 +75,7 @@ async def test_unorderable_keys_fail_query_but_are_listed_by_prefix(client, monk
     for key in [*keys, "z"]:
         await store(client, key)
     response = await client.get(f"{INDEX}/$bucket/_")
-    assert (response.status, "in order" in response.text) == (400, True)
+    assert (response.status, "cannot sort" in response.text) == (400, True)
     assert sorted((await get_json(client, "/buckets/b/keys?keys=true&prefix=k"))["keys"]) == keys
 
 

@@ -342,7 +342,7 @@ async def test_delivered_hint_is_kept_and_reported_if_its_removal_fails(caplog) 
         holder.engine.fail_next_commit(CommitFault.FULL)
         holder.answer_all(Done())
         assert await holder.held() == {N2: 1}
-        assert "could not be dropped" in caplog.text
+        assert "failed to delete a delivered hint" in caplog.text
 
 
 async def test_rejected_hint_is_not_checked_if_it_was_removed_in_the_meantime():

@@ -124,7 +124,7 @@ def test_writes_are_rejected_only_while_checkpoints_lag(monkeypatch):
     async def scenario(kept):
         await kept.filled()
         with patch.object(kept.checkpointer, "checkpoint", side_effect=Overloaded("queue")):
-            with pytest.raises(Overloaded, match="does not keep up") as refusal:
+            with pytest.raises(Overloaded, match="cannot keep up") as refusal:
                 await kept.filled(MANY)
             assert refusal.value.definite
             assert kept.trees.index.journal.new_bytes < 3 * JOURNAL_BYTES

@@ -97,7 +97,7 @@ async def test_high_sibling_count_is_logged_once(caplog: pytest.LogCaptureFixtur
     await node.write()
     await node.write()
     [record] = caplog.records
-    assert record.getMessage() == "an object is large"
+    assert record.getMessage() == "large object detected"
     assert vars(record)["siblings"] == SIBLINGS_MANY
     assert (vars(record)["bucket"], vars(record)["key"]) == ("b'b'", "b'k'")
 

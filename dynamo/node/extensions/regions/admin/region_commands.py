@@ -69,7 +69,7 @@ class RegionCommands(Part):
     def _readiness(self, request: ReadChangeReadiness) -> RegionChangeReadiness:
         stores, prefix = self._services.stores, request.prefix
         if prefix and not (stores.hints.is_empty and stores.refill.has_all_data):
-            raise NotReady("it is still repairing replicas; try again")
+            raise NotReady("replica repair is still in progress; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
         holds = any(stores.objects.keys(one, prefix, b"", 1)[0] for one in partitions)
         return RegionChangeReadiness(
@@ -108,7 +108,10 @@ class RegionCommands(Part):
         readiness_reports = await self._local.ask_all(ReadChangeReadiness(b""))
         own = [one.address for one in readiness_reports.values() if one.address]
         if not own:
-            raise BadRequest("no node listens for other regions: set [node] link_port, and restart")
+            raise BadRequest(
+                "no node is listening for connections from other regions; set [node] link_port and"
+                " restart"
+            )
         addresses, authority = (
             _checked_addresses(asked.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
@@ -164,7 +167,7 @@ class RegionCommands(Part):
         )
         while obstacle := await self._why_not_delivered(region, asked.region, since_s):
             if self._ctx.clock_s() > since_s + asked.timeout_s:
-                why = f"{asked.region} may still lack writes: {obstacle}"
+                why = f"{asked.region} may still be missing writes: {obstacle}"
                 raise DeadlineExceeded(why, definite=True)
             await asyncio.sleep(POLL_S)
         return await self.status()
@@ -172,11 +175,11 @@ class RegionCommands(Part):
     async def _why_not_delivered(self, region: RegionId, name: str, since_s: float) -> str:
         """Why a region does not serve all writes acknowledged before `since_s`; "" if it does."""
         if not (channels := self._channels.streams_to_region(region)):
-            raise BadRequest(f"nothing is shared with {name}")
+            raise BadRequest(f"no buckets are replicated with {name}")
         if left := [
             one.barriers for one in channels if not one.barriers.check_or_request_sync(since_s)
         ]:
-            return left[0].obstacle or "the comparison has not ended"
+            return left[0].obstacle or "the comparison has not finished"
         try:
             shares = (await self._link.call(region, RegionShares())).shares
         except DynamoError as error:
@@ -184,11 +187,11 @@ class RegionCommands(Part):
         is_filled = all(
             decode_region_record(one, Share).stage is ShareStage.SERVING for one in shares
         )
-        return "" if is_filled else "it is still being filled"
+        return "" if is_filled else "the initial sync is still in progress"
 
 
 def _checked_addresses(addresses: list[str]) -> tuple[str, ...]:
     try:
         return tuple(str(parse_address(address)) for address in addresses)
     except ValueError as error:
-        raise BadRequest(f"an address is host:port: {error}") from error
+        raise BadRequest(f"address must have the form host:port: {error}") from error

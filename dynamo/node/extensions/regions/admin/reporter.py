@@ -98,23 +98,28 @@ class RegionReporter(Part):
             self._local.config.name_of(region),
         )
         if terms is None:
-            return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
+            return f"{name} does not share it; run `dynamo region share` there, or `unshare` here"
         if terms == self._local.share_settings_hash(share):
             return ""
         theirs = self._remote_statuses[region].shares.get(share.origin, share)
         if (share.claims, theirs.claims) == (self._local.config.me, region):
             return (
                 f"both {self._local.config.name} and {name} decide its claims, so a lock can have"
-                " two holders: share it with the other's name as --claims in one of them"
+                " two holders; in one of the two regions, share it again with --claims set to the"
+                " other"
             )
-        return f"{name} has other regions, pauses or claims for it: run the same commands there"
+        return (
+            f"its regions, pauses or claims are configured differently in {name}; run the same"
+            " commands there"
+        )
 
     def _own_problem(self, share: Share) -> str:
         """Why this region's bucket properties no longer fit the share; "" if they do."""
         registry, region = self._view.properties, self._local.config.name
         if registry.properties_of(share.bucket) is None:
             return (
-                f"its bucket type is not active in {region}: restore it in [cluster] bucket_types"
+                f"its bucket type is not active in {region}; restore the type in [cluster]"
+                " bucket_types"
             )
         found = next(audit_share(registry, share), None)
         return "" if found is None else f"in {region}, {found}"
@@ -153,7 +158,9 @@ class RegionReporter(Part):
 
         return [
             Gauge(
-                "region_lag_seconds", "age of the oldest write that a linked region may lack", lag_s
+                "region_lag_seconds",
+                "age of the oldest write that may not have reached a linked region",
+                lag_s,
             ),
             Gauge(
                 "regions_unreachable",
@@ -164,41 +171,47 @@ class RegionReporter(Part):
             ),
             Gauge(
                 "region_clock_difference_seconds",
-                "the most by which the time of a linked region surely differs from this one's",
+                "lower bound on the largest clock difference between this region and a linked"
+                " region",
                 clock_difference_s,
             ),
             Gauge(
                 "region_queued_keys",
-                "keys that wait to be sent to other regions",
+                "keys queued for replication to other regions",
                 lambda: sum(len(channel.outbox) for channel in self._channels),
             ),
             Gauge(
                 "region_shares_unsettled",
-                "shared buckets that serve no client yet, or on which the regions disagree",
+                "replicated buckets that do not serve clients yet, or on which the regions"
+                " disagree",
                 lambda: sum(bool(s.problem) or s.stage != "serving" for s in report().shares),
             ),
             Gauge(
                 "region_shares_fenced",
-                "shared buckets that are not served, since this region was restored or is refused",
+                "replicated buckets that are unavailable because this region was restored or is"
+                " rejected by another region",
                 lambda: len(self._view.regions.fenced),
             ),
             Gauge(
                 "region_dead_keys",
-                "tombstones and expired keys of shared buckets that this node has yet to collect",
+                "tombstones and expired keys in replicated buckets that this node has yet to"
+                " collect",
                 lambda: sum(share.dead_keys for share in report().shares),
             ),
             CounterMetric(
                 "region_keys_sent", "keys sent to other regions", lambda: counts.keys_sent
             ),
             CounterMetric(
-                "region_keys_received", "keys from other regions", lambda: counts.received.total()
+                "region_keys_received",
+                "keys received from other regions",
+                lambda: counts.received.total(),
             ),
             CounterMetric(
                 "region_pages_failed",
-                "batches of keys that another region has not confirmed",
+                "key batches that another region did not acknowledge",
                 lambda: counts.pages_failed,
             ),
             CounterMetric(
-                "region_bytes_out", "bytes to other regions", lambda: self._link.bytes_out
+                "region_bytes_out", "bytes sent to other regions", lambda: self._link.bytes_out
             ),
         ]

@@ -88,7 +88,7 @@ class ShareChanger:
         else:
             await self._local.publish_config(changes.without_share(before, asked))
         if warning := changes.share_change_warning(before, self._local.config, asked.prefix):
-            log.warning("a share has lost a region", extra={"reason": warning})
+            log.warning("region removed from a replicated bucket", extra={"reason": warning})
         return warning
 
     async def _apply_share(self, asked: ShareRequest) -> None:
@@ -97,7 +97,7 @@ class ShareChanger:
         for _ in range(TRIES_MAX):
             if await self._try_share(asked):
                 return
-        raise NotReady("the shares have changed meanwhile: try again")
+        raise NotReady("the replication settings were changed concurrently; try again")
 
     async def _try_share(self, asked: ShareRequest) -> bool:
         """Try once to enter a shared bucket in the region config.
@@ -177,9 +177,9 @@ class ShareChanger:
             while not await self._has_synced(region, barrier):
                 if ctx.clock_s() > until_s:
                     raise NotReady(
-                        f"{self._local.config.name} may lack claims that were won in"
-                        f" {self._local.config.name_of(region)}: run `dynamo region wait"
-                        f" {self._local.config.name}` there, and then this again"
+                        f"{self._local.config.name} may be missing claims granted in"
+                        f" {self._local.config.name_of(region)}; run `dynamo region wait"
+                        f" {self._local.config.name}` there, then repeat this command"
                     )
                 await asyncio.sleep(POLL_S)
 
@@ -195,12 +195,14 @@ class ShareChanger:
             raise UnknownBucketType(names.bucket_type)
         if properties.consistent:
             raise BadRequest(
-                "a consistent bucket cannot be shared: each region would accept writes on its own"
+                "a consistent bucket cannot be shared, because each region would accept writes"
+                " independently"
             )
         if names.bucket_type == REDIS_TYPE and not asked.claims:
             raise BadRequest(
-                "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
-                " regions then refuse, or `--claims each` for one winner in each region"
+                "specify which region decides conditional writes such as SET NX: `--claims REGION`"
+                " for a single winner (other regions reject these writes), or `--claims each` for"
+                " one winner per region"
             )
         for bucket, own in registry.properties_in_use().items():
             is_part = changes.key_prefix_of(bucket).startswith(asked.prefix)
@@ -208,7 +210,10 @@ class ShareChanger:
                 own
             ) != changes.conflict_policy_and_datatype(properties):
                 name = bucket.bucket.decode(errors="replace")
-                raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
+                raise BadRequest(
+                    f"bucket {name!r} handles conflicts differently from its bucket type; reset"
+                    " the bucket's properties"
+                )
         return properties
 
     async def _offered_share(self, region: RegionId, prefix: bytes) -> Share | None:
@@ -226,6 +231,6 @@ class ShareChanger:
                 self._local.config.name_of(region),
                 link.connection_state(region).problem or error,
             )
-            raise NotReady(f"the region {name} cannot be reached: {why}") from error
+            raise NotReady(f"region {name} cannot be reached: {why}") from error
         shares = (decode_region_record(encoded, Share) for encoded in held.shares)
         return next((share for share in shares if share.prefix == prefix), None)

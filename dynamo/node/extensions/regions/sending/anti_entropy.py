@@ -57,7 +57,7 @@ def share_hash_tree(
         NotReady: a partition's trees are not loaded.
     """
     if any(trees.trees_of(partition) is None for partition in partitions):
-        raise NotReady("the hash trees are being loaded")
+        raise NotReady("hash trees are still loading")
     return CombinedHashTree(
         trees.trees_for_shared_prefix(partitions, prefix), leaf_count_of(in_all)
     )
@@ -132,7 +132,7 @@ class RegionAntiEntropy:
     @property
     def why_delayed(self) -> str:
         """What delays the current full comparison, for status reports; "" if nothing is known."""
-        waits = f"{self._view.me} of {self._local.config.name} is still sending a large key"
+        waits = f"{self._view.me} in {self._local.config.name} is still sending a large key"
         return waits if self._ending_pass else self.problem
 
     def request_full_comparisons(self, number: int) -> None:
@@ -211,7 +211,7 @@ class RegionAntiEntropy:
         owners = await self._link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
         if len(owners.places) != self._view.ring.partitions:
-            raise ProtocolError("not an owner for each partition")
+            raise ProtocolError("invalid reply: expected one owner per partition")
         found = defaultdict[ComparisonPartner, list[int]](list)
         for partition in partitions:
             name = names.get(owners.places[partition], "")
@@ -246,7 +246,7 @@ class RegionAntiEntropy:
         """The nodes of the hash tree that together cover every key on which the regions differ."""
         if not partner.name:
             name = self._local.config.name_of(self._region)
-            raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
+            raise NotReady(f"too few primaries in {name} are up; run `dynamo status` there")
         nodes, bits = (
             self._tree(partitions).nodes,
             partitions_to_bits(partitions, self._view.ring.partitions),
@@ -271,13 +271,13 @@ class RegionAntiEntropy:
     ) -> list[int]:
         await self._window.admit(TrafficLane.COMPARISON)
         if not self._link.can_replicate_to(self._origin, self._region, keys):
-            raise NotReady("the link is closed")
+            raise NotReady("the region link is closed")
         link, size_bytes = self._link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
         digests = (
             await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
         ).digests
         if len(digests) != len(asked):
-            raise ProtocolError(f"{len(digests)} digests are no answer to {len(asked)}")
+            raise ProtocolError(f"invalid reply: expected {len(asked)} digests, got {len(digests)}")
         return digests
 
     async def _list_keys(
@@ -302,7 +302,7 @@ class RegionAntiEntropy:
                 for after, key, digest in entries:  # noqa: B007
                     if key is None or digest is None:
                         trees.recheck_partitions([partition])
-                        raise NotReady(f"the index of partition {partition} is damaged")
+                        raise NotReady(f"hash tree index of partition {partition} is damaged")
                     if key.startswith(self._prefix):
                         page[key] = digest
                         room_bytes -= len(key) + _DIGEST_BYTES

@@ -193,8 +193,8 @@ class LargeKeySender:
         if isinstance(error, PeerLost) and self._view.level < pieces.LEVEL:
             pause_s = max(took_s, RETRY_S)
             waiting.problem = (
-                f"it does not cross within stragglers_s_max; from level {pieces.LEVEL} on, it goes"
-                " in pieces (`dynamo cluster upgrade`)"
+                "the transfer does not finish within stragglers_s_max; large keys are sent in"
+                f" pieces from feature level {pieces.LEVEL} (run `dynamo cluster upgrade`)"
             )
         backoff = 2 ** min(waiting.failures, DOUBLINGS_MAX) * self._rng.uniform(1, 2)
         waiting.failures, waiting.due_s = waiting.failures + 1, ctx.clock_s() + backoff * pause_s

@@ -80,11 +80,14 @@ class RegionPubSubBridge(Part):
     def metrics(self) -> Sequence[Metric]:
         return [
             CounterMetric(
-                "region_messages_sent", "messages that reached a region", lambda: self._sent_count
+                "region_messages_sent",
+                "messages delivered to another region",
+                lambda: self._sent_count,
             ),
             CounterMetric(
                 "region_messages_dropped",
-                "messages that a region has not confirmed, or that came on a channel not shared",
+                "messages that another region did not acknowledge, or that arrived on a channel"
+                " that is not shared",
                 lambda: self._dropped_count,
             ),
         ]

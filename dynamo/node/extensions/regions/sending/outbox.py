@@ -206,7 +206,7 @@ class Outbox:
         elif len(self.large_keys) < LARGE_KEYS_MAX:
             self.large_keys.add(key, size_bytes, since_s, is_paced=is_paced)
         else:
-            self.problem = "many large keys are still on their way"
+            self.problem = "too many large keys are still in transit"
         return key in self.large_keys
 
     async def _put(self, page: RegionPut, lane: TrafficLane, since_s: float) -> bool:

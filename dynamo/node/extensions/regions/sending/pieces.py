@@ -135,7 +135,7 @@ class RegionStateTransfer:
             self._offset += len(data)
             try:
                 if (await self._send(replace(self._first, offset=offset, data=data))).is_taken:
-                    raise NotReady("another node has taken it over")
+                    raise NotReady("another node has taken over the transfer")
             except DynamoError as error:
                 self._problems.append(str(error))
                 return
@@ -149,9 +149,9 @@ class RegionStateTransfer:
         if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
             ctx.cluster.stragglers_s_max
         ):
-            raise NotReady("the state must be read again")
+            raise NotReady("the transfer expired or was cancelled; the key must be read again")
         if not self._link.can_replicate_to(piece.origin, self._region, [piece.key]):
-            raise NotReady("the link is closed")
+            raise NotReady("the region link is closed")
         self._recorded_s = now_s
         self._stores.watch.record_key_removal(piece.key)
         size_bytes = len(piece.key) + len(piece.data)
@@ -199,7 +199,7 @@ class RegionStateAssembler(Part):
 
         def on_reply(_node: NodeId, reply: LargeStateProgress | DynamoError) -> None:
             if isinstance(reply, DynamoError):
-                asked.respond(NotReady(f"{node} of {self._local.config.name}: {reply}"))
+                asked.respond(NotReady(f"{node} in {self._local.config.name}: {reply}"))
             else:
                 asked.respond(replace(reply, took_ms=ctx.ms_since(began_s)))
 
@@ -230,7 +230,7 @@ class RegionStateAssembler(Part):
             state = self._begin(piece)
         end = piece.offset + len(piece.data)
         if not 0 <= piece.offset <= len(state.data) or end > state.size_bytes:
-            raise NotReady("the earlier pieces of that state are missing")
+            raise NotReady("earlier pieces of the key state are missing")
         state.sender, state.heard_s = piece.sender, ctx.clock_s()
         state.data[piece.offset : end] = piece.data
         if end < state.size_bytes:
@@ -239,7 +239,7 @@ class RegionStateAssembler(Part):
         whole = bytes(state.data)
         if checksum_of(whole) != piece.checksum:
             del self._incoming_states[piece.key]
-            raise BadRequest("the pieces of a state do not match its checksum")
+            raise BadRequest("reassembled key state does not match its checksum")
 
         def stored(reply: Reply | DynamoError) -> None:
             if isinstance(reply, DynamoError):  # the last piece can be sent again
@@ -255,12 +255,12 @@ class RegionStateAssembler(Part):
 
     def _begin(self, piece: RegionPutPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
-            raise BadRequest(f"a state has 1 to {STATE_BYTES_MAX} bytes")
+            raise BadRequest(f"key state must be between 1 and {STATE_BYTES_MAX} bytes long")
         self._incoming_states.pop(piece.key, None)
         if not self._has_space(piece.size_bytes):
             self.drop_idle(self._ctx.cluster.stragglers_s_max)
         if not self._has_space(piece.size_bytes):
-            raise Overloaded("too many large keys are arriving at once")
+            raise Overloaded("too many large keys are being received concurrently")
         return self._incoming_states.setdefault(
             piece.key, _PartialState(piece.checksum, piece.size_bytes)
         )

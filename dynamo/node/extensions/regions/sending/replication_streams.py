@@ -103,7 +103,7 @@ class ReplicationStreams(Part):
         """
         channel = self._channels.get((origin, RegionId(region)))
         if channel is None:
-            raise NotReady(f"{self._services.view.me} has not heard of that share")
+            raise NotReady(f"the replicated bucket is not known to {self._services.view.me}")
         return channel
 
     def streams_to_region(self, region: str) -> list[ReplicationStream]:

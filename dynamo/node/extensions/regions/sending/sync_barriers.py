@@ -101,7 +101,7 @@ class SyncBarriers:
             now = await self._local.ask_each(dict.fromkeys(hinting, read))
             if not (hinting := [node for node, passes in now.items() if passes.has_hints]):
                 break
-            await wait_for(f"{hinting[0]} of {self._local.config.name} has hints to deliver")
+            await wait_for(f"{hinting[0]} in {self._local.config.name} has hints to deliver")
         before = await self._local.ask_all(read)
         wanted = {
             n: ReadComparisonProgress(self._origin, self._region, p.begun + 1)
@@ -110,18 +110,18 @@ class SyncBarriers:
         while True:
             now = await self._local.ask_each(wanted)
             if any(passes.process != before[node].process for node, passes in now.items()):
-                raise NotReady("a node has restarted")
+                raise NotReady("a node restarted during the comparison")
             if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
                 break
             problem = max(now[node].problem for node in wanted)
             await wait_for(
-                problem or f"{min(wanted)} of {self._local.config.name} is still comparing"
+                problem or f"{min(wanted)} in {self._local.config.name} is still comparing data"
             )
         if same != (view.ring.epoch, view.peers()):
-            raise NotReady("partitions have moved meanwhile")
+            raise NotReady("partitions moved during the comparison")
 
     def _check_link(self) -> None:
         if not self._link.can_replicate_to(self._origin, self._region):
             raise NotReady(
-                self._link.connection_state(self._region).problem or "the link is closed"
+                self._link.connection_state(self._region).problem or "the region link is closed"
             )
