@@ -235,10 +235,10 @@ async def test_start_fails_and_names_port_in_use(tmp_path: Path, offset: int) ->
         cluster = LocalCluster(tmp_path, nodes=2, base_port=base_port)
         with pytest.raises(StartupError) as caught:
             await cluster.start()
-    purpose = "HTTP of n2" if offset == 1 else "the peers of n2"
+    purpose = "n2's HTTP clients" if offset == 1 else "n2's peers"
     assert str(caught.value) == (
-        f"cannot listen on 127.0.0.1:{base_port + offset} for {purpose}: another process has it;"
-        " stop that process, or change --base-port"
+        f"cannot listen on 127.0.0.1:{base_port + offset} for {purpose}:"
+        " the port is in use by another process; stop that process, or change --base-port"
     )
     assert [node.pid for node in cluster.nodes.values()] == []
 

@@ -110,7 +110,7 @@ async def test_up_rejects_port_in_use(tmp_path: Path) -> None:
             assert await up.ends() == 1
             assert await up.errors() == (
                 f"Error: cannot listen on 127.0.0.1:{base_port} for n1's HTTP clients:"
-                " another process has it; stop that process, or change --base-port\n"
+                " the port is in use by another process; stop that process, or change --base-port\n"
             )
 
 

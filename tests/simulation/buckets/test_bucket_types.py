@@ -363,7 +363,7 @@ def test_property_change_rejects_overlong_bucket_name() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         bucket = Bucket(b"default", b"b" * 401)
-        with pytest.raises(BadRequest, match="1 to 400 bytes, got 401"):
+        with pytest.raises(BadRequest, match="between 1 and 400 bytes long, got 401"):
             await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"r": 1}))
 
     in_world(1, FOUR, scenario)

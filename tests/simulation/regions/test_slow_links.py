@@ -152,7 +152,7 @@ def test_invalid_pieces_are_rejected_without_effect():
             ("earlier pieces", {"data": b"state and more"}),
             ("checksum", {"data": b"other"}),
             ("too few primaries", {"data": b"state"}),
-            ("1 to", {"size_bytes": 2**40}),
+            ("between 1 and", {"size_bytes": 2**40}),
             ("does not share", {"key": encode_key(RESIDENT[0])}),
         ):
             piece = replace(first, **changed)
