@@ -57,13 +57,13 @@ _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
 
 _UNKNOWN_TYPE_REMEDY = (  # Riak's error does not say whether the type is missing or only inactive
-    "it is not created or not yet active: see `dynamo bucket-type list`, and use"
-    " `dynamo bucket-type activate` after `create`"
+    "the type does not exist or is not active yet: check `dynamo bucket-type list`, and run `dynamo"
+    " bucket-type activate` after `create`"
 )
 _REMEDIES = {
-    401: "give a login by DYNAMO_USER and DYNAMO_PASSWORD, or by DYNAMO_LOGIN_FILE",
+    401: "provide credentials with DYNAMO_USER and DYNAMO_PASSWORD, or with DYNAMO_LOGIN_FILE",
     403: "an administrator can allow it with `dynamo grant`",
-    426: "use an endpoint with https://",
+    426: "use an https:// endpoint",
 }
 
 
@@ -206,7 +206,9 @@ def expect_status(answer: HttpAnswer, *statuses: int, read: bool) -> None:
 
 def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
     if is_unknown_path(answer):
-        raise Refused(404, "no such bucket type is active, or the endpoint does not know the path")
+        raise Refused(
+            404, "no such bucket type is active, or the endpoint does not support this path"
+        )
     if answer.status == 404 and answer.body.startswith(b"Unknown bucket type: "):
         raise Refused(404, f"{_body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
@@ -232,9 +234,11 @@ def parse_json_object(answer: HttpAnswer, *, read: bool = True) -> JsonObject:
     try:
         parsed = json.loads(answer.body)
     except (ValueError, RecursionError) as error:
-        raise BadAnswer(f"not JSON: {_body_text(answer)}", definite=read) from error
+        raise BadAnswer(
+            f"response is not valid JSON: {_body_text(answer)}", definite=read
+        ) from error
     if not isinstance(parsed, dict):
-        raise BadAnswer(f"not a JSON object: {_body_text(answer)}", definite=read)
+        raise BadAnswer(f"response is not a JSON object: {_body_text(answer)}", definite=read)
     return parsed
 
 
@@ -245,7 +249,7 @@ def _sibling_parts(answer: HttpAnswer) -> Sequence[tuple[Mapping[str, str], byte
     # 204: a write returned an empty value.
     expect_status(answer, 200, 204, 300, read=False)
     if "x-riak-vclock" not in answer.headers:
-        raise BadAnswer(f"a value without X-Riak-Vclock (status {answer.status})")
+        raise BadAnswer(f"response is missing the X-Riak-Vclock header (status {answer.status})")
     if answer.status != 300:
         return [(answer.headers, answer.body)]
     boundary = boundary_of(answer.headers.get("content-type", ""))

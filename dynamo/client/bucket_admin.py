@@ -60,7 +60,7 @@ class BucketAdmin:
         request = ClientRequest(method="GET", path=f"{self._path}/count")
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         if not isinstance(count := document.get("count"), int):
-            raise BadAnswer("a count of keys without 'count'", definite=True)
+            raise BadAnswer("key count response is missing 'count'", definite=True)
         if document.get("primaries") == 0:
             warn_of_stand_ins("some keys may be missing from the count")
         return count
@@ -110,7 +110,7 @@ class BucketAdmin:
             "props"
         )
         if not isinstance(properties, dict):
-            raise BadAnswer("bucket properties without 'props'", definite=True)
+            raise BadAnswer("bucket properties response is missing 'props'", definite=True)
         return properties
 
     async def set_properties(

@@ -69,7 +69,7 @@ class SharedClientState:
             for name in listing.feed(chunk.body):
                 yield name
         if not listing.finished:
-            raise BadAnswer("a listing ended early", definite=True)
+            raise BadAnswer("listing ended unexpectedly", definite=True)
         if not listing.reached_primaries:
             warn_of_stand_ins(f"some {what} may be missing from the list")
 
@@ -110,7 +110,7 @@ class BucketRequestSender:
                 raise Unsupported("the session was ignored", definite=request.is_read)
             session.advance(sent, answer.headers[SESSION])
         if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
-            raise Unsupported("the value is stored, but does not expire")
+            raise Unsupported("the value was stored, but will not expire")
         return answer
 
     async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> HttpAnswer:

@@ -99,7 +99,7 @@ class BucketTypeSetup:
                 return None
             raise
         if not isinstance(existing := status.get("props"), dict):
-            raise BadAnswer("the bucket type's status has no 'props'", definite=True)
+            raise BadAnswer("bucket type status response is missing 'props'", definite=True)
         coerced, _ = coerce_properties(self._properties)
         requested = {**_FIXED_DEFAULTS, **self._properties, **coerced}
         actual: dict[str, Json] = _FIXED_DEFAULTS | existing

@@ -187,7 +187,7 @@ class BucketClient(SingleKeyRequests[T]):
         changed = change(inheritance.current)
         if changed is None:
             if not (seen or seen.reached_primary):
-                warn_of_stand_ins("update() found no value, but there may be one")
+                warn_of_stand_ins("update() found no value, but one may exist")
             return None
         if self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
@@ -236,7 +236,9 @@ class BucketClient(SingleKeyRequests[T]):
                 await loaded if inspect.isawaitable(loaded) else loaded, self._codec
             )
             if await self._could_hide_value(seen, options):
-                warn_of_stand_ins("the loaded value is not stored, since the key may have one")
+                warn_of_stand_ins(
+                    "the loaded value was not stored, because the key may already have a value"
+                )
                 return value
             try:
                 await self.put(

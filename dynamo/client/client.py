@@ -107,7 +107,7 @@ class Client:
             checked_timeout_s(hedge_s, "hedge_s (None disables hedging)")
         known = EndpointSelector(endpoint_urls(endpoints), rest_s=rest_s)
         if all_members and not direct:
-            raise ConfigError("all_members needs direct=True")
+            raise ConfigError("all_members requires direct=True")
         credentials = find_credentials(user, password, login_file, ca_file)
         for url in known.urls:
             credentials.require_safe_to_send_to(url)
@@ -140,7 +140,7 @@ class Client:
 
         def __enter__(self, *_: object) -> None:
             raise TypeError(
-                "Client needs `async with`; in a program without asyncio use SyncClient"
+                "Client must be used with `async with`; use SyncClient in synchronous code"
             )
 
         __exit__ = __enter__
@@ -417,5 +417,5 @@ def _quoted_type(name: str) -> str:
         BadRequest: it is empty, or would change the path.
     """
     if name in ("", ".", ".."):
-        raise BadRequest(f"not the name of a bucket type: {name!r}")
+        raise BadRequest(f"invalid bucket type name: {name!r}")
     return quote(name_bytes(name), safe="")

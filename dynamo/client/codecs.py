@@ -161,7 +161,7 @@ def _forms_of(value: Value) -> Iterator[Value | str | bytes]:
 def _from_bytes(body: object) -> Value:
     if not isinstance(body, bytes):
         raise TypeError(
-            f"it must be bytes or a Value, not {type(body).__name__}; for other values give the"
+            f"expected bytes or a Value, got {type(body).__name__}; to store other types, give the"
             " bucket codec=dynamo.TEXT or codec=dynamo.JSON"
         )
     return Value(body=body)
@@ -173,7 +173,7 @@ def _as_stored(value: Value) -> Value:
 
 def _from_text(text: object) -> Value:
     if not isinstance(text, str):
-        raise TypeError(f"the bucket's codec takes text, not {type(text).__name__}")
+        raise TypeError(f"the bucket's codec expects str, got {type(text).__name__}")
     return Value(body=text.encode(), content_type="text/plain; charset=utf-8")
 
 

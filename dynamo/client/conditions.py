@@ -45,5 +45,5 @@ def condition_headers(
 
 def _quote_etag(etag: object) -> str:
     if not isinstance(etag, str) or (match := _ETAG.fullmatch(etag)) is None:
-        raise BadRequest(f"not an ETag: {etag!r:.80}; copy the one that a read of the key gives")
+        raise BadRequest(f"invalid ETag: {etag!r:.80}; use the ETag returned by a read of the key")
     return etag if etag == "*" else f'"{match[1] or match[2]}"'

@@ -55,7 +55,8 @@ class Conflict(ClientError):
 
     def __init__(self, siblings: "tuple[Value, ...]") -> None:
         super().__init__(
-            f"{len(siblings)} concurrent values: look at `siblings`, or give the bucket a resolver"
+            f"the key has {len(siblings)} concurrent values: inspect `siblings`, or give the bucket"
+            " a resolver"
         )
         self.siblings = siblings
 
@@ -142,7 +143,7 @@ class Unsupported(ClientError):
     """A node runs an older release, and rejected the request or ignored part of it."""
 
     def __init__(self, text: str, *, definite: bool = False) -> None:
-        super().__init__(f"{text}: the node runs an older release; finish the cluster's upgrade")
+        super().__init__(f"{text}: the node runs an older release; finish upgrading the cluster")
         self.definite = definite
 
 
@@ -207,8 +208,9 @@ class ConditionFailed(Refused):
     def __init__(self) -> None:
         super().__init__(
             412,
-            "the condition does not hold, so nothing was changed: the key has a value or a version"
-            " that the write did not expect. Read it, and write with what the read shows",
+            "the condition does not hold, so nothing was changed: the key's current value or"
+            " version is not the one that the write expected. Read the key again, and retry with"
+            " its current context or ETag",
         )
 
 

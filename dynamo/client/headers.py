@@ -75,7 +75,7 @@ def parse_value(headers: Mapping[str, str], body: bytes) -> Value:
     if headers.get(DELETED) == "true":
         return Value(body=b"", modified_at_ms=_modified_at_ms(headers), deleted=True)
     if "content-type" not in headers:
-        raise BadAnswer("a value without Content-Type")
+        raise BadAnswer("response is missing the Content-Type header")
     return Value(
         body=body,
         content_type=headers["content-type"],
@@ -108,7 +108,7 @@ def parse_context(headers: Mapping[str, str]) -> Context | None:
     try:
         return Context.parse(text)
     except BadRequest as error:
-        raise BadAnswer(f"X-Riak-Vclock is {error}") from error
+        raise BadAnswer(f"invalid X-Riak-Vclock header: {error}") from error
 
 
 def parse_ttl_s(headers: Mapping[str, str]) -> float | None:
@@ -125,7 +125,7 @@ def parse_ttl_s(headers: Mapping[str, str]) -> float | None:
 
 def _check(name: str, text: str) -> None:
     if _TOKEN.fullmatch(name) is None:
-        raise BadRequest(f"not a header name: {name[:80]!r}")
+        raise BadRequest(f"invalid header name: {name[:80]!r}")
     try:
         text.encode("utf-8")
     except UnicodeEncodeError as error:
@@ -141,7 +141,7 @@ def _modified_at_ms(headers: Mapping[str, str]) -> int:
     try:
         moment = parsedate_to_datetime(text)
     except ValueError as error:
-        raise BadAnswer(f"Last-Modified is not a date: {text[:80]!r}") from error
+        raise BadAnswer(f"Last-Modified is not a valid date: {text[:80]!r}") from error
     return int(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
 
 
@@ -157,13 +157,13 @@ def _parse_links(text: str) -> tuple[Link, ...]:
         for entry in text.split(","):
             match = _LINK.fullmatch(entry)
             if match is None:
-                raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
+                raise BadAnswer(f"invalid Link header: {entry[:80]!r}")
             path, kind, tag = match.groups()
             names = path.split("/")
             if kind == "rel":
                 continue
             if len(names) != 5 or (names[1], names[3]) != ("buckets", "keys"):
-                raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
+                raise BadAnswer(f"invalid Link header: {entry[:80]!r}")
             links.append((_unquote_name(names[2]), _unquote_name(names[4]), _unquote_name(tag)))
     return tuple(links)
 

@@ -51,7 +51,9 @@ def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
     if indexes is None:
         return value
     if not isinstance(indexes, Mapping):
-        raise BadRequest(f'indexes must be a dict such as {{"user_bin": "ann"}}: {indexes!r:.80}')
+        raise BadRequest(
+            f'indexes must be a dict such as {{"user_bin": "ann"}}, got {indexes!r:.80}'
+        )
     given = {_field(field): terms for field, terms in indexes.items()}
     entries = [entry for entry in value.indexes if entry[0] not in given]
     for field, terms in given.items():
@@ -59,8 +61,8 @@ def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
         for term in [terms] if is_one else terms:  # type: ignore[union-attr]
             if _NOT_IN_A_HEADER.search(text := _term_text(field, term)):
                 raise BadRequest(
-                    f"the term {text!r:.80} of {field} cannot be empty, begin or end with a space,"
-                    " or have one after a comma; give several terms as a list"
+                    f"invalid term {text!r:.80} for {field}: a term cannot be empty, begin or end"
+                    " with a space, or contain a space after a comma; pass multiple terms as a list"
                 )
             entries.append((field, text))
     return replace(value, indexes=tuple(dict.fromkeys(entries)))
@@ -68,7 +70,9 @@ def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
 
 def _field(field: object) -> str:
     if not isinstance(field, str) or not field.lower().endswith(("_bin", "_int")):
-        raise BadRequest(f"the index {field!r:.80} must end in _bin for text, or _int for integers")
+        raise BadRequest(
+            f"index name {field!r:.80} must end in _bin for text, or _int for integers"
+        )
     return field.lower()
 
 
@@ -76,7 +80,7 @@ def _term_text(field: str, term: object) -> str:
     text = str(term) if type(term) is int else term
     if not isinstance(text, str) or (field.endswith("_int") and not _INTEGER.fullmatch(text)):
         kind = "an integer" if field.endswith("_int") else "text"
-        raise BadRequest(f"a term of {field} must be {kind}, got {term!r:.80}")
+        raise BadRequest(f"each term for {field} must be {kind}, got {term!r:.80}")
     return text
 
 
@@ -104,12 +108,14 @@ class IndexQuery:
             case None, [*results], str() | None as following:
                 pairs = [pair for one in results if isinstance(one, dict) for pair in one.items()]
             case _:
-                raise BadAnswer(f"not the results of a query: {document!r:.80}", definite=True)
+                raise BadAnswer(f"invalid query response: {document!r:.80}", definite=True)
         kind = int if self._field.endswith("_int") else str
         try:
             terms: list[Term] = [kind(str(term)) for term, _ in pairs]
         except ValueError as error:
-            raise BadAnswer(f"not a term of {self._field}: {error}", definite=True) from error
+            raise BadAnswer(
+                f"invalid term for {self._field} in query response: {error}", definite=True
+            ) from error
         return Page([str(key) for _, key in pairs], terms, following)
 
     async def keys(self, timeout_s: float | None) -> AsyncIterator[str]:

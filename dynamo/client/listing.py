@@ -36,30 +36,30 @@ class ListingParser:
         try:
             self._text += self._decode(chunk)
         except UnicodeDecodeError as error:
-            raise BadAnswer("a listing is not UTF-8", definite=True) from error
+            raise BadAnswer("listing is not valid UTF-8", definite=True) from error
         if len(self._text) > _OBJECT_CHARACTERS_MAX:
-            raise BadAnswer("an object in a listing is too long", definite=True)
+            raise BadAnswer("listing contains an object that is too long", definite=True)
         # Without a brace in the chunk, no object can be complete. Parsing anyway would take
         # quadratic time for a long object.
         while b"}" in chunk and (text := self._text.lstrip()):
             try:
                 parsed, end = self._parse(text)
             except RecursionError as error:
-                raise BadAnswer("a listing is nested too deeply", definite=True) from error
+                raise BadAnswer("listing is nested too deeply", definite=True) from error
             except ValueError as error:
                 if text[0] != "{":
-                    raise BadAnswer(f"not a listing: {text[:80]!r}", definite=True) from error
+                    raise BadAnswer(f"invalid listing: {text[:80]!r}", definite=True) from error
                 return
             self._text = text[end:]
             yield from self._names(parsed)
 
     def _names(self, parsed: object) -> list[str]:
         if isinstance(parsed, dict) and "error" in parsed:
-            raise Unavailable(200, f"listing ended: {parsed['error']}", acks=None, definite=True)
+            raise Unavailable(200, f"listing aborted: {parsed['error']}", acks=None, definite=True)
         if isinstance(parsed, dict) and parsed.get("primaries") == 0:
             self.reached_primaries = False
         names = parsed.get(self._field) if isinstance(parsed, dict) else None
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-            raise BadAnswer(f"not a listing of {self._field}: {parsed!r:.80}", definite=True)
+            raise BadAnswer(f"invalid listing of {self._field}: {parsed!r:.80}", definite=True)
         self.finished = not names
         return names

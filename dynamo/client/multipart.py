@@ -24,7 +24,7 @@ def boundary_of(content_type: str) -> str:
     """
     match = _BOUNDARY.fullmatch(content_type)
     if match is None:
-        raise BadAnswer(f"siblings with the Content-Type {content_type[:80]!r}")
+        raise BadAnswer(f"unexpected Content-Type for siblings: {content_type[:80]!r}")
     return match[1]
 
 
@@ -45,13 +45,13 @@ def split_parts(body: bytes, boundary: str) -> list[Part]:
 def _part(part: bytes) -> Part:
     head, separator, body = part.partition(b"\r\n\r\n")
     if not separator:
-        raise BadAnswer("a sibling has no end of headers")
+        raise BadAnswer("sibling headers are not terminated")
     headers: dict[str, str] = {}
     # The part begins with a line break, so the first piece is empty.
     for line in head.decode("utf-8", "surrogateescape").split("\r\n")[1:]:
         name, colon, text = line.partition(":")
         if not colon:
-            raise BadAnswer(f"a sibling has a header {line[:80]!r}")
+            raise BadAnswer(f"malformed sibling header: {line[:80]!r}")
         name, text = name.strip().lower(), text.strip()
         headers[name] = f"{headers[name]}, {text}" if name in headers else text
     return headers, body

@@ -106,7 +106,9 @@ def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
         advice = f"Did you mean {suspected}?" if suspected else f"Use {', '.join(sorted(known))}"
         raise TypeError(f"unexpected keyword argument {name!r}. {advice}")
     if not isinstance(options.get("session"), Session | None):
-        raise BadRequest("session must be a Session; `Session(token)` makes one of a token")
+        raise BadRequest(
+            "session must be a Session; use `Session(token)` to create one from a token"
+        )
 
 
 def options_declared_by(options: KeyOptions, kind: type[_O]) -> _O:

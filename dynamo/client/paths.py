@@ -28,11 +28,11 @@ def name_bytes(name: Name) -> bytes:
     if isinstance(name, bytes):
         return name
     if not isinstance(name, str):
-        raise BadRequest(f"a name must be text or bytes, got {type(name).__name__}")
+        raise BadRequest(f"name must be str or bytes, got {type(name).__name__}")
     try:
         return name.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError as error:
-        raise BadRequest(f"not a name: {name!r}") from error
+        raise BadRequest(f"invalid name: {name!r}") from error
 
 
 def bucket_type_path(bucket_type: bytes) -> str:
@@ -72,7 +72,7 @@ def index_query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> st
         BadRequest: the last term is empty, which a URL path cannot express.
     """
     if not last:
-        raise BadRequest("the term of a query cannot be empty")
+        raise BadRequest("query term cannot be empty")
     return f"{bucket}/index/{_segment(field)}/{_segment(first or bytes(1))}/{_segment(last)}"
 
 

@@ -117,14 +117,14 @@ class RegionAdmin:
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except (msgspec.DecodeError, UnicodeError) as error:
-            raise BadAnswer(f"malformed answer: {error}", definite=request.is_read) from error
+            raise BadAnswer(f"malformed response: {error}", definite=request.is_read) from error
 
 
 def _post(end: str, asked: msgspec.Struct, *, is_idempotent: bool = True) -> ClientRequest:
     try:
         body = msgspec.json.encode(asked)
     except UnicodeError:
-        raise BadRequest("the names of regions and of what they share must be valid text") from None
+        raise BadRequest("region, bucket and channel names must be valid Unicode text") from None
     return ClientRequest(
         method="POST",
         path=f"/admin/regions/{end}",

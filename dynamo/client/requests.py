@@ -90,5 +90,5 @@ def checked_timeout_s(timeout_s: float, name: str = "timeout_s") -> float:
     except TypeError:  # not a number
         good = False
     if not good:
-        raise BadRequest(f"{name} is {timeout_s!r:.80}, but must be a finite positive number")
+        raise BadRequest(f"{name} must be a finite positive number, got {timeout_s!r:.80}")
     return timeout_s

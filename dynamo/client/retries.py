@@ -29,8 +29,8 @@ _PAUSE_S_MIN: Final = 0.01
 _PAUSE_S_MAX: Final = 0.5
 
 _OUTCOME_UNKNOWN: Final = (
-    "The outcome of the update is unknown: its change is applied once or not at all."
-    " Read the key before you update it again."
+    "The outcome of the update is unknown: the change was applied either once or not at all. Read"
+    " the key before you update it again."
 )
 
 _R = TypeVar("_R")
@@ -64,11 +64,11 @@ class UpdateRetries:
         while isinstance(result := await attempt(), ConditionFailed):
             if not await self._pause():
                 result.add_note(
-                    f"Other writes of the key won for {self._retry_s:g} s, and the update changed"
-                    " nothing. Try again, or give a larger retry_s."
+                    f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"
+                    " changed nothing. Try again, or increase retry_s."
                 )
                 raise result
-            log.debug("update lost to a concurrent write; reading the key again")
+            log.debug("update conflicted with a concurrent write; reading the key again")
         return result
 
     async def write_at_most_once(

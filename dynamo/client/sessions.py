@@ -30,7 +30,7 @@ class Session:
         self._parts = token.split(_BETWEEN) if token else []
         self._lock = threading.Lock()
         if not all(map(_TOKEN.fullmatch, self._parts)):
-            raise BadRequest(f"not the token of a session: {token!r:.80}")
+            raise BadRequest(f"invalid session token: {token!r:.80}")
 
     @property
     def token(self) -> str:

@@ -337,7 +337,9 @@ class SyncClient(_Wrapper[Client]):
     if not TYPE_CHECKING:  # a type checker should still refuse `async with`
 
         def __aenter__(self, *_: object) -> None:
-            raise TypeError("SyncClient needs a plain `with`; in a program with asyncio use Client")
+            raise TypeError(
+                "SyncClient must be used with a plain `with`; use Client in asyncio code"
+            )
 
         __aexit__ = __aenter__
 

@@ -9,7 +9,7 @@ from typing import Final
 from dynamo.core.buckets.property_rules import known_property_names
 from dynamo.core.support.typos import probably_meant_name
 
-UNDELETED: Final = "an older value may outlive the delete"
+UNDELETED: Final = "an older value may survive the delete"
 """The warning for a delete that has reached no primary."""
 
 UNREPLACED: Final = "the write is stored, but is concurrent with any older value"
@@ -74,18 +74,19 @@ def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> No
     """Warn if the bucket keeps no siblings, so that its resolver is never called."""
     if not properties.get("consistent") and (reason := why_no_siblings(properties)):
         warn_at_caller(
-            f"the resolver of the bucket {bucket!r} is never called: the bucket has"
-            f" {reason}, so of concurrent updates one"
-            " is kept and the others are lost. Use a bucket with allow_mult=true and without"
-            " last_write_wins, as those of a new bucket type are"
+            f"the resolver for bucket {bucket!r} is never called: the bucket has {reason}, so only"
+            " one of several concurrent updates is kept and the others are lost. Use a bucket with"
+            " allow_mult=true and last_write_wins=false, which are the defaults for a new bucket"
+            " type"
         )
 
 
 def warn_of_dropped_expiry(bucket: str) -> None:
     """Warn that an update has replaced a value that expires by one that does not."""
     warn_at_caller(
-        f"update() has removed the expiry of a value in the bucket {bucket!r}, so it never expires."
-        " Pass keep_ttl=True to keep the expiry, ttl_s to set a new one, or ttl_s=0 to remove it"
+        f"update() removed the expiry of a value in bucket {bucket!r}, so the value will never"
+        " expire. Pass keep_ttl=True to keep the expiry, ttl_s to set a new one, or ttl_s=0 to"
+        " remove it"
     )
 
 

@@ -93,7 +93,7 @@ class Users:
             body = msgspec.json.encode(change)
         except (UnicodeError, TypeError, OverflowError):
             raise BadRequest(
-                "passwords and names must be valid text, and a limit a number"
+                "passwords and names must be valid Unicode text, and limits must be numbers"
             ) from None
         headers = {"Content-Type": "application/json"}
         request = ClientRequest(method=method, path=_path(name), headers=headers, body=body)
@@ -105,10 +105,10 @@ class Users:
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except (msgspec.DecodeError, UnicodeError) as error:
-            raise BadAnswer(f"malformed answer: {error}", definite=request.is_read) from error
+            raise BadAnswer(f"malformed response: {error}", definite=request.is_read) from error
 
 
 def _path(name: str) -> str:
     if name in ("", ".", ".."):
-        raise BadRequest(f"not the name of a user: {name!r}")
+        raise BadRequest(f"invalid username: {name!r}")
     return f"/admin/users/{quote(name, safe='', errors='replace')}"

@@ -58,7 +58,8 @@ class Context:
             return cls(base64.b64decode(text, validate=True))
         except (binascii.Error, ValueError) as error:
             raise BadRequest(
-                f"not a context (base64): {text[:80]!r}; copy the one that a read of the key gives"
+                f"not a valid base64 context: {text[:80]!r}; use the context returned by a read of"
+                " the key"
             ) from error
 
 

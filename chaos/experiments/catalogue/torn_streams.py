@@ -236,6 +236,6 @@ _KINDS_OF_ERROR: Final[Mapping[str, str]] = {
     "Server disconnected": "connection ended before the answer",
     "RawResponseMessage": "connection ended within the head of the answer",
     "payload is not completed": "connection ended within the body of the answer",
-    "no answer from": "no answer in time",
+    "no response from": "no answer in time",
 }
 """The kinds of error, by a part of the HTTP library's error message."""

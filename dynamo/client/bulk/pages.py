@@ -85,9 +85,9 @@ class BulkCall(Generic[_Given, _Done]):
     ) -> None:
         self._parameters = query_parameters_of(options, operation.kind)
         if options.get("session") is not None or options.get("request_id") is not None:
-            raise BadRequest("session and request_id are for requests for a single key")
+            raise BadRequest("session and request_id are supported only for single-key requests")
         if isinstance(given, str | bytes) or not isinstance(given, Iterable):
-            raise BadRequest(f"{operation.name}_many takes a collection, got {given!r:.80}")
+            raise BadRequest(f"{operation.name}_many expects a collection, got {given!r:.80}")
         self._client_parts = requests.client_parts
         timeout_s = options.get("timeout_s")
         self._timeout_s = checked_timeout_s(
@@ -211,9 +211,11 @@ class BulkCall(Generic[_Given, _Done]):
         try:
             results = from_json(answer.body, _RESULTS).results
         except ValueError as error:
-            raise BadAnswer(f"not a bulk answer: {error}", definite=self._is_read) from None
+            raise BadAnswer(f"invalid bulk response: {error}", definite=self._is_read) from None
         if len(results) != len(page):
-            raise BadAnswer(f"{len(results)} results for {len(page)} keys", definite=self._is_read)
+            raise BadAnswer(
+                f"expected {len(page)} results, got {len(results)}", definite=self._is_read
+            )
         return results
 
     async def _send_singly(

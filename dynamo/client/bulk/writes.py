@@ -89,14 +89,14 @@ def _as_put(given: object) -> Put:
         return given
     if isinstance(given, tuple | list) and len(given) == 2:
         return Put(*given)
-    raise BadRequest(f"a write is a pair of key and value, or a Put; got {given!r:.80}")
+    raise BadRequest(f"each write must be a (key, value) pair or a Put, got {given!r:.80}")
 
 
 def _context_token(context: object) -> bytes | None:
     if context is None:
         return None
     if not isinstance(context, Context):
-        raise BadRequest(f"a context must be that of a read, got {context!r:.80}")
+        raise BadRequest(f"context must come from a read, got {context!r:.80}")
     return context.token
 
 
@@ -120,4 +120,4 @@ def _key_existed(result: BulkResult) -> bool:
 
 
 def _too_large(_: _Delete) -> Awaitable[bool]:
-    raise BadRequest("the context is too long to be that of a read")
+    raise BadRequest("context is too long to have come from a read")

@@ -124,7 +124,7 @@ class DataTypeKey(Generic[_V]):
         except DynamoError as error:
             if not error.definite:
                 error.add_note(
-                    "the update may have been applied; a repeated increment counts twice"
+                    "the update may have been applied; retrying an increment may count it twice"
                 )
             raise
         expect_status(answer, 200 if returns else 204, read=False)
@@ -143,7 +143,7 @@ class DataTypeKey(Generic[_V]):
         seen = await self._get([("max_results", 1)], options_declared_by(options, ReadOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
-        return _warn_if_only_stand_ins(seen, "what is removed may remain")
+        return _warn_if_only_stand_ins(seen, "the removed items may still be present")
 
     async def _ask(
         self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
@@ -152,14 +152,17 @@ class DataTypeKey(Generic[_V]):
         if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
             raise self._wrong_type_error("the bucket's type has no datatype")
         if answer.status == 409 and b"allow_mult" in answer.body:
-            raise self._wrong_type_error("the bucket has no type, and not allow_mult")
+            raise self._wrong_type_error("the bucket has no type, and allow_mult is not enabled")
         invalid = _INVALID.match(answer.body) if answer.status == 400 else None
         # If the error quotes the start of the whole update, the key's own data type is wrong.
         # Otherwise the error is about a field of a map.
         if invalid and (request.body or b"").startswith(invalid["start"]):
             held = invalid["kind"].decode()
             if held not in self._kinds or (held == "gset" and b"remove" in invalid["start"]):
-                reason = f"the bucket's type has the datatype {held}, which cannot do this"
+                reason = (
+                    f"the bucket's type has the datatype {held}, which does not support this"
+                    " operation"
+                )
                 raise Refused(400, str(self._wrong_type_error(reason)))
         return require_route(answer, "data types")
 
@@ -183,15 +186,17 @@ class DataTypeKey(Generic[_V]):
                     continuation=document.get("continuation"),
                 )
         except (ValueError, LookupError, TypeError, RecursionError, DynamoError) as error:
-            raise BadAnswer(f"not the value of a data type: {error!r}", definite=read) from error
+            raise BadAnswer(
+                f"invalid data type value in response: {error!r}", definite=read
+            ) from error
         raise self._wrong_type_error(f"the bucket's type has the datatype {document['type']}")
 
     def _wrong_type_error(self, reason: str) -> BadRequest:
         kind = self._kinds[0]
         return BadRequest(
-            f"{reason}; name a bucket type with the datatype {kind} (`--type` of a command,"
-            " `bucket_type` in Python), such as that of"
-            f' `dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\'`'
+            f"{reason}; use a bucket type with the datatype {kind} (`--type` on the command line,"
+            f" `bucket_type` in Python). To create one, run `dynamo bucket-type create {kind}s"
+            f' \'{{"datatype":"{kind}"}}\'`'
         )
 
 
@@ -210,7 +215,7 @@ class CounterKey(DataTypeKey[int]):
         """
         answer = await self._update(counter_operation(by), options, returns=True)
         return _warn_if_only_stand_ins(
-            self._parse_fetched(answer, read=False), "the sum may lack increments"
+            self._parse_fetched(answer, read=False), "the total may be missing some increments"
         ).value
 
 
@@ -354,7 +359,7 @@ def _require_strings(method: str, members: tuple[str, ...]) -> tuple[str, ...]:
     for member in members:
         if not isinstance(member, str):
             raise BadRequest(
-                f"{method} takes each member as a text of its own, got {member!r:.80}: write"
+                f"{method} expects each member as a separate str argument, got {member!r:.80}: use"
                 f' {method}("a", "b"), or {method}(*members) for a list'
             )
     return members

@@ -50,7 +50,7 @@ def counter_operation(by: int) -> int:
         BadRequest: `by` is no whole number.
     """
     if type(by) is not int:  # not isinstance: a bool is an int
-        raise BadRequest(f"a counter changes by a whole number, not by {by!r:.80}")
+        raise BadRequest(f"counter increment must be an integer, got {by!r:.80}")
     return by
 
 
@@ -92,8 +92,8 @@ def map_operation(changes: Changes, *, may_remove: bool = True) -> JsonObject:
                 updated[f"{name}_map"] = map_operation(change, may_remove=may_remove)
             case _:
                 raise BadRequest(
-                    f"the field {name!r} cannot take {change!r:.80}: give text, True or False,"
-                    " Increment(1), Members(add=[...]), a dict of changes, or None"
+                    f"invalid change {change!r:.80} for field {name!r}: expected a str, True or"
+                    " False, Increment(1), Members(add=[...]), a dict of changes, or None"
                 )
     updated = {field: change for field, change in updated.items() if change != {}}
     both: JsonObject = {"update": updated, "remove": removed}
@@ -118,7 +118,7 @@ def decode_set_value(value: Json) -> frozenset[str]:
         TypeError: the JSON is not a list.
     """
     if not isinstance(value, list):
-        raise TypeError("a set is no list")
+        raise TypeError("set value is not a list")
     return frozenset(map(str, value))
 
 
@@ -129,7 +129,7 @@ def decode_count_value(value: Json) -> int:
         TypeError: the JSON is not an integer.
     """
     if type(value) is not int:
-        raise TypeError("a count is no whole number")
+        raise TypeError("count is not an integer")
     return value
 
 
@@ -142,7 +142,7 @@ def decode_map_value(value: Json) -> dict[str, Any]:
         TypeError: the JSON is not an object.
     """
     if not isinstance(value, dict):
-        raise TypeError("a map is no object")
+        raise TypeError("map value is not an object")
     uses = Counter(field.rpartition("_")[0] for field in value)
     fields: dict[str, Any] = {}
     for field, held in value.items():
@@ -156,5 +156,5 @@ def decode_map_value(value: Json) -> dict[str, Any]:
 def _texts(members: Iterable[str]) -> list[Json]:
     is_several = isinstance(members, Collection) and not isinstance(members, str)
     if not is_several or not all(isinstance(member, str) for member in members):
-        raise BadRequest(f"members of a set must be a list or set of texts, got {members!r:.80}")
+        raise BadRequest(f"set members must be a list or set of strings, got {members!r:.80}")
     return list(members)

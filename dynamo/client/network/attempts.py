@@ -141,7 +141,7 @@ class RequestAttempts(Generic[_T]):
                     urls, patience_s, lambda: self.has_response or not is_last_hope
                 ):
                     return await self._send(self._new_attempt(url, limit_s, limit_s))
-        raise NoAnswer(f"no answer from {url}", definite=self.request.is_read)
+        raise NoAnswer(f"no response from {url}", definite=self.request.is_read)
 
     async def _send_to_last(self, attempt: EndpointAttempt, patience_s: float) -> _T:
         """Wait for the last endpoint, unless it fails a ping and an earlier one has recovered.
@@ -158,7 +158,7 @@ class RequestAttempts(Generic[_T]):
         with suppress(TimeoutError):
             async with self.pinger.while_alive([attempt.url], patience_s, has_alternative):
                 return await self._send(attempt)
-        raise NoAnswer(f"no answer from {attempt.url}", definite=self.request.is_read)
+        raise NoAnswer(f"no response from {attempt.url}", definite=self.request.is_read)
 
     async def _send_at_most_once(self, urls: Sequence[str], patience_s: float) -> _T:
         """Send a write to `urls[0]`, unless it fails a ping before a connection is available."""
@@ -169,8 +169,8 @@ class RequestAttempts(Generic[_T]):
                 async with self.pinger.while_alive(urls, patience_s, lambda: attempt.is_unsent):
                     return await self._send(attempt)
             if not attempt.is_unsent:  # it got a connection just as it was being cancelled
-                raise NoAnswer(f"no answer from {url}", definite=False)
-        raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
+                raise NoAnswer(f"no response from {url}", definite=False)
+        raise Unreachable(f"{url} did not respond to a ping, so nothing was sent to it")
 
     def _new_attempt(self, url: str, dial_s: float, answer_s: float) -> EndpointAttempt:
         return EndpointAttempt(

@@ -152,7 +152,9 @@ class _ProcessState:
                 try:
                     self._worker = EventLoopThread(self._connect)
                 except RuntimeError as error:
-                    raise _NoThread(f"the client cannot start its thread: {error}") from error
+                    raise _NoThread(
+                        f"cannot start the client's background thread: {error}"
+                    ) from error
             return self._worker, self._worker.submit(work, timeout_s, is_read=is_read)
 
     def resume(
@@ -161,7 +163,7 @@ class _ProcessState:
         _require_threads()
         with self.lock:
             if worker is not self._worker:
-                raise Unreachable("the client was closed, or forked, during a listing")
+                raise Unreachable("the client was closed, or the process forked, during a listing")
             return worker.submit(work, timeout_s, is_read=True)
 
     def take_worker(self) -> EventLoopThread | None:

@@ -103,7 +103,8 @@ class LoopConnections:
             ) from None
         if opened.pid != os.getpid():
             raise BadRequest(
-                "the client was opened before a fork, and its connections are the parent's: start"
-                " a new event loop in this process, and use `async with client` there"
+                "the client was opened before a fork, so its connections belong to the parent"
+                " process: start a new event loop in this process, and use `async with client`"
+                " there"
             )
         return opened

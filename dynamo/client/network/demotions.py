@@ -42,7 +42,9 @@ class Demotions:
         """Demote an endpoint, or extend its demotion."""
         now_s, rest_s = self._now_s(), self._rest_s
         if not self.is_demoted(url):
-            self._log.record(logging.INFO, now_s, "%s is slow or failing, and is tried last", url)
+            self._log.record(
+                logging.INFO, now_s, "%s is slow or failing, and will be tried last", url
+            )
         if last := self._by_url.get(url):
             if now_s < last.ends_at_s:
                 rest_s = last.rest_s
@@ -54,7 +56,7 @@ class Demotions:
         """End the endpoint's demotion, if it has one."""
         if self.is_demoted(url):
             self._by_url[url].ends_at_s = self._now_s()
-            self._log.record(logging.INFO, self._now_s(), "%s responds promptly again", url)
+            self._log.record(logging.INFO, self._now_s(), "%s is responsive again", url)
 
     def take_due_probes(self) -> list[str]:
         """Return the endpoints to probe now, and schedule their next probes."""

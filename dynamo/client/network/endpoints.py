@@ -38,9 +38,9 @@ class EndpointSelector:
 
     def __init__(self, urls: Sequence[str], *, rest_s: float) -> None:
         if isinstance(urls, str | bytes):
-            raise ConfigError(f"endpoints must be a list of URLs, got a single one: {urls!r:.80}")
+            raise ConfigError(f"endpoints must be a list of URLs, got a single URL: {urls!r:.80}")
         if not urls:
-            raise ConfigError("no endpoint given")
+            raise ConfigError("at least one endpoint is required")
         self.urls = tuple(normalize_origin(url) for url in urls)
         self.rest_s = rest_s
         self.log = EndpointLog()
@@ -103,7 +103,9 @@ class EndpointSelector:
 def normalize_origin(url: str) -> str:
     """Check that a URL is only `http://host:port`, and normalize it."""
     if "@" in str(url):  # the error omits the URL, which may contain a password
-        raise ConfigError("not an endpoint: give user and password separately, not in the URL")
+        raise ConfigError(
+            "invalid endpoint: pass user and password as separate arguments, not in the URL"
+        )
     try:
         parts = urlsplit(url)
         wrong = parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0
@@ -111,5 +113,7 @@ def normalize_origin(url: str) -> str:
     except ValueError:
         wrong = True
     if wrong or parts.path.strip("/") or parts.query or parts.fragment:
-        raise ConfigError(f"not an endpoint: {url!r} (should look like http://127.0.0.1:8098)")
+        raise ConfigError(
+            f"invalid endpoint: {url!r} (expected a URL such as http://127.0.0.1:8098)"
+        )
     return f"{parts.scheme}://{parts.netloc}"

@@ -230,7 +230,7 @@ async def _send_once(
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        raise _ConnectionEnded(str(error) or "the server closed it") from error
+        raise _ConnectionEnded(str(error) or "closed by the server") from error
 
 
 @contextmanager
@@ -242,29 +242,30 @@ def _translate_errors(request: ClientRequest, attempt: EndpointAttempt) -> Itera
     except aiohttp.ClientConnectorCertificateError as error:
         why = getattr(error.certificate_error, "verify_message", "").rstrip(".")
         raise Unreachable(
-            f"the certificate of {url} is not trusted: {why}; give the cluster's ca.pem as the CA"
-            " file (DYNAMO_CA_FILE), and use a host that the certificate names"
+            f"the certificate of {url} is not trusted: {why}; use the cluster's ca.pem as the CA"
+            " file (DYNAMO_CA_FILE), and a hostname that the certificate covers"
         ) from error
     except aiohttp.ClientConnectorSSLError as error:
         raise Unreachable(
-            f"no TLS with {url}: {error.os_error}; a node needs certs_dir or http_cert for https://"
+            f"TLS handshake with {url} failed: {error.os_error}; https:// requires certs_dir or"
+            " http_cert on the node"
         ) from error
     except aiohttp.ClientConnectorError as error:
         raise Unreachable(f"cannot connect to {url}: {error.os_error}") from error
     except aiohttp.ConnectionTimeoutError as error:
-        raise Unreachable(f"cannot connect to {url} in time") from error
+        raise Unreachable(f"cannot connect to {url} within the timeout") from error
     except TimeoutError as error:
         definite = read or attempt.is_unsent
-        raise NoAnswer(f"no answer from {url} in time", definite=definite) from error
+        raise NoAnswer(f"no response from {url} within the timeout", definite=definite) from error
     except aiohttp.ClientResponseError as error:
         # Raise `from None`: aiohttp's error has the request headers in its repr, with the password.
         message = (
-            f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
+            f"{url} does not speak HTTP: use the node's http_port, not its redis_port or rpc_port"
         )
         raise BadAnswer(f"{message} ({error.message})", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:
         definite = read or attempt.is_unsent
-        raise Lost(f"the connection to {url} ended: {error}", definite=definite) from error
+        raise Lost(f"lost connection to {url}: {error}", definite=definite) from error
 
 
 def _headers_of(response: aiohttp.ClientResponse) -> dict[str, str]:
@@ -286,7 +287,7 @@ async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> Htt
         async for chunk in response.content.iter_any():
             body += chunk
             if len(body) > _ANSWER_BYTES_MAX:
-                raise BadAnswer(f"an answer of over {_ANSWER_BYTES_MAX} bytes", definite=read)
+                raise BadAnswer(f"response exceeds {_ANSWER_BYTES_MAX} bytes", definite=read)
     headers = _headers_of(response)
     # Proxies such as nginx resend every method but POST, and replace the node's `Server` header.
     is_resendable = request.method != "POST" and not request.may_be_repeated

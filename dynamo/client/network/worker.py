@@ -77,8 +77,9 @@ class BackgroundCall(Generic[_R]):
                     self._loop.call_soon_threadsafe(task.cancel)
         if task is None or not task.done() or task.cancelled():
             raise NoAnswer(
-                "the client's background thread did not answer in time: the process is overloaded,"
-                " or its server lets no threads run (uWSGI needs --enable-threads)",
+                "the client's background thread did not respond in time: the process is"
+                " overloaded, or the application server has disabled threads (uWSGI requires"
+                " --enable-threads)",
                 definite=self._is_read,
             )
         return task.result()
@@ -99,7 +100,7 @@ class EventLoopThread:
             Unreachable: the thread cannot make its event loop or its transport.
         """
         self.is_running = False
-        self._failure = f"nothing happened for {_START_S_MAX:g} s"
+        self._failure = f"timed out after {_START_S_MAX:g} s"
         self._thread_id = 0
         self._stopping = asyncio.Event()
         self._tasks: set[asyncio.Future[Any]] = set()
@@ -123,7 +124,7 @@ class EventLoopThread:
         try:
             self._loop.call_soon_threadsafe(self._begin, call, work)
         except RuntimeError as error:
-            raise Unreachable("the client's background thread has ended") from error
+            raise Unreachable("the client's background thread has exited") from error
         return call
 
     def wait_for_pending_calls(self) -> None:
