@@ -224,7 +224,7 @@ class ConditionFailed(BadRequest):
     ) -> None:
         cause = "the condition does not hold"
         if is_consistent:
-            cause += " (in a consistent bucket, a put that names no version only creates its key)"
+            cause += " (in a consistent bucket, a put without a version can only create a key)"
         super().__init__(f"{cause}: read the key, and write with its current context or ETag")
         self.is_consistent = is_consistent
         self.is_modified = is_modified
@@ -288,7 +288,7 @@ class ChunksMissing(NotReady):
 
     def __init__(
         self,
-        message: str = "a part of this large collection is not at this node yet; try again",
+        message: str = "part of this large collection has not reached this node yet; try again",
         *,
         ids: tuple[bytes, ...] = (),
     ) -> None:
@@ -358,8 +358,8 @@ def only_stand_ins() -> QuorumError:
     """
     error = QuorumError("PR", needed=1, got=0, definite=True)
     error.reason = (
-        "only stand-ins answered, and they do not have the key; it may exist anyway, so try again"
-        " when one of its primaries can be reached"
+        "only stand-ins responded, and they do not have the key; it may still exist, so try again"
+        " when one of its primaries is reachable"
     )
     error.add_note(error.reason)
     return error
