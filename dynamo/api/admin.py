@@ -115,9 +115,12 @@ class AdminReports:
 
     def _handicap(self) -> str:
         if self._node.stores.refill.source_count_left:
-            return "the node lost its disk, and is still being refilled from the other replicas"
+            return "the node lost its disk and is still being rebuilt from the other replicas"
         if self._view.me in self._view.lagging_nodes_to_avoid():
-            return "the node lags: its disk is full, or its disk or network is far slower than most"
+            return (
+                "the node is lagging: its disk is full, or its disk or network is much slower than"
+                " its peers'"
+            )
         return self._certificates.why_invalid() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:

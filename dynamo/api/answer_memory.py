@@ -43,7 +43,8 @@ class AnswerMemoryReservation:
         if total_bytes > LARGE_BYTES:
             if total_bytes > self._bytes_max:
                 raise BadRequest(
-                    f"the answers would exceed {self._bytes_max} bytes; ask for less at once"
+                    f"the responses would exceed {self._bytes_max} bytes; request less data at a"
+                    " time"
                 )
             self._large_answers.grow_reservation(
                 self._reserved_bytes, total_bytes, may_exceed=self._may_exceed

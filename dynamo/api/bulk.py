@@ -67,7 +67,8 @@ class BulkRequests:
             nonlocal left_bytes
             if (left_bytes := left_bytes - size_bytes) < -beyond_bytes:
                 raise ObjectTooLarge(
-                    f"an answer holds {BYTES_MAX} bytes of values: ask for this key again, or alone"
+                    f"a response is limited to {BYTES_MAX} bytes of values: request this key again,"
+                    " or on its own"
                 )
 
         def make_result(request: KeyRequest[Any]) -> ObjectView:

@@ -28,7 +28,7 @@ class ClusterService:
         """
         if (members := len(self._view.peers()) + 1) < error.needed:
             error.reason = (
-                f"this needs {error.needed} nodes, and the cluster has {members}:"
+                f"this request requires {error.needed} nodes, but the cluster has only {members}:"
                 " add nodes, or lower the bucket's n_val"
             )
 

@@ -21,7 +21,9 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.versioning.siblings import Context
 from dynamo.node.node import Node
 
-FOREIGN_CONTEXT: Final = "foreign-context: it is of another key, so it replaces and removes nothing"
+FOREIGN_CONTEXT: Final = (
+    "foreign-context: the context belongs to a different key, so no values are replaced or removed"
+)
 """The warning for a write with another key's context. Clients match on its first word."""
 
 _BINDING_FEATURE_LEVEL: Final = Feature.BOUND_CONTEXTS.level

@@ -71,8 +71,8 @@ class DatabaseService:
             own = node.properties.properties_of((REDIS_TYPE, b""))
             if own is None or own.sloppy_quorum:
                 raise BadRequest(
-                    "this cluster has a bucket type redis of its own; to give its buckets 0 to 15"
-                    " to Redis clients, make it active and set its sloppy_quorum to false"
+                    "this cluster has a user-defined bucket type named redis; to serve its buckets"
+                    " 0 to 15 to Redis clients, activate it and set sloppy_quorum to false"
                 )
 
     async def rename(
@@ -203,7 +203,9 @@ class DatabaseService:
         except DynamoError as error:
             if not deleted:
                 raise
-            raise OutcomeUnknown(f"{deleted} keys are deleted, others remain: {error}") from error
+            raise OutcomeUnknown(
+                f"{deleted} keys were deleted, but others remain: {error}"
+            ) from error
 
     def _key_pages(
         self,

@@ -252,8 +252,8 @@ def _update_quorums(
     """
     if properties.conflicts is not Conflicts.SIBLINGS:
         raise BadRequest(
-            "this bucket keeps no siblings, so it cannot merge updates: set its allow_mult to true"
-            " and its last_write_wins to false"
+            "this bucket does not keep siblings, so it cannot merge updates: set allow_mult to true"
+            " and last_write_wins to false"
         )
     read, write = properties.read_quorum(asked), properties.write_quorum(asked)
     if asked.r is None and read.r > write.required_acks:
@@ -277,7 +277,7 @@ def _only_overwrites(operation: Operation, level: int) -> bool:
 def _raise_refusal(applied: AppliedUpdate, by_stand_ins: bool) -> None:
     for result in applied.results:
         if result.refusal is Refusal.NOT_PRESENT:
-            error = NotPresent(f"{result.reason}; with the context of a read, that is no error")
+            error = NotPresent(f"{result.reason}; pass the context from a read to avoid this error")
             error.is_from_stand_ins = by_stand_ins
             raise error
         if result.refusal is not None:

@@ -51,7 +51,9 @@ class DumpService:
     @contextmanager
     def _limit_concurrency(self) -> Iterator[None]:
         if self._running_count >= AT_WORK_MAX:
-            raise Overloaded(f"{AT_WORK_MAX} dumps and restores are at work, which is the most")
+            raise Overloaded(
+                f"the limit of {AT_WORK_MAX} concurrent dumps and restores has been reached"
+            )
         self._running_count += 1
         try:
             yield
@@ -86,7 +88,7 @@ class DumpService:
     async def read_page(self, wanted: DumpPageRequest) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.read_page`."""
         if wanted.origin != self._origin:
-            raise BadRequest("the dump was begun in another cluster than this node's")
+            raise BadRequest("the dump was started on a different cluster")
         with self._limit_concurrency():
             return await self._node.dump_reader.read_page(wanted)
 
@@ -158,5 +160,5 @@ class DumpService:
                 replace=bool(given.replace),
             )
         if generations.known and not all(map(generations.is_in_current_generation, keys)):
-            raise OutcomeUnknown("a bucket was flushed meanwhile: restore the page again")
+            raise OutcomeUnknown("a bucket was flushed during the restore: restore the page again")
         return outcomes

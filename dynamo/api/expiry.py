@@ -27,7 +27,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
         if not ttl_s or node.view.level < Feature.EXPIRY.level:
             return None
     elif not ttl_s:
-        raise BadRequest("ttl_jitter needs a ttl_s, in the request or as a property of the bucket")
+        raise BadRequest("ttl_jitter requires ttl_s, either in the request or as a bucket property")
     if not ttl_s:
         return None
     node.view.require_feature(Feature.EXPIRY)
@@ -47,7 +47,7 @@ def dormant_ttl_warnings(node: Node) -> list[str]:
     ]
     if len(warning_lines) > WARNINGS_MAX:
         warning_lines[WARNINGS_MAX - 1 :] = [
-            f"and so in {len(warning_lines) - WARNINGS_MAX + 1} more buckets"
+            f"the same applies to {len(warning_lines) - WARNINGS_MAX + 1} more buckets"
         ]
     return warning_lines
 

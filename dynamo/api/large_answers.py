@@ -92,7 +92,7 @@ class LargeAnswerBudget:
 
     def overload_error(self, *, definite: bool = True) -> Overloaded:
         """The error for an answer over the memory limit. Pass `definite=False` after a write."""
-        error = Overloaded(f"large answers take more than {self._bytes_max} bytes of memory")
+        error = Overloaded(f"large responses exceed the memory limit of {self._bytes_max} bytes")
         error.definite = definite
         return error
 

@@ -64,7 +64,7 @@ class LargeReadLimiter:
         except TimeoutError:
             if read.deadline_s < patient_s:
                 raise DeadlineExceeded(definite=True) from None
-            raise Overloaded("too many large values are being read") from None
+            raise Overloaded("too many concurrent reads of large values") from None
         try:
             return await read
         finally:

@@ -37,8 +37,8 @@ LOG_PAUSE_S: Final = 60.0
 """At most one refusal is logged in this interval for each user and error type."""
 
 _NO_USERS: Final = (
-    "this node knows no user yet: run logins/install of `dynamo prepare`, or on a node's machine"
-    " `dynamo user add NAME --admin --config node.toml`"
+    "no users exist on this node yet: run the logins/install script from `dynamo prepare`, or run"
+    " `dynamo user add NAME --admin --config node.toml` on a node's machine"
 )
 
 
@@ -102,15 +102,17 @@ class LoginChecker:
         return [
             CounterMetric(
                 "logins_refused",
-                "requests without a valid login, or without TLS",
+                "requests without valid credentials or without TLS",
                 lambda: refused[NotLoggedIn] + refused[InsecureConnection],
             ),
             CounterMetric(
-                "permissions_denied", "requests without a grant", lambda: refused[PermissionDenied]
+                "permissions_denied",
+                "requests without the required permission",
+                lambda: refused[PermissionDenied],
             ),
             CounterMetric(
                 "requests_rate_limited",
-                "requests above a user's limit, or after too many wrong passwords",
+                "requests over a user's rate limit, or after too many incorrect passwords",
                 lambda: refused[TooManyRequests],
             ),
         ]
@@ -144,9 +146,11 @@ class LoginChecker:
         is_enforced = self.is_required or Permission.ADMIN in needs
         try:
             if not (origin.is_encrypted or origin.is_local):
-                raise InsecureConnection("logins need TLS, except from the node's own machine")
+                raise InsecureConnection(
+                    "authentication requires TLS, except from the node's own machine"
+                )
             if credentials is None:
-                raise NotLoggedIn("this request needs a user and a password")
+                raise NotLoggedIn("this request requires a username and password")
             if (user := self._recognised_user(credentials)) is not None:
                 self._authorize(user, needs, scope, keys)
             elif not self._is_local_admin(credentials, origin):
@@ -285,7 +289,7 @@ class LoginChecker:
             if (user := self._recognised_user(credentials)) is None:
                 if not self._users and credentials.user != LOCAL_ADMIN:
                     raise NotLoggedIn(_NO_USERS)
-                raise NotLoggedIn("the user or the password is wrong")
+                raise NotLoggedIn("incorrect username or password")
             self._authorize(user, needs, scope, keys)
         except AccessRefused as error:
             self._refuse(error, credentials, origin, is_enforced)
@@ -310,7 +314,9 @@ class LoginChecker:
         if keys and (
             wait_s := self._requests.acquire_or_get_wait_s(name, limit, self._clock_s(), keys)
         ):
-            return TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
+            return TooManyRequests(
+                f"{name} exceeded the rate limit of {limit} requests per second per node", wait_s
+            )
         return None
 
     def _refuse(
@@ -327,7 +333,9 @@ class LoginChecker:
             (user, type(error).__name__), 1, self._clock_s()
         ):
             log.warning(
-                "a request was refused" if enforce else "a request would be refused",
+                "request rejected by access control"
+                if enforce
+                else "request would be rejected by access control",
                 extra={"user": user, "client": origin.host, "reason": str(error)[:300]},
             )
         if enforce:

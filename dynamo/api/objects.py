@@ -306,7 +306,9 @@ class ObjectService:
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(asked)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
-            raise ObjectTooLarge(f"an object has at most {self._bytes_max} bytes, got {size_bytes}")
+            raise ObjectTooLarge(
+                f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
+            )
         if len(value.body) > VALUE_BYTES:
             self._large_reads.remember_large(key)
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
@@ -372,7 +374,7 @@ class ObjectService:
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
         if returns and stored.view is None:
             raise request.unknown_outcome_error(
-                "the write is stored, but its key is too large to return"
+                "the write was stored, but the key's values are too large to return"
             )
         return stored
 
@@ -387,7 +389,7 @@ class ObjectService:
                 state = decode_siblings(result.state)
                 view = object_view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
             except CodecError as error:  # raising it would tell the client that nothing was stored
-                reason = "the write is stored, but the state after it makes no sense"
+                reason = "the write was stored, but the resulting state cannot be decoded"
                 raise request.unknown_outcome_error(reason) from error
         by_stand_ins = result.is_from_stand_ins or request.is_at_stand_ins_only
         return PutResult(view, self._ttl_left_ms(at_ms), by_stand_ins)
@@ -420,7 +422,9 @@ class ObjectService:
         properties = self._properties(key.bucket_type, key.bucket)
         terms = properties.read_quorum(asked), properties.write_quorum(asked), properties.conflicts
         if asked.ttl_s is None and not properties.default_lifetime.ttl_s:
-            raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
+            raise BadRequest(
+                "a touch requires ttl_s, either in the request or as a bucket property"
+            )
         self._node.view.require_feature(Feature.EXPIRY)
         at_ms = expires_at_ms(self._node, properties, asked)
         if properties.consistent:

@@ -154,7 +154,7 @@ class OperationRunner:
         self._admission.count_ended()
         if not request.is_over:
             request.cancel()
-            return OutcomeUnknown("nobody waits for it")
+            return OutcomeUnknown("the request was cancelled before it completed")
         try:
             outcomes = request.result()
         except DynamoError as error:
@@ -274,7 +274,7 @@ def combined_error_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoErro
     if indefinite:
         return indefinite[0]
     if not all(isinstance(one, DynamoError) for one in updates):
-        return OutcomeUnknown(f"some keys were written, and {len(errors)} failed: {errors[0]}")
+        return OutcomeUnknown(f"some keys were written, but {len(errors)} failed: {errors[0]}")
     errors[0].definite = True
     return errors[0]
 

@@ -78,7 +78,7 @@ class PasswordChecker:
         if attempt not in self._counted_attempts:
             now_s = asyncio.get_running_loop().time()
             if wait_s := self._attempts.acquire_or_get_wait_s(subject, ATTEMPTS_MAX, now_s):
-                raise TooManyRequests("too many wrong passwords from this address", wait_s)
+                raise TooManyRequests("too many incorrect passwords from this address", wait_s)
             _remember(self._counted_attempts, attempt, None)
         for form in stored:
             salt = None if form in self._recognised_hashes else salt_of(form)
@@ -96,7 +96,10 @@ class PasswordChecker:
         name = salt, self._keyed_hash(password)
         if name not in self._hashes:
             if len(self._pending_hashes) >= HASHES_MAX:
-                raise Overloaded(f"{HASHES_MAX} passwords are being checked; try again")
+                raise Overloaded(
+                    f"the limit of {HASHES_MAX} concurrent password checks has been reached; try"
+                    " again"
+                )
             loop = asyncio.get_running_loop()
             hashing = loop.run_in_executor(self._thread, hash_chosen_password, password, salt)
             self._pending_hashes.add(hashing)

@@ -22,7 +22,7 @@ class PipelineOrderViolation(Exception):
 
 def earlier_write_failed_error() -> DynamoError:
     """The error for a list push or PUBLISH that is dropped because an earlier write has failed."""
-    return NotReady("an earlier write of its pipeline has failed; send both again")
+    return NotReady("an earlier write in the same pipeline failed; resend both commands")
 
 
 class PipelineOrder:

@@ -125,7 +125,7 @@ class ReadinessCheck:
         try:
             if front_end is FrontEnd.REDIS:
                 if not self._has_redis_port:
-                    return "the node has no redis_port"
+                    return "redis_port is not configured on this node"
                 self._databases.require_usable()
             return (
                 self._lack_of_quorum(Bucket(_BUCKET_TYPES[front_end], b"")) if with_quorums else ""
@@ -185,6 +185,6 @@ class ReadinessCheck:
         if 2 * served > view.ring.partitions or (served and self._share_in_reach() > 1 / 2):
             return ""
         return (
-            f"the node reaches {len(view.reachable) - 1} of its {len(view.peers())} peers, which"
+            f"the node can reach {len(view.reachable) - 1} of its {len(view.peers())} peers, which"
             f" meets the default quorums for {served} of {view.ring.partitions} partitions"
         )

@@ -73,7 +73,9 @@ class RenameCommand:
         except DynamoError as error:
             if self._copy_version is None:
                 raise
-            raise OutcomeUnknown(f"the new key is written, the old may remain: {error}") from error
+            raise OutcomeUnknown(
+                f"the new key was written, but the old key may still exist: {error}"
+            ) from error
 
     async def _run_ordered(self, old: Key, new: Key, holder: int) -> None:
         generations = self._node.view.generations
@@ -108,7 +110,7 @@ class RenameCommand:
         unchanged = CheckVersion(self._copy_version)
         *_, after = await self._apply(new, unchanged, Restore(content), CheckVersion())
         if after.refusal is not None:
-            raise OutcomeUnknown("other clients have changed both keys")
+            raise OutcomeUnknown("both keys were modified concurrently by other clients")
         self._copy_version = after.number
 
     async def _apply(self, key: Key, *operations: Operation) -> Sequence[Outcome]:

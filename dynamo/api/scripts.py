@@ -88,7 +88,7 @@ class ScriptStore:
         operations = Remove(Kind.HASH, tuple(dropped)), Assign(Kind.HASH, {sha: source})
         (removed,) = await self._databases.run_key_operations([(key, operations)], deadline_s)
         if removed.refusal is not None:
-            raise BadRequest("the bucket redis/scripts holds other values; send SCRIPT FLUSH")
+            raise BadRequest("bucket redis/scripts contains unexpected values; run SCRIPT FLUSH")
 
     async def flush(self, timeout_s: float) -> None:
         """Delete all stored scripts. Other nodes may go on running those that they have cached."""
@@ -125,7 +125,7 @@ class ScriptStore:
 
 def _checked_sha(source: bytes) -> bytes:
     if len(source) > SOURCE_BYTES_MAX:
-        raise BadRequest(f"a script has at most {SOURCE_BYTES_MAX} bytes")
+        raise BadRequest(f"script must be at most {SOURCE_BYTES_MAX} bytes long")
     return script_sha1(source)
 
 

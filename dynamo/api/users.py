@@ -52,7 +52,7 @@ class UserAdmin:
     async def change(self, name: str, change: UserChange) -> UserChanged:
         """Change a user."""
         if change == UserChange():
-            raise BadRequest("the request names no change")
+            raise BadRequest("the request does not specify any changes")
         is_wanted = change.generate_password or change.password is not None
         shown, stored = await self._new_password(change) if is_wanted else (None, None)
         return await self._publish(
@@ -69,7 +69,7 @@ class UserAdmin:
             password = generate_password(self._secret_bytes(GENERATED_BYTES))
             return password, hash_generated_password(password.encode())
         if change.generate_password:
-            raise BadRequest("give either password or generate_password")
+            raise BadRequest("specify either password or generate_password")
         if is_generated(change.password):
             return None, hash_generated_password(change.password.encode())
         salt = self._secret_bytes(SALT_BYTES)
@@ -81,9 +81,9 @@ class UserAdmin:
         for grant in change.grant:
             if grant.permission in (Permission.SCRIPT, Permission.INDEX):
                 # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
-                self._view.require_feature(Feature.SCRIPTS, f"a grant of {grant.permission}")
+                self._view.require_feature(Feature.SCRIPTS, f"granting {grant.permission}")
             if grant.permission in OF_CHANNELS:
-                self._view.require_feature(Feature.PUBSUB, f"a grant of {grant.permission}")
+                self._view.require_feature(Feature.PUBSUB, f"granting {grant.permission}")
         unaware = await self._publisher.publish(fact)
         user = self._registry.users.get(name)
         return UserChanged(

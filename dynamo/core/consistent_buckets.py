@@ -48,7 +48,7 @@ from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, find_m
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings, join_contexts
 from dynamo.errors import BadRequest
 
-_REMEDY_FOR_STORED: Final = "take `consistent` out of the settings of its bucket type"
+_REMEDY_FOR_STORED: Final = "remove `consistent` from the bucket type's settings"
 _REMEDY_FOR_DUMPED: Final = "restore the dump into a bucket type that is not consistent"
 
 
@@ -215,7 +215,9 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
     if len(siblings) == 1 and (version := consistent_version_of(value := siblings[0][1])):
         return _Object(value, version, *write_and_expiry_times(value))
     if holds_datatype(state):
-        raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
+        raise BadRequest(
+            "consistent buckets support only plain objects, but this key holds a data type"
+        )
     for dot, shown in visible_values(state, Conflicts.LATEST):
         others = [
             one for at, one in values_with_expiry(state) if at != dot and one.is_alive(now_ms)
@@ -223,8 +225,8 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
         # A value without a recorded policy may have been written as a sibling too.
         if others and any(one.policy is not Conflicts.LATEST for one in (shown, *others)):
             raise BadRequest(
-                f"this key has siblings, and a consistent bucket would keep only one: {remedy},"
-                " and replace them there by a write with their context"
+                f"this key has siblings, but a consistent bucket would keep only one: {remedy},"
+                " then resolve the siblings by writing with their context"
             )
         value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
         return _Object(

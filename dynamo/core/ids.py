@@ -103,10 +103,14 @@ def encode_bucket(bucket: Bucket) -> bytes:
     """
     if not 0 < len(bucket.bucket_type) <= BUCKET_TYPE_BYTES_MAX:
         raise BadRequest(
-            f"a bucket type has 1 to {BUCKET_TYPE_BYTES_MAX} bytes, got {len(bucket.bucket_type)}"
+            f"bucket type name must be between 1 and {BUCKET_TYPE_BYTES_MAX} bytes long, got"
+            f" {len(bucket.bucket_type)}"
         )
     if not 0 < len(bucket.bucket) <= BUCKET_BYTES_MAX:
-        raise BadRequest(f"a bucket has 1 to {BUCKET_BYTES_MAX} bytes, got {len(bucket.bucket)}")
+        raise BadRequest(
+            f"bucket name must be between 1 and {BUCKET_BYTES_MAX} bytes long, got"
+            f" {len(bucket.bucket)}"
+        )
     return b"%c%b%b%b" % (
         len(bucket.bucket_type),
         bucket.bucket_type,
@@ -175,7 +179,7 @@ def check_key(name: bytes) -> bytes:
     Raises `BadRequest` if it is empty, too long or reserved.
     """
     if not 0 < len(name) <= KEY_BYTES_MAX:
-        raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(name)}")
+        raise BadRequest(f"key must be between 1 and {KEY_BYTES_MAX} bytes long, got {len(name)}")
     if name.startswith(TAG_START):
         raise BadRequest(f"keys that begin with the bytes {TAG_START.hex()} are reserved")
     return name
@@ -224,5 +228,5 @@ def check_encoded_key(data: bytes) -> tuple[int, int]:
         and 0 < bucket_end - type_end - 2 <= BUCKET_BYTES_MAX
         and 0 < len(data) - bucket_end <= KEY_BYTES_MAX
     ):
-        raise CodecError(f"not an encoded key: {data[:32]!r}")
+        raise CodecError(f"invalid encoded key: {data[:32]!r}")
     return type_end, bucket_end

@@ -273,11 +273,13 @@ def decode_receipt(text: str) -> Receipt:
         CodecError: not a receipt.
     """
     if len(text) > RECEIPT_CHARS_MAX:
-        raise CodecError(f"a receipt of {len(text)} characters, at most {RECEIPT_CHARS_MAX}")
+        raise CodecError(
+            f"receipt must be at most {RECEIPT_CHARS_MAX} characters long, got {len(text)}"
+        )
     try:
         document = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
-        raise CodecError(f"a receipt is not JSON: {error!s:.80}") from error
+        raise CodecError(f"receipt is not valid JSON: {error!s:.80}") from error
     read, write = document.get("read"), document.get("write")
     return Receipt(
         read=None if read is None else _parse_trace(read),
@@ -354,18 +356,18 @@ def _parse_outcome(json_value: object, kind: Callable[[str], _T]) -> _T:
     try:
         return kind(_parse_text(json_value, REASON_CHARS_MAX))
     except ValueError as error:
-        raise CodecError(f"an unknown answer in a receipt: {error}") from error
+        raise CodecError(f"invalid answer in receipt: {error}") from error
 
 
 def _parse_fields(json_value: object) -> dict[str, object]:
     if not isinstance(json_value, dict):
-        raise CodecError(f"a receipt needs an object here, got a {type(json_value).__name__}")
+        raise CodecError(f"expected an object in receipt, got {type(json_value).__name__}")
     return json_value
 
 
 def _parse_node(json_value: object) -> NodeId:
     if not isinstance(json_value, str) or not is_node_id(json_value):
-        raise CodecError(f"{json_value!r:.80} in a receipt is not a node's name")
+        raise CodecError(f"invalid node ID in receipt: {json_value!r:.80}")
     return NodeId(json_value)
 
 
@@ -378,7 +380,8 @@ def _parse_text(json_value: object, chars_max: int) -> str:
         return ""
     if not isinstance(json_value, str) or len(json_value) > chars_max:
         raise CodecError(
-            f"{json_value!r:.80} in a receipt is not a text of up to {chars_max} characters"
+            f"expected a string of at most {chars_max} characters in receipt, got"
+            f" {json_value!r:.80}"
         )
     return json_value
 
@@ -391,5 +394,5 @@ def _parse_ms(json_value: object) -> float | None:
         or not isinstance(json_value, int | float)
         or not 0 <= json_value <= _MS_MAX
     ):
-        raise CodecError(f"{json_value!r:.80} in a receipt is not a time in milliseconds")
+        raise CodecError(f"expected a time in milliseconds in receipt, got {json_value!r:.80}")
     return float(json_value)

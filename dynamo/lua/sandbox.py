@@ -60,8 +60,8 @@ _STEPS_PER_S: Final = 1_000_000
 _LIBRARIES: Final = "bit checks cjson cmsgpack patterns redis replies standard"
 
 _TOO_LARGE: Final = (
-    f"UNSUPPORTED the script needs too much memory, and had no effect; it has {BYTES_MAX} bytes for"
-    " its values and its reply"
+    "UNSUPPORTED the script ran out of memory and had no effect; its values and reply are limited"
+    f" to {BYTES_MAX} bytes"
 )
 
 _COMMENTS_AND_STRINGS: Final = re.compile(
@@ -162,11 +162,13 @@ class Sandbox:
         if source in self._compiled_sources:
             return
         if source.startswith((b"\x1b", b"#!")):
-            raise unsupported_error("a script is Lua's source, with no #! line and no bytecode")
+            raise unsupported_error(
+                "a script must be Lua source code; #! lines and bytecode are not supported"
+            )
         if (failure := self._compile(source)) is not None:
             raise Failure(f"{NOT_COMPILED}: {_failure_text(failure)}")
         if b"..." in source and _MANY_PARAMETERS.search(_COMMENTS_AND_STRINGS.sub(b" ", source)):
-            raise unsupported_error("a function with ... has at most 3 other parameters")
+            raise unsupported_error("a variadic function cannot have more than 3 named parameters")
         self._compiled_sources.add(source)
 
     def _renew_runtime(self) -> None:

@@ -142,7 +142,7 @@ class RedisConnection(asyncio.Protocol):
             is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
             reply = session.end_single_operation(may_send=is_next)
         except Exception:
-            log.exception("a Redis command failed")
+            log.exception("Redis command failed")
             self._send_error(_BROKEN)
             reply, self._is_broken = None, True
         if reply is not None:
@@ -223,7 +223,7 @@ class RedisConnection(asyncio.Protocol):
             if self._is_over_limit:
                 self._send_error(_NO_ROOM)
         except Exception:
-            log.exception("a Redis command failed")
+            log.exception("Redis command failed")
             self._send_error(_BROKEN)
         finally:
             del self._totals.clients[client.number]

@@ -66,4 +66,4 @@ class ErrorStats:
             self._logged_refusals.add(kind)
             reason = text.partition(", with args")[0]  # arguments may be secret
             fields = {"command": command, "client": client, "reason": reason}
-            log.warning("a Redis command is refused", extra=fields)
+            log.warning("Redis command rejected", extra=fields)

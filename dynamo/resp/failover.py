@@ -78,7 +78,10 @@ class SentinelFailover:
         new, self._disconnected_databases = given_up - self._disconnected_databases, given_up
         if not new:
             return
-        log.warning("Redis clients are sent away, since this node lags or reaches too few replicas")
+        log.warning(
+            "disconnecting Redis clients because this node is lagging or cannot reach enough"
+            " replicas"
+        )
         for connection in self._connections():
             client = connection.client
             if client.database in new and not subscriptions.is_used_for_pubsub(client):

@@ -172,7 +172,7 @@ class SubscriberBuffer:
 
     def close_on_overflow(self) -> None:
         """Close the connection, so that its client knows that it has missed messages."""
-        log.warning("a slow subscriber is closed", extra={"waiting_bytes": self.size_bytes})
+        log.warning("disconnecting slow subscriber", extra={"waiting_bytes": self.size_bytes})
         self._memory.closed += 1
         self.close()
         self._outlet.abort()

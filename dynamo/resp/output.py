@@ -44,7 +44,9 @@ async def encode_replies(
                 size_bytes = sum(map(len, pieces))
                 work_counter.steps += len(pieces) + size_bytes // _COPIED_BYTES_PER_STEP
                 if work_counter.steps > steps_max:
-                    raise BadRequest("the reply takes too much work; ask for less at once")
+                    raise BadRequest(
+                        "the reply is too expensive to build; request less data at a time"
+                    )
                 end = len(output) + size_bytes
                 if end - start > _SMALL_BYTES and end > memory.size_bytes:
                     memory.add(end - memory.size_bytes)

@@ -128,7 +128,9 @@ class Parser:
             if not start:
                 return None
             if count > limits.words_max:
-                raise MalformedCommand(f"invalid multibulk length: the most is {limits.words_max}")
+                raise MalformedCommand(
+                    f"invalid multibulk length: the maximum is {limits.words_max}"
+                )
             self._offset, self._words, self._words_left = start, [], max(count, 0)
         while self._words_left:
             if self._offset == len(data):
@@ -143,13 +145,13 @@ class Parser:
                 raise MalformedCommand("invalid bulk length")
             if size_bytes > limits.bytes_max:
                 raise MalformedCommand(
-                    f"invalid bulk length: a command has {limits.bytes_max} bytes at most"
+                    f"invalid bulk length: a command is limited to {limits.bytes_max} bytes"
                 )
             if end + 2 > len(data):
                 self._wanted_bytes = end + 2 - self._offset
                 return None
             if data[end : end + 2] != b"\r\n":
-                raise MalformedCommand("a string is longer than its length says")
+                raise MalformedCommand("bulk string is longer than its declared length")
             self._words.append(data[start:end])
             self._offset, self.command_bytes = end + 2, size_bytes
             self._words_left -= 1
@@ -173,7 +175,7 @@ class Parser:
         data, at = self._data, self._offset
         # A node's RPC handshake, sent to the wrong port; no newline would follow.
         if data.startswith(b"\0\0", at):
-            raise MalformedCommand("this port is for Redis clients, not for nodes")
+            raise MalformedCommand("this port is for Redis clients, not for node-to-node traffic")
         end = data.find(b"\n", at, at + limits.line_bytes_max)
         if end < 0:
             if len(data) - at >= limits.line_bytes_max:

@@ -38,20 +38,22 @@ class RespServer:
         api.admin.statistics.add(
             [
                 Gauge(
-                    "redis_connections", "connections of Redis clients", lambda: totals.open_count
+                    "redis_connections", "open Redis client connections", lambda: totals.open_count
                 ),
                 CounterMetric(
-                    "redis_commands", "commands of Redis clients", lambda: totals.commands
+                    "redis_commands",
+                    "commands received from Redis clients",
+                    lambda: totals.commands,
                 ),
                 *totals.errors.metrics(),
                 Gauge(
                     "subscriber_backlog_bytes",
-                    "messages that subscribers have not read",
+                    "size of the messages that subscribers have not read yet",
                     lambda: totals.mailboxes.size_bytes,
                 ),
                 CounterMetric(
                     "slow_subscribers_closed",
-                    "subscribers that were closed because too many messages waited",
+                    "subscribers disconnected because their message backlog was too large",
                     lambda: totals.mailboxes.closed,
                 ),
             ]

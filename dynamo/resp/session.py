@@ -268,7 +268,7 @@ class RedisSession:
                 raise MalformedCommand("this port speaks the Redis protocol, not HTTP")
         except MalformedCommand as error:
             self._client.is_closing = True
-            when = " before a login" if self.awaits_login else ""
+            when = " before authentication" if self.awaits_login else ""
             raise Failure(f"ERR Protocol error: {error}{when}") from None
         if words is not None:
             self._batch_bytes += self._parser.command_bytes
@@ -351,7 +351,8 @@ class RedisSession:
     def _queue(self, transaction: Transaction, command: Command, words: Words) -> None:
         if command.plan is None:
             raise unsupported_error(
-                f"{command.name.upper()} is not supported inside MULTI; send it alone"
+                f"{command.name.upper()} is not supported inside MULTI; send it outside the"
+                " transaction"
             )
         if not transaction.is_aborted:
             self._batch_bytes -= self._parser.command_bytes

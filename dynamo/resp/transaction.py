@@ -28,7 +28,7 @@ class Transaction:
         self.size_bytes += size_bytes
         if self.words > limits.words_max or self.size_bytes > limits.bytes_max:
             raise unsupported_error(
-                f"a MULTI has at most {limits.words_max} words and {limits.bytes_max} bytes"
+                f"a MULTI is limited to {limits.words_max} arguments and {limits.bytes_max} bytes"
             )
         self.queued.append((command, words))
         self.needs.update(command.required_permissions(words))

@@ -40,7 +40,10 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
         assert await run_command(n1, "activate", "carts") == "carts is already active\n"
         assert (await session.put(key, data=b"1", headers=plain)).status == 204
         refused = await run_command(n1, "create", "carts", status=1)
-        assert refused == "Error: carts is active already; it can be updated, not created anew\n"
+        assert (
+            refused
+            == "Error: bucket type carts is already active; it can be updated but not recreated\n"
+        )
         assert await run_command(n2, "update", "carts", '{"r":1}') == "carts updated\n"
         assert "claimant: Cannot" in await run_command(
             n2, "update", "carts", '{"claimant":"x"}', status=1

@@ -87,7 +87,7 @@ class BucketChanges:
         members = [name + b":" + value for name, (_, value) in self.settings.items()]
         given = decode_fact_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
         if len(given) != len(members):
-            raise CodecError("a bucket property is not a single value")
+            raise CodecError("bucket property must be a single value")
         return given
 
     def with_properties(self, given: Mapping[str, object], by: NodeId) -> "BucketChanges":
@@ -156,7 +156,7 @@ def decode_changes(fact: Fact) -> BucketChanges:
     revision = decode_revision(fact.version)
     if len(fact.body) > JOINED_BYTES_MAX:
         raise CodecError(
-            f"changes of a bucket take at most {JOINED_BYTES_MAX} bytes, got {len(fact.body)}"
+            f"bucket change record must be at most {JOINED_BYTES_MAX} bytes, got {len(fact.body)}"
         )
     try:
         is_object = fact.body[:1] == b"{"
@@ -164,10 +164,10 @@ def decode_changes(fact: Fact) -> BucketChanges:
             _decode_replacement(fact.body, revision) if is_object else _unpack_changes(fact.body)
         )
     except Exception as error:  # the decoders raise many exception types
-        raise CodecError(f"not the changes of a bucket: {error}") from error
+        raise CodecError(f"invalid bucket change record: {error}") from error
     if changes.latest_revision != revision:
         raise CodecError(
-            f"the changes of a bucket are of {changes.latest_revision}, not of {revision}"
+            f"bucket change record has revision {changes.latest_revision}, expected {revision}"
         )
     return changes
 
@@ -228,5 +228,5 @@ def bucket_of_fact_name(name: bytes) -> Bucket:
         or len(bucket.bucket) > BUCKET_BYTES_MAX
         or len(name) > NAME_BYTES_MAX
     ):
-        raise CodecError(f"not the name of a bucket: {name[:80]!r}")
+        raise CodecError(f"invalid bucket name: {name[:80]!r}")
     return bucket

@@ -55,11 +55,14 @@ def check_type_name(name: bytes) -> None:
         BadRequest: the name is not allowed.
     """
     if name in RESERVED:
-        raise BadRequest(f"the name '{name.decode()}' is reserved: no bucket type can have it")
+        raise BadRequest(f"bucket type name '{name.decode()}' is reserved")
     if not 0 < len(name) <= BUCKET_TYPE_BYTES_MAX:
-        raise BadRequest(f"a bucket type has 1 to {BUCKET_TYPE_BYTES_MAX} bytes, got {len(name)}")
+        raise BadRequest(
+            f"bucket type name must be between 1 and {BUCKET_TYPE_BYTES_MAX} bytes long, got"
+            f" {len(name)}"
+        )
     if not _is_text(name) or name in (b".", b".."):
-        raise BadRequest("the name of a bucket type is printable text in UTF-8, and no . or ..")
+        raise BadRequest("bucket type name must be printable UTF-8 text, and cannot be '.' or '..'")
 
 
 def type_fact_name(name: bytes) -> bytes:
@@ -75,7 +78,7 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
     """
     number = _revision(before.version).number if before else 0
     document = {"props": dict(made.given), "active": made.active, "claimant": made.claimant}
-    body = encode_fact_body(document, "the properties of a bucket type")
+    body = encode_fact_body(document, "bucket type properties")
     version = bytes([made.active]) + Revision(number + 1, by).encode()
     return Fact(type_fact_name(made.name), version, body)
 
@@ -91,7 +94,7 @@ def decode_type(fact: Fact) -> BucketType:
     try:
         check_type_name(name)
     except BadRequest as error:
-        raise CodecError(f"not a bucket type: {error}") from error
+        raise CodecError(f"invalid bucket type record: {error}") from error
     match decode_fact_body(fact.body):
         case {"props": dict(given), "active": bool(active), "claimant": str(claimant)} if (
             is_node_id(claimant) and fact.version[0] == active
@@ -99,15 +102,15 @@ def decode_type(fact: Fact) -> BucketType:
             good, reasons = coerce_properties(given)
             reasons |= find_contradictions(with_type_defaults(good), typed=True)
             if reasons:
-                raise CodecError(f"a bucket type with invalid properties: {reasons}")
+                raise CodecError(f"bucket type record contains invalid properties: {reasons}")
             return BucketType(name=name, given=good, active=active, claimant=NodeId(claimant))
-    raise CodecError("a bucket type has props, active and claimant")
+    raise CodecError("bucket type record must contain valid props, active and claimant fields")
 
 
 def _revision(version: bytes) -> Revision:
     """Decode the revision in a bucket type's fact version, which follows the "active" byte."""
     if version[:1] not in (b"\0", b"\1"):
-        raise CodecError("the version of a bucket type begins with 0 or 1")
+        raise CodecError("bucket type record version must start with 0 or 1")
     return decode_revision(version[1:])
 
 

@@ -224,13 +224,17 @@ class PropertyRegistry:
         check_type_name(name)
         shown = name.decode()
         if name in self._settings:
-            raise BadRequest(f"{shown} is a bucket type of the settings; it cannot be created here")
+            raise BadRequest(
+                f"bucket type {shown} cannot be created because it is defined in the settings"
+            )
         if self.is_built_in_type(name):
-            raise BadRequest(f"{shown} is a built-in bucket type; it can be updated, not created")
+            raise BadRequest(f"bucket type {shown} is built in; it can be updated but not created")
         if name in self._types:
-            raise BadRequest(f"{shown} is active already; it can be updated, not created anew")
+            raise BadRequest(
+                f"bucket type {shown} is already active; it can be updated but not recreated"
+            )
         if name not in self._created_types and len(self._created_types) >= TYPES_MAX:
-            raise BadRequest(f"there are {TYPES_MAX} bucket types already, the most allowed")
+            raise BadRequest(f"the limit of {TYPES_MAX} bucket types has been reached")
         reasons = type_creation_errors(given) | ineffective_property_errors(
             Bucket(name, b""), given
         )
@@ -258,7 +262,7 @@ class PropertyRegistry:
             return self._created_types[name].fact
         shown = name.decode("utf-8", "backslashreplace")
         if name in self._settings:
-            raise BadRequest(f"{shown} is a bucket type of the settings, where active is false")
+            raise BadRequest(f"bucket type {shown} is defined in the settings with active = false")
         raise BadRequest(f"{shown} is not an existing bucket type")
 
     def _type_fact(self, made: BucketType, by: NodeId) -> Fact:
@@ -305,13 +309,13 @@ class PropertyRegistry:
     def _check_count(self, bucket: Bucket) -> None:
         if bucket not in self._buckets and len(self._buckets) >= CHANGED_BUCKETS_MAX:
             raise BadRequest(
-                f"at most {CHANGED_BUCKETS_MAX} buckets have properties of their own;"
-                " give a bucket type the properties, and put the buckets there"
+                f"at most {CHANGED_BUCKETS_MAX} buckets can have custom properties; set the"
+                " properties on a bucket type and use that type instead"
             )
         if bucket not in self._changes and len(self._changes) >= REMEMBERED_BUCKETS_MAX:
             raise BadRequest(
-                f"{REMEMBERED_BUCKETS_MAX} buckets have or had properties of their own, the most"
-                " allowed; only these can be changed"
+                f"the limit of {REMEMBERED_BUCKETS_MAX} buckets that have ever had custom"
+                " properties has been reached; only those buckets can be changed"
             )
 
     def reset_fact(self, bucket: Bucket, by: NodeId) -> Fact | None:
@@ -330,8 +334,7 @@ class PropertyRegistry:
         bytes_max = max(BODY_BYTES_MAX, len(before.fact.body) if before else 0)
         if len(fact.body) > bytes_max:
             raise BadRequest(
-                f"the properties of one bucket take at most {BODY_BYTES_MAX} bytes,"
-                f" got {len(fact.body)}"
+                f"bucket properties must be at most {BODY_BYTES_MAX} bytes, got {len(fact.body)}"
             )
         self._check_size(len(fact.name) + changes.size_bytes, before)
         return fact
@@ -345,10 +348,9 @@ class PropertyRegistry:
         growth_bytes = size_bytes - (before.size_bytes if before else 0)
         if growth_bytes > 0 and self.size_bytes + growth_bytes > REGISTRY_BYTES_MAX:
             raise BadRequest(
-                "all bucket types and the properties of all buckets take at most"
-                f" {REGISTRY_BYTES_MAX}"
-                " bytes together; reset buckets that need none of their own, or give a bucket type"
-                " the properties and put the buckets there"
+                "the total size of all bucket types and bucket properties cannot exceed"
+                f" {REGISTRY_BYTES_MAX} bytes; reset buckets that do not need custom properties, or"
+                " set the properties on a bucket type and use that type instead"
             )
 
     # -- facts -----------------------------------------------------------------------------------

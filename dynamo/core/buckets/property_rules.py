@@ -123,7 +123,9 @@ def find_contradictions(properties: Mapping[str, object], *, typed: bool) -> dic
     if properties["last_write_wins"] and properties["dvv_enabled"]:
         reasons["dvv_enabled"] = "If last_write_wins is true, dvv_enabled must be false"
     if properties.get("consistent"):
-        reasons |= _inconsistencies(properties) if typed else {"consistent": "needs a bucket type"}
+        reasons |= (
+            _inconsistencies(properties) if typed else {"consistent": "requires a bucket type"}
+        )
     datatype = properties.get("datatype")
     if typed and datatype is not None:
         if not isinstance(datatype, str) or datatype not in DATATYPES:
@@ -138,14 +140,16 @@ def find_contradictions(properties: Mapping[str, object], *, typed: bool) -> dic
 def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
     """An error for each property that would break a consistent bucket's guarantees."""
     reasons = {
-        name: "must be false in a consistent bucket, where a majority orders all writes of a key"
+        name: "must be false in a consistent bucket, because a majority orders all writes to a key"
         for name in _NOT_IN_CONSISTENT_BUCKETS
         if properties[name]
     }
     if properties.get("datatype") is not None:
-        reasons["datatype"] = "a consistent bucket holds only plain objects"
+        reasons["datatype"] = "consistent buckets support only plain objects"
     if eviction_of(properties) is not EvictionPolicy.NONE:
-        reasons["eviction"] = "a consistent bucket loses keys only to deletes and expiry"
+        reasons["eviction"] = (
+            "consistent buckets do not support eviction; keys can only be deleted or expire"
+        )
     n_val = cast(int, properties["n_val"])
     for name in QUORUMS:
         if quorum_to_replica_count(cast(int | str, properties[name]), n_val) < majority(n_val):
@@ -274,7 +278,7 @@ def _coerce_opaque(value: object, deep: int = 0) -> object:
     Only its nesting depth is limited, because JSON parsers recurse.
     """
     if deep > DEPTH_MAX:
-        raise ValueError(f"nested more than {DEPTH_MAX} deep")
+        raise ValueError(f"nested more than {DEPTH_MAX} levels deep")
     inside: Iterable[object] = ()
     if isinstance(value, Mapping):
         inside = value.values()
@@ -305,7 +309,7 @@ def _coerce_positive(value: object) -> object:
 
 def _coerce_n_val(value: object) -> object:
     if _is_count(value, N_MAX + 1):
-        raise ValueError(f"not above {N_MAX}")
+        raise ValueError(f"must not exceed {N_MAX}")
     return _coerce_positive(value)
 
 
@@ -357,14 +361,14 @@ _CHECKS: Mapping[str, Callable[[object], object]] = {
 
 _ALLOWED_VALUES: Mapping[str, str] = {
     **dict.fromkeys(BOOLEANS, "true or false"),
-    **dict.fromkeys(POSITIVES, "a whole number from 1"),
-    **dict.fromkeys(QUORUMS, 'a whole number from 1, "one", "quorum" or "all"'),
-    **dict.fromkeys(QUORUMS_FROM_0, 'a whole number from 0, "one", "quorum" or "all"'),
+    **dict.fromkeys(POSITIVES, "a positive integer"),
+    **dict.fromkeys(QUORUMS, 'a positive integer, "one", "quorum" or "all"'),
+    **dict.fromkeys(QUORUMS_FROM_0, 'a non-negative integer, "one", "quorum" or "all"'),
     **ALLOWED,
     "eviction": ALLOWED_EVICTION,
     **dict.fromkeys(_NON_RIAK_FLAGS, "true or false"),
-    "n_val": f"a whole number from 1 to {N_MAX}",
+    "n_val": f"an integer between 1 and {N_MAX}",
     "sync_on_write": '"backend", "one" or "all"',
-    "hll_precision": "a whole number from 4 to 16",
+    "hll_precision": "an integer between 4 and 16",
     "datatype": f"one of {', '.join(sorted(DATATYPES))}",
 }

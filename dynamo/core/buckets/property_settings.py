@@ -24,11 +24,13 @@ def ineffective_property_errors(bucket: Bucket, given: Mapping[str, object]) -> 
     """An error for each given property that would have no effect on this bucket or type."""
     if given.get("consistent") is True and bucket.bucket_type == REDIS_TYPE:
         return {
-            "consistent": "is for plain objects, and Redis databases order their commands anyway"
+            "consistent": (
+                "applies only to plain objects; Redis databases already order their commands"
+            )
         }
     if given.get("linearizable_reads") is not True or bucket in (*DATABASES, (REDIS_TYPE, b"")):
         return {}
-    return {"linearizable_reads": "applies only to the buckets 0 to 15 of the type redis"}
+    return {"linearizable_reads": "applies only to buckets 0 to 15 of bucket type redis"}
 
 
 class InitialProperties(NamedTuple):

@@ -202,36 +202,44 @@ def check_metadata(
     ):
         return
     if not _MEDIA_TYPE.fullmatch(value.content_type):
-        raise BadRequest(f"content_type must be like text/plain, got {value.content_type!r:.80}")
+        raise BadRequest(
+            f"content_type must be a media type such as text/plain, got {value.content_type!r:.80}"
+        )
     texts = value.content_type + value.content_encoding
     if value.meta or value.indexes or value.links:
         texts += _entries_text(value, entries_max)
     if len(texts) > chars_max:
-        raise BadRequest(f"metadata has at most {chars_max} characters, got {len(texts)}")
+        raise BadRequest(f"metadata must be at most {chars_max} characters long, got {len(texts)}")
     if not _HEADER_TEXT.fullmatch(texts):
-        raise BadRequest("metadata and content_type cannot hold line breaks or control characters")
+        raise BadRequest(
+            "metadata and content_type cannot contain line breaks or control characters"
+        )
 
 
 def _entries_text(value: Value, entries_max: int) -> str:
     """Validate `meta`, `indexes` and `links`, and return their texts concatenated."""
     if len(value.indexes) > VALUE_ENTRIES_MAX:
-        raise BadRequest(f"indexes has at most {VALUE_ENTRIES_MAX} entries")
+        raise BadRequest(f"indexes must contain at most {VALUE_ENTRIES_MAX} entries")
     fields: dict[str, list[str]] = {}  # each field's terms share one header
     for name, term in value.indexes:
         fields.setdefault(name, []).append(term)
     entries = (*value.meta, *[(name, "".join(terms)) for name, terms in fields.items()])
     if len(entries) + len(value.links) > entries_max:
-        raise BadRequest(f"meta, links and the fields of indexes are at most {entries_max} entries")
+        raise BadRequest(f"meta, links and index fields must total at most {entries_max} entries")
     for name, _ in entries:
         if not _TOKEN.fullmatch(name):
-            raise BadRequest(f"{name!r:.80} cannot name metadata: use letters, digits, - and _")
+            raise BadRequest(
+                f"invalid metadata name {name!r:.80}: use only letters, digits, - and _"
+            )
     if len(dict(value.meta)) < len(value.meta):
-        raise BadRequest("the names in meta must differ in more than case")
+        raise BadRequest("names in meta must be unique, ignoring case")
     for name, term in value.indexes:
         if not (name.endswith("_bin") or (name.endswith("_int") and _INTEGER.fullmatch(term))):
-            raise BadRequest(f"the index {name!r:.80} must end in _bin, or in _int for an integer")
+            raise BadRequest(
+                f"index name {name!r:.80} must end in _bin, or in _int for an integer term"
+            )
     if not all(map(all, value.links)):
-        raise BadRequest("a link needs a bucket, a key and a tag")
+        raise BadRequest("a link requires a bucket, a key and a tag")
     # In a header, percent-encoding may turn each byte of a link into three characters.
     return "".join(map("".join, entries)) + "%XX" * sum(map(len, map(b"".join, value.links)))
 
@@ -241,14 +249,14 @@ def _text_or_base64(field: str, text: str | None, binary: bytes | None) -> bytes
         return _to_bytes(text)
     if text is None and binary is not None:
         return binary
-    raise BadRequest(f"give either {field} or {field}_base64")
+    raise BadRequest(f"specify either {field} or {field}_base64")
 
 
 def _to_bytes(text: str) -> bytes:
     try:
         return text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise BadRequest(f"not Unicode text: {text!a:.80}") from None
+        raise BadRequest(f"invalid Unicode text: {text!a:.80}") from None
 
 
 def _link_texts(link: Link) -> tuple[str, str, str]:

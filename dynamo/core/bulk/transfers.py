@@ -78,7 +78,7 @@ class BucketLimits(Struct, frozen=True):
     def why_too_many_members(self) -> str:
         """Why a collection with more than `members_max` members is refused."""
         needs = (
-            " (more need level 4, and sloppy_quorum false)"
+            " (larger collections require feature level 4 and sloppy_quorum=false)"
             if self.members_max == MEMBERS_MAX
             else ""
         )
@@ -124,11 +124,11 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
 
     def __post_init__(self) -> None:
         if self.is_list and not isinstance(self.value, list):
-            raise ValueError("a list is an array")
+            raise ValueError("a list must be an array")
         held = self.value.values() if isinstance(self.value, dict) else ()
         scores = [one for one in held if isinstance(one, float)]
         if scores and (len(scores) < len(held) or any(map(math.isnan, scores))):
-            raise ValueError("all scores of a sorted set are numbers")
+            raise ValueError("sorted set scores must be numbers")
 
     def operations(self, now_ms: int) -> tuple[Operation, ...]:
         """The operations that store the key atomically.
@@ -193,8 +193,8 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
                 [(name, removed)] = given.items()
                 return Remove(_REMOVED_FROM[name], (removed.encode(),))
         raise BadRequest(
-            "give one of set, field, add, remove, member, append and element; or field and set;"
-            " or member and score"
+            "specify one of set, field, add, remove, member, append or element; or both field and"
+            " set; or both member and score"
         )
 
 

@@ -17,8 +17,8 @@ BYTES_MAX: Final = 160 * 2**20
 It is enough to load three adjacent members, each as large as the default size limit allows.
 """
 
-_REMEDY: Final = "take fewer members in one command, and fewer commands in one MULTI or script"
-TOO_MUCH_WORK: Final = f"this is too much work on a large key at once; {_REMEDY}"
+_REMEDY: Final = "use fewer members per command, and fewer commands per MULTI or script"
+TOO_MUCH_WORK: Final = f"the request exceeds the work limit for a large key; {_REMEDY}"
 
 
 class LoadBudget:
@@ -47,5 +47,6 @@ class LoadBudget:
             self._size_bytes += size_bytes
         if self._size_bytes > self._bytes_max:
             raise BadRequest(
-                f"one update loads at most {self._bytes_max} bytes of a large key; {_REMEDY}"
+                f"a single update cannot load more than {self._bytes_max} bytes of a large key;"
+                f" {_REMEDY}"
             )

@@ -71,7 +71,7 @@ def decode_chunk(data: bytes) -> TrieChunk:
     try:
         chunk: TrieChunk = _decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise CodecError(f"not a chunk: {error}") from error
+        raise CodecError(f"invalid chunk: {error}") from error
     return chunk
 
 

@@ -67,7 +67,7 @@ def decode_head_body(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
     try:
         tries, rest = _decode_body(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise CodecError(f"not the head of a large collection: {error}") from error
+        raise CodecError(f"invalid head record for a large collection: {error}") from error
     return tries, bytes(rest)
 
 

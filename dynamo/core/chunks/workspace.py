@@ -69,7 +69,9 @@ class WorkSliceExceeded(NotReady):
             or `CodecError`.
     """
 
-    REASON: Final = "this large collection is busy with a merge or a long command; try again"
+    REASON: Final = (
+        "this large collection is busy with a merge or a long-running command; try again"
+    )
 
     def __init__(self, workspace: "ChunkWorkspace", slices: Iterator[None]) -> None:
         super().__init__(self.REASON)

@@ -19,7 +19,7 @@ def to_json_text(json_value: object) -> bytes:
     try:
         return json.dumps(json_value, allow_nan=False, separators=(",", ":")).encode()
     except (ValueError, RecursionError) as error:
-        raise BadRequest(f"not JSON: {error}") from error
+        raise BadRequest(f"cannot encode as JSON: {error}") from error
 
 
 def encode_fact_body(document: Mapping[str, object], what: str) -> bytes:
@@ -30,7 +30,7 @@ def encode_fact_body(document: Mapping[str, object], what: str) -> bytes:
     """
     body = to_json_text(document)
     if len(body) > BODY_BYTES_MAX:
-        raise BadRequest(f"{what} take at most {BODY_BYTES_MAX} bytes, got {len(body)}")
+        raise BadRequest(f"{what} must be at most {BODY_BYTES_MAX} bytes, got {len(body)}")
     return body
 
 
@@ -41,13 +41,13 @@ def decode_fact_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, 
         CodecError: not a JSON object, or too large.
     """
     if len(body) > bytes_max:
-        raise CodecError(f"the body of a fact takes at most {bytes_max} bytes, got {len(body)}")
+        raise CodecError(f"gossiped record body must be at most {bytes_max} bytes, got {len(body)}")
     try:
         document = json.loads(body, parse_constant=_reject_number, parse_float=_parse_finite)
     except (ValueError, RecursionError) as error:
-        raise CodecError(f"not JSON: {error}") from error
+        raise CodecError(f"invalid JSON: {error}") from error
     if not isinstance(document, dict):
-        raise CodecError("not a JSON object")
+        raise CodecError("expected a JSON object")
     return document
 
 
@@ -57,4 +57,4 @@ def _parse_finite(text: str) -> float:
 
 
 def _reject_number(text: str) -> NoReturn:
-    raise ValueError(f"{text} is not JSON")
+    raise ValueError(f"{text} is not valid JSON")

@@ -100,7 +100,7 @@ def decode_revision(version: bytes) -> Revision:
     number = int.from_bytes(version[:_COUNTER_BYTES], "big")
     by = version[_COUNTER_BYTES:].decode("ascii", "replace")
     if not is_node_id(by) or number > _COUNTER_MAX:
-        raise CodecError("a revision must be a number and a node's name")
+        raise CodecError("a revision must consist of a number and a node ID")
     return Revision(number, NodeId(by))
 
 
@@ -117,13 +117,13 @@ def decode_fact(data: bytes) -> Fact:
         CodecError: malformed, or above the limits.
     """
     if len(data) > FACT_BYTES_MAX and not _is_placement(data):
-        raise CodecError(f"a fact has at most {FACT_BYTES_MAX} bytes, got {len(data)}")
+        raise CodecError(f"gossiped record must be at most {FACT_BYTES_MAX} bytes, got {len(data)}")
     try:
         fact = msgspec.msgpack.decode(data, type=Fact)
     except msgspec.DecodeError as error:
-        raise CodecError(f"not a fact: {error}") from error
+        raise CodecError(f"invalid gossiped record: {error}") from error
     if not 1 < len(fact.name) <= NAME_BYTES_MAX:
-        raise CodecError(f"the name of a fact has 2 to {NAME_BYTES_MAX} bytes")
+        raise CodecError(f"gossiped record name must be between 2 and {NAME_BYTES_MAX} bytes long")
     return fact
 
 
@@ -305,7 +305,7 @@ class FactExchange:
         """
         given = set(names)
         if self._asked_names and given.isdisjoint(self._asked_names):
-            raise ProtocolError(f"{len(self._wanted_facts)} announced facts were not sent")
+            raise ProtocolError(f"{len(self._wanted_facts)} announced records were not received")
         for name in given:
             self._wanted_facts.pop(name, None)
 

@@ -68,7 +68,7 @@ def decode_level(fact: Fact) -> int:
         CodecError: the fact does not contain a valid feature level.
     """
     if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
-        raise CodecError("a level is a number from 1 to 255")
+        raise CodecError("feature level must be between 1 and 255")
     return fact.version[0]
 
 
@@ -82,7 +82,6 @@ def describe_node_problems(reasons: Mapping[_Name, str]) -> str:
 def describe_upgrade_blockers(obstacles: Mapping[_Name, str]) -> str:
     """Why the level cannot be raised, and the remedy."""
     return (
-        f"{describe_node_problems(obstacles)}. Start every node with version {VERSION},"
-        " or remove those"
-        " that are gone for good"
+        f"{describe_node_problems(obstacles)}. Start every node with version {VERSION}, or remove"
+        " any nodes that are permanently gone"
     )

@@ -142,9 +142,9 @@ def decode_member(fact: Fact) -> MemberRecord:
         node_id = fact.name[1:].decode("ascii")
         body = msgspec.msgpack.decode(fact.body, type=_PackedMember)
     except (msgspec.DecodeError, UnicodeError) as error:
-        raise CodecError(f"not a member record: {error}") from error
+        raise CodecError(f"invalid member record: {error}") from error
     if not is_node_id(node_id) or fact.version != _version(body.incarnation, body.state):
-        raise CodecError(f"a member record of {node_id!r} has a wrong name or version")
+        raise CodecError(f"member record for {node_id!r} has an invalid name or version")
     fields = msgspec.structs.asdict(body)
     fields.update(node_id=node_id, rpc=Address(*body.rpc), http=Address(*body.http))
     return MemberRecord(**fields)

@@ -338,9 +338,9 @@ def decode_placement(fact: Fact) -> Placement:
             has_grown=has_grown,
         )
     except (struct.error, msgspec.DecodeError, IndexError, RecursionError, UnicodeError) as error:
-        raise CodecError(f"not a placement: {error}") from error
+        raise CodecError(f"invalid placement: {error}") from error
     if not _is_consistent(placement) or placement.to_fact() != fact:
-        raise CodecError("a placement contradicts itself")
+        raise CodecError("placement is internally inconsistent")
     return placement
 
 

@@ -149,7 +149,9 @@ class Ring:
         self._staying_nodes: list[NodeId] = []
         self.nodes: tuple[NodeId, ...] = ()
         if placement is not None:
-            assert len(placement.replicas) == partitions, "the placement is of another ring"
+            assert len(placement.replicas) == partitions, (
+                "the placement belongs to a different ring"
+            )
             self.nodes = tuple(sorted(placement.replica_nodes))
             self._staying_nodes = sorted(placement.staying_members)
 
@@ -289,5 +291,5 @@ def check_partitions(partitions: int) -> None:
     """
     if not 0 < partitions <= PARTITIONS_MAX or partitions & (partitions - 1):
         raise ConfigError(
-            f"partitions is {partitions}, but must be a power of two up to {PARTITIONS_MAX}"
+            f"partitions must be a power of two no greater than {PARTITIONS_MAX}, got {partitions}"
         )

@@ -45,5 +45,5 @@ def decode_routing_table(document: object) -> RoutingTable:
         table = msgspec.convert(document, RoutingTable)
         check_partitions(len(table.replicas))
     except (msgspec.ValidationError, ConfigError) as error:
-        raise CodecError(f"not a placement: {error}") from error
+        raise CodecError(f"invalid placement: {error}") from error
     return table

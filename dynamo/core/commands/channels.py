@@ -54,7 +54,9 @@ class ClusterSubscriptions(Protocol):
 def require_channel_name_length(name: bytes) -> None:
     """Raise a `Failure` if the name of a channel or pattern is too long."""
     if len(name) > CHANNEL_BYTES_MAX:
-        raise unsupported_error(f"a channel or pattern has at most {CHANNEL_BYTES_MAX} bytes")
+        raise unsupported_error(
+            f"channel name or pattern must be at most {CHANNEL_BYTES_MAX} bytes long"
+        )
 
 
 def require_publishable(channel: bytes, message: bytes) -> None:
@@ -62,11 +64,12 @@ def require_publishable(channel: bytes, message: bytes) -> None:
     require_channel_name_length(channel)
     if len(message) > MESSAGE_BYTES_MAX:
         raise unsupported_error(
-            f"a message has at most {MESSAGE_BYTES_MAX} bytes; store it, and publish its key"
+            f"message must be at most {MESSAGE_BYTES_MAX} bytes long; store the data under a key"
+            " and publish the key instead"
         )
     if channel in SENTINEL_CHANNELS:
         raise unsupported_error(
-            f"'{quote_argument(channel)}' is a channel of Sentinel; choose another name"
+            f"channel '{quote_argument(channel)}' is reserved for Sentinel; choose a different name"
         )
 
 
@@ -148,7 +151,7 @@ class ScriptChannels:
         self._work.steps += size_bytes // _BYTES_PER_STEP
         if len(self.messages) >= SCRIPT_MESSAGES_MAX or self._size_bytes > SCRIPT_BYTES_MAX:
             raise unsupported_error(
-                f"a script publishes at most {SCRIPT_MESSAGES_MAX} messages and"
+                f"a script cannot publish more than {SCRIPT_MESSAGES_MAX} messages or"
                 f" {SCRIPT_BYTES_MAX} bytes"
             )
         self.messages.append((channel, message))

@@ -185,7 +185,7 @@ def selected_members(
 
 def too_many_members_error() -> Failure:
     """The error for a command that asks for more members than one reply may hold."""
-    return unsupported_error(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
+    return unsupported_error(f"{TOO_MANY}; request a range, or use HSCAN, SSCAN or ZSCAN")
 
 
 def error_if_key_exists_command(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:

@@ -67,7 +67,9 @@ def memory_usage(caller: CommandCaller, words: Words) -> CommandPlan:
         if (found := outcome.found) is None:
             return None
         if found.kind is Kind.OBJECT:
-            return unsupported_error("the key holds a plain object, whose size HTTP shows")
+            return unsupported_error(
+                "the key holds a plain object; use the HTTP API to get its size"
+            )
         children = found.root.children
         refs = children.trie_roots.refs if type(children) is ChunkedMembers else []
         return len(words[2]) + len(pack_content(found)) + sum(ref.size_bytes for ref in refs)

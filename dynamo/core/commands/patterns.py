@@ -49,7 +49,7 @@ class GlobPattern:
     def __init__(self, text: bytes, work_counter: WorkCounter) -> None:
         """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
         if len(text) > PATTERN_BYTES_MAX:
-            raise unsupported_error(f"a pattern has at most {PATTERN_BYTES_MAX} bytes")
+            raise unsupported_error(f"pattern must be at most {PATTERN_BYTES_MAX} bytes long")
         self._text = text
         self._work_counter = work_counter
 
@@ -68,8 +68,8 @@ class GlobPattern:
         self._work_counter.steps += len(names)
         if steps > AT_ONCE_STEPS_MAX:
             raise unsupported_error(
-                "this pattern takes too long on names of this size;"
-                " use fewer stars, and no ? or [ between two stars"
+                "pattern is too expensive to match against names of this length; use fewer *"
+                " wildcards, and avoid ? or [ between two of them"
             )
         self._work_counter.steps += steps
         return list(filter(self._matches, names))

@@ -119,8 +119,9 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
         wait_s = _wait_s(words[-1]) if blocks else 0.0
         if words[1] != words[2]:
             raise unsupported_error(
-                f"{words[0].upper().decode()} cannot move an element to another list, since keys"
-                " are on different nodes and no write covers two; pop it, and then push it"
+                f"{words[0].upper().decode()} cannot move an element to another list, because keys"
+                " are stored on different nodes and a write cannot span two keys; pop the element"
+                " and then push it"
             )
         keys = [caller.key(words[1])]
         return PopRequest(
@@ -132,7 +133,7 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
 
 def _keys(caller: CommandCaller, names: Words) -> list[Key]:
     if len(names) > KEYS_MAX:
-        raise unsupported_error(f"a pop names at most {KEYS_MAX} keys")
+        raise unsupported_error(f"a pop command accepts at most {KEYS_MAX} keys")
     return [*map(caller.key, dict.fromkeys(names))]
 
 
@@ -164,8 +165,8 @@ def _at_once(parse: PopParser, caller: CommandCaller, words: Words) -> CommandPl
     request = parse(caller, words)
     if len(request.keys) > 1:
         raise unsupported_error(
-            "inside MULTI, a pop can name only one key, since keys are on different nodes; send"
-            " it alone"
+            "a pop command inside MULTI accepts only one key, because keys are stored on different"
+            " nodes; send the command outside MULTI"
         )
     return request.plan(caller, request.keys[0])
 

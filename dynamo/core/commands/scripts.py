@@ -59,14 +59,14 @@ STEPS_MAX: Final = 200_000
 
 NOT_COMPILED: Final = "ERR Error compiling script (new function)"
 TOO_LONG: Final = (
-    f"UNSUPPORTED the script takes too long, and had no effect; it has {STEPS_MAX / 1e6} s of CPU"
-    " with its commands, so do less in one script or MULTI"
+    f"UNSUPPORTED the script timed out and had no effect; the CPU limit is {STEPS_MAX / 1e6} s,"
+    " including its commands, so do less work per script or MULTI"
 )
 
 _SOURCES_BYTES_MAX: Final = 2**20
 _CONTESTED: Final = (
-    "TRYAGAIN the script had no effect: two nodes have written its key at the same time, and it is"
-    " not known yet whether one has won"
+    "TRYAGAIN the script had no effect: two nodes wrote its key concurrently, and the conflict has"
+    " not been resolved yet"
 )
 _COUNTER_READS: Final = frozenset({"get", "ttl", "pttl", "expiretime", "pexpiretime"})
 _ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
@@ -100,7 +100,9 @@ def require_scripts_within_size(operations: Iterable[Operation]) -> None:
     A script that was called by EVALSHA counts with its full source.
     """
     if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
-        raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
+        raise BadRequest(
+            f"the scripts for one key in a MULTI must total at most {_SOURCES_BYTES_MAX} bytes"
+        )
 
 
 def run_script(
@@ -160,8 +162,8 @@ class _Caller:
     def key(self, name: bytes) -> Key:
         if name not in self._script.keys[:1]:
             raise _Fatal(
-                f"UNSUPPORTED a script can use only the one key that it is given in KEYS, and not"
-                f" '{quote_argument(name)}', since keys are on different nodes"
+                "UNSUPPORTED a script can access only the single key passed in KEYS, not"
+                f" '{quote_argument(name)}', because keys are stored on different nodes"
             )
         return Key(b"", b"", name)
 
@@ -180,8 +182,8 @@ class _Caller:
             if self._channels and words[0].lower() in ScriptChannels.COMMANDS:
                 return self._channels.call(words)
             raise unsupported_error(
-                f"a script cannot call '{quote_argument(words[0])}', but only TIME, PUBLISH,"
-                " PUBSUB and this store's commands on one key"
+                f"a script cannot call '{quote_argument(words[0])}'; only TIME, PUBLISH, PUBSUB and"
+                " supported single-key commands are allowed"
             )
         assert row.plan is not None
         try:
@@ -203,7 +205,7 @@ class _Caller:
                 raise Failure("ERR Write commands are not allowed from read-only scripts.")
             if permission not in self._script.granted:
                 raise Failure(
-                    f"NOPERM Permission denied: the script calls {row.name.upper()}, and its user"
+                    f"NOPERM Permission denied: the script calls {row.name.upper()}, but the user"
                     f" does not have '{permission}' on this database"
                 )
 

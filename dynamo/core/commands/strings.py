@@ -127,7 +127,7 @@ def msetnx(caller: CommandCaller, words: Words) -> CommandPlan:
     (name, text), *others = parse_pairs(words, 1).items()
     if others:
         raise unsupported_error(
-            "MSETNX takes one key here: this store has no transactions across keys"
+            "MSETNX accepts only one key, because multi-key transactions are not supported"
         )
     return single_operation_plan(caller, name, SetText(text, only_if="missing"), integer_reply)
 

@@ -125,7 +125,7 @@ class Score(_Entry, frozen=True, tag=5):
 
     def __post_init__(self) -> None:
         if math.isnan(self.score):
-            raise ValueError("a score is a number")
+            raise ValueError("score must be a number")
 
 
 class ActorScoreTotal(_Entry, frozen=True, tag=6):

@@ -101,7 +101,8 @@ class Draft(ListEditor):
             feature := feature_needing_ordered_db(operation)
         ):
             raise BadRequest(
-                f"{feature} {NEEDS_ORDER}, since replicas cannot merge it; use another database"
+                f"{feature} {NEEDS_ORDER}, because replicas cannot merge it; use a different"
+                " database"
             )
         try:
             return self._apply(operation)
@@ -163,9 +164,14 @@ class Draft(ListEditor):
             case Confirm():
                 self._confirm(operation)
             case MergeDumped() | ObjectOperation():
-                raise BadRequest(f"{type(operation).__name__} is the only operation of its update")
+                raise BadRequest(
+                    f"{type(operation).__name__} must be the only operation in its update"
+                )
             case Script():
-                raise AssertionError("a script is run, and applies its commands one by one")
+                raise AssertionError(
+                    "a script cannot be applied as an operation; run it to apply its commands"
+                    " individually"
+                )
             case _:
                 assert_never(operation)
         return Result()
@@ -227,9 +233,9 @@ class Draft(ListEditor):
         node = self._find(adding.kind, adding.path)
         old = node.text if node.exists else b"0"
         if not (float_texts.is_float(old) and float_texts.is_float(adding.by)):
-            raise OperationRefused(Refusal.NOT_A_NUMBER, "the value is not a float")
+            raise OperationRefused(Refusal.NOT_A_NUMBER, "the value is not a valid float")
         if (total := float_texts.add_float_texts(old, adding.by)) is None:
-            raise OperationRefused(Refusal.OVERFLOW, "the sum is not finite")
+            raise OperationRefused(Refusal.OVERFLOW, "the result would be NaN or infinity")
         self._make(adding.kind, adding.path).entries = (self._text(total, node),)
         return total
 

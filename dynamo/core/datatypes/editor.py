@@ -108,9 +108,7 @@ class ContentEditor:
         node = self._find(kind, path)
         number = node.number
         if number is None:
-            raise OperationRefused(
-                Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits"
-            )
+            raise OperationRefused(Refusal.NOT_A_NUMBER, "the value is not a 64-bit integer")
         # One actor's total can overflow 64 bits while the sum of all totals does not. The increment
         # then goes into a new `ActorTotal` entry.
         lasting = self._lasting(node, path)
@@ -120,7 +118,7 @@ class ContentEditor:
         run = next((one for one in runs if one.total + by in NUMBERS), None)
         if number + by not in NUMBERS or (run is None and not self.update_context.is_ordered):
             raise OperationRefused(
-                Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits"
+                Refusal.OVERFLOW, f"{number} + {by} would overflow a 64-bit counter"
             )
         if run is None:  # totals would overflow; a linearizable update can store the sum instead
             self._make(kind, path).entries = (self._text(b"%d" % (number + by), node),)
@@ -350,7 +348,7 @@ def _members_to_pop(
     root: ContentNode, kind: Kind, query: InRange | AtRandom
 ) -> dict[bytes, ContentNode]:
     if (selected := select_members(root, kind, query)).is_too_large:
-        raise BadRequest(f"{TOO_MANY}; pop fewer")
+        raise BadRequest(f"{TOO_MANY}; pop fewer members")
     return dict(selected.members)
 
 

@@ -42,7 +42,7 @@ _HALF: Final = b"\x80\0\0"
 _STRIDE: Final = 256
 
 _NO_POSITION_LEFT: Final = (
-    "the list has no position left at this place; push its elements to a new list"
+    "the list has run out of positions at this insertion point; copy its elements to a new list"
 )
 
 
@@ -124,7 +124,9 @@ class ListEditor(ContentEditor):
     def _remove_equal(self, root: ContentNode, text: bytes, count: int) -> int:
         found = find_equal_elements(root, EqualTo(Kind.LIST, text, count < 0, abs(count) or None))
         if len(found) > SELECTED_MAX:
-            raise BadRequest(f"one command removes at most {SELECTED_MAX} elements; give a count")
+            raise BadRequest(
+                f"a single command cannot remove more than {SELECTED_MAX} elements; specify a count"
+            )
         return self._remove(Remove(Kind.LIST, tuple(name for _, name in found)))
 
     def _keep(self, span: Ranks) -> None:

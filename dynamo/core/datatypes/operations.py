@@ -30,7 +30,7 @@ from dynamo.core.versioning.conditions import Condition, Mismatch
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
 
 NEEDS_ORDER: Final = (
-    "needs a database that has strict majority quorums and is not shared with another region"
+    "requires a database that uses strict majority quorums and is not shared with another region"
 )
 
 # The first byte of an encoded query result: msgpack's tag for an array of one item. An encoded
@@ -660,11 +660,11 @@ def feature_needing_ordered_db(operation: Operation) -> str | None:
     """
     match operation:
         case ListOperation() | Pop(kind=Kind.LIST) | Restore(Content(kind=Kind.LIST)):
-            return "a change of a list"
+            return "modifying a list"
         case SetIfEqual():
             return "SET with IFEQ"
         case AddFloat():
-            return "an increment by a float"
+            return "a floating-point increment"
         case CheckVersion():
             return "WATCH"
     return None

@@ -42,7 +42,9 @@ def compute_zadd(
         # Adding 0.0 turns -0 into 0.
         score = given + (before if adding.increments and before is not None else 0.0)
         if math.isnan(score):
-            return {}, Result(refusal=Refusal.NOT_A_SCORE, reason="the score would be no number")
+            return {}, Result(
+                refusal=Refusal.NOT_A_SCORE, reason="the resulting score is not a number"
+            )
         if before is not None and not _may_move(before, score, adding):
             continue
         count += before is None or (adding.counts_changed and score != before)

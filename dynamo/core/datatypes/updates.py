@@ -395,7 +395,7 @@ def _results(
     results, told_bytes, copied_bytes, work = [], 0, 0, WorkCounter()
     if is_group := type(update) is GroupUpdate:
         if not draft.update_context.is_ordered:
-            raise BadRequest("only ordered commands share an update")
+            raise BadRequest("only ordered commands can be grouped into one update")
         bytes_max = min(bytes_max, GROUP_ANSWER_BYTES_MAX)
     bulk = apply_in_bulk(draft, update) if may_need_bulk_apply(draft, update) else None
     for operation in update.operations:
@@ -408,18 +408,23 @@ def _results(
             if is_group:
                 told_bytes += sum([len(channel) + len(text) for channel, text in result.messages])
         else:
-            raise NotReady("this node does not know yet that the cluster runs scripts")
+            raise NotReady("this node has not yet learned that the cluster supports scripts")
         results.append(result)
         if result.refusal is not None and _ends(update, result):
             break
         told_bytes += len(result.packed)
         if told_bytes > bytes_max:
-            raise BadRequest(f"the answers of one update have at most {bytes_max} bytes")
+            raise BadRequest(f"the results of a single update cannot exceed {bytes_max} bytes")
         copied_bytes += result.number if type(operation) is Append else 0
         if copied_bytes > max(APPENDED_BYTES_MAX, bytes_max):
-            raise BadRequest("too many appends to a long string at once; join their texts")
+            raise BadRequest(
+                "too many appends to a long string in one request; combine them into one append"
+            )
         if draft.ranked > RANKED_MAX:
-            raise BadRequest("too many pops or ranges of a large key at once; send fewer")
+            raise BadRequest(
+                "too many pop or range operations on a large key in one request; send fewer at a"
+                " time"
+            )
     if draft.content is not None and type(members := draft.content.root.children) is ChunkedMembers:
         members.flush()
     return results
@@ -481,7 +486,7 @@ def _check_size(
         return
     size = _size_bytes(value)
     if size > bytes_max and size > sum(map(_size_bytes, before)):
-        raise BadRequest(f"the value would have {size} bytes, the most is {bytes_max}")
+        raise BadRequest(f"the value would be {size} bytes, exceeding the limit of {bytes_max}")
     if size <= _UNCOUNTED_BYTES_MAX or (members := _members(content)) <= MEMBERS_MAX:
         return
     if members > _members(content_of(before, update_context.now_ms, update_context.workspace)):
@@ -499,7 +504,10 @@ def _check_growth(before: int, after: int, update_context: UpdateContext) -> Non
     if after > forms.CHUNKED_MEMBERS_MAX:
         raise _too_many(after, forms.CHUNKED_MEMBERS_MAX)
     if after - before > MEMBERS_MAX:
-        raise BadRequest(f"one update adds at most {MEMBERS_MAX} members to a key; send several")
+        raise BadRequest(
+            f"a single update cannot add more than {MEMBERS_MAX} members to a key; split it into"
+            " several updates"
+        )
 
 
 def _check_member(encoded: bytes, bytes_max: int) -> None:
@@ -508,16 +516,18 @@ def _check_member(encoded: bytes, bytes_max: int) -> None:
     Each member has the same size limits as a whole key that is not chunked.
     """
     if len(encoded) > bytes_max:
-        raise BadRequest(f"a member would have {len(encoded)} bytes, the most is {bytes_max}")
+        raise BadRequest(
+            f"a member would be {len(encoded)} bytes, exceeding the limit of {bytes_max}"
+        )
     is_long = len(encoded) > _UNCOUNTED_BYTES_MAX
     if is_long and (count := sum(1 for _ in decode_member(encoded).descendants())) > MEMBERS_MAX:
-        raise _too_many(count, MEMBERS_MAX, "they are in one field of a map")
+        raise _too_many(count, MEMBERS_MAX, "a single map field")
 
 
 def _too_many(count: int, count_max: int, reason: str = "") -> BadRequest:
     return BadRequest(
-        f"the key would have {count} members and fields, the most is {count_max}"
-        f"{reason and f', since {reason}'}; remove some, or spread them over several keys"
+        f"the key would contain {count} members and fields, exceeding the limit of"
+        f" {count_max}{reason and f' for {reason}'}; remove some, or spread them over several keys"
     )
 
 

@@ -52,7 +52,7 @@ def make_unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
         try:
             return decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise CodecError(f"not {what}: {error}") from error
+            raise CodecError(f"cannot decode {what}: {error}") from error
 
     return unpack
 
@@ -251,7 +251,7 @@ def _unpack_head(body: bytes, workspace: ChunkWorkspace | None) -> list[Content]
     tries, rest = decode_head_body(body)
     if len(incarnations := _unpack_incarnations(rest)) != len(tries):
         raise CodecError(
-            f"a head has the roots of {len(tries)} of its {len(incarnations)} incarnations"
+            f"head record contains {len(tries)} roots for {len(incarnations)} incarnations"
         )
     for incarnation, its in zip(incarnations, tries, strict=True):
         if its is not None:

@@ -190,7 +190,7 @@ class DumpPage(Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if len(self.keys) != len(self.states):
-            raise ValueError("a page has a state for each key")
+            raise ValueError("a page must contain one state per key")
 
     def concatenate(self, more: "DumpPage") -> "DumpPage":
         """This page and the next as one."""
@@ -281,4 +281,6 @@ def decode(data: bytes, shape: type[_T]) -> _T:
     try:
         return msgspec.msgpack.decode(data, type=shape)
     except (msgspec.DecodeError, CodecError, UnicodeError, RecursionError) as error:
-        raise BadRequest(f"not a {shape.__name__} in MessagePack: {error!s:.160}") from error
+        raise BadRequest(
+            f"invalid MessagePack encoding of {shape.__name__}: {error!s:.160}"
+        ) from error

@@ -57,8 +57,8 @@ def check_sibling_count(encoded: bytes, before: int) -> int:
     entries = count_actors_and_values(encoded)
     if entries > KEY_ENTRIES_MAX or before + entries > PAGE_ENTRIES_MAX:
         raise CodecError(
-            f"it has {entries} siblings and writers; the most is {KEY_ENTRIES_MAX} for a key,"
-            f" and {PAGE_ENTRIES_MAX} for a page"
+            f"found {entries} siblings and writers; the limit is {KEY_ENTRIES_MAX} per key and"
+            f" {PAGE_ENTRIES_MAX} per page"
         )
     return before + entries
 
@@ -68,7 +68,9 @@ def check_msgpack_item_count(state: Siblings) -> None:
     if (size_bytes := siblings_bytes(state)) <= KEY_ITEMS_MAX:
         return
     if size_bytes > ENCODED_BYTES_MAX:
-        raise CodecError(f"its values have {size_bytes} bytes, the most is {ENCODED_BYTES_MAX}")
+        raise CodecError(
+            f"values total {size_bytes} bytes, exceeding the limit of {ENCODED_BYTES_MAX}"
+        )
     siblings = min(max(len(state), _FEW_SIBLINGS), _MANY_SIBLINGS)
     left = items_max = KEY_ITEMS_MAX * siblings // _FEW_SIBLINGS
     for _, value in state.dots():
@@ -80,7 +82,7 @@ def check_msgpack_item_count(state: Siblings) -> None:
             left -= count_msgpack_items(datatype_state, left)
             left -= count_msgpack_items(bytes(body), left)  # a data type's body is MessagePack too
         if left < 0:
-            raise CodecError(f"its metadata and members have more than {items_max} items")
+            raise CodecError(f"metadata and members exceed the limit of {items_max} items")
 
 
 def check_join_cost(values: Sequence[Value]) -> None:
@@ -104,11 +106,11 @@ def check_join_cost(values: Sequence[Value]) -> None:
         nodes = unvisited.pop()  # the siblings' nodes at one path
         entries = [entry for node in nodes for entry in node.entries]
         if any(type(one) is Sketch and len(one.registers) > _REGISTERS_MAX for one in entries):
-            raise CodecError("it has a HyperLogLog above the highest precision")
+            raise CodecError("HyperLogLog exceeds the maximum precision")
         dots = {(entry.actor, entry.counter) for entry in entries}
         steps += len(versions) * (1 + len(dots)) + max(len(beginnings) - 1, 0) * len(nodes)
         if steps > JOIN_STEPS_MAX:
-            raise CodecError(f"its {len(versions)} siblings have too many members to be merged")
+            raise CodecError(f"the {len(versions)} siblings contain too many members to merge")
         children: dict[bytes, list[ContentNode]] = {}
         for node in nodes:
             if not is_chunked(node):

@@ -42,8 +42,8 @@ class FrameWriter:
         encoded = encode(content)
         if len(encoded) > ENCODED_BYTES_MAX:
             raise CodecError(
-                f"the siblings of a key take {len(encoded)} bytes, and a dump holds at most"
-                f" {ENCODED_BYTES_MAX}: resolve them"
+                f"a key's siblings total {len(encoded)} bytes, exceeding the dump limit of"
+                f" {ENCODED_BYTES_MAX}; resolve the siblings first"
             )
         body = zlib.compress(encoded, 1)
         framed = len(body).to_bytes(_LENGTH_BYTES) + body
@@ -65,11 +65,11 @@ class FrameReader:
         self._read = read
         line = read(len(FIRST_LINE))
         if not line:
-            raise CodecError("it is empty")
+            raise CodecError("the file is empty")
         if not line.startswith(_NAME):
-            raise CodecError("it was not made by `dynamo dump`")
+            raise CodecError("the file was not created by `dynamo dump`")
         if line not in FIRST_LINES.values():
-            raise CodecError(f"its format, {line[len(_NAME) :]!r}, is not known to this version")
+            raise CodecError(f"dump format {line[len(_NAME) :]!r} is not supported by this version")
         self.offset, self.checksum = len(line), line
         self.header = self._next_frame(DumpHeader)
 
@@ -81,12 +81,12 @@ class FrameReader:
             partition = page.cursor.partition
             yield page
         if self._read(1):
-            raise CodecError(f"something follows its end, at byte {self.offset:,}")
+            raise CodecError(f"unexpected trailing data at byte {self.offset:,}")
 
     def _next_frame(self, shape: type[_T]) -> _T:
         length = self._read_exactly(_LENGTH_BYTES)
         if int.from_bytes(length) > _BODY_BYTES_MAX:
-            raise self._damage_error("has an impossible length")
+            raise self._damage_error("has an invalid length")
         body = self._read_exactly(int.from_bytes(length))
         checksum = self._read_exactly(_CHECKSUM_BYTES)
         if checksum != _checksum(self.checksum, length + body):
@@ -95,7 +95,9 @@ class FrameReader:
         try:
             encoded = inflater.decompress(body, ENCODED_BYTES_MAX + 1)
             if not inflater.eof or len(encoded) > ENCODED_BYTES_MAX:
-                raise self._damage_error(f"does not end within {ENCODED_BYTES_MAX} bytes")
+                raise self._damage_error(
+                    f"decompresses to more than {ENCODED_BYTES_MAX} bytes or is incomplete"
+                )
             content = decode(encoded, shape)
         except (zlib.error, BadRequest) as error:
             raise self._damage_error(f"cannot be decoded: {error}") from error
@@ -106,11 +108,15 @@ class FrameReader:
     def _read_exactly(self, size: int) -> bytes:
         data = self._read(size)
         if len(data) < size:
-            raise CodecError(f"it is cut off: the frame at byte {self.offset:,} is not whole")
+            raise CodecError(
+                f"the file is truncated: the frame at byte {self.offset:,} is incomplete"
+            )
         return data
 
     def _damage_error(self, how: str) -> CodecError:
-        return CodecError(f"it is damaged or altered: the frame at byte {self.offset:,} {how}")
+        return CodecError(
+            f"the file is damaged or was modified: the frame at byte {self.offset:,} {how}"
+        )
 
 
 def _checksum(before: bytes, framed: bytes) -> bytes:

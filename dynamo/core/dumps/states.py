@@ -115,18 +115,18 @@ def iter_validated_states(
         BadRequest: reads or writes of one of the keys would fail if its state were stored.
     """
     if not len(states) == len(keys) == len(set(keys)):
-        raise BadRequest("a page has each key once, and a state for each")
+        raise BadRequest("a page must contain unique keys, with one state per key")
     entries = 0
     for key, encoded in zip(keys, states, strict=True):
         try:
             if key.startswith(TAG_START, check_encoded_key(key)[1]):
-                raise CodecError("its name begins with reserved bytes")
+                raise CodecError("key name starts with reserved bytes")
             entries = check_sibling_count(encoded, entries)
             if (until_ms := _check_simple_state(encoded, level)) is None:
                 _check_state(encoded, level)
             yield DumpedState(encoded, until_ms or 0)
         except CodecError as error:
-            raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
+            raise BadRequest(f"cannot restore key {key!r:.100}: {error}") from error
 
 
 def _check_simple_state(encoded: bytes, level: int) -> int | None:
@@ -173,18 +173,24 @@ def _check_state(encoded: bytes, level: int) -> None:
         raise CodecError("a value has a malformed stamp")
     for counter, live in state.entries.values():
         if counter > _COUNTER_MAX:
-            raise CodecError(f"its clock has the counter {counter}")
+            raise CodecError(f"vector clock contains the invalid counter {counter}")
         if level < 2 and any(map(has_expiry_or_datatype, live)):
-            raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
+            raise CodecError(
+                "expiry and data types require feature level 2 (`dynamo cluster upgrade`)"
+            )
         if level < Feature.CONSISTENT_BUCKETS.level and any(map(consistent_version_of, live)):
-            raise CodecError("a consistent bucket needs level 6 (`dynamo cluster upgrade`)")
+            raise CodecError(
+                "consistent buckets require feature level 6 (`dynamo cluster upgrade`)"
+            )
         _check_compression(live, level)
     if not (values := decoded_siblings_of(state)):
-        raise CodecError("it has no value")
+        raise CodecError("key has no value")
     check_join_cost(values)
     for value in values:
         if (needed := 4 if is_chunked_value(value) else required_level_of(value)) > max(level, 2):
-            raise CodecError(f"its data type needs level {needed} (`dynamo cluster upgrade`)")
+            raise CodecError(
+                f"this data type requires feature level {needed} (`dynamo cluster upgrade`)"
+            )
         _check_value(value)
 
 
@@ -195,14 +201,14 @@ def _check_compression(values: Sequence[Encoded], level: int) -> None:
     the dump.
     """
     if level < Feature.COMPRESSION.level and any(uncompressed_bytes(v) > len(v) for v in values):
-        raise CodecError("a compressed value needs level 5 (`dynamo cluster upgrade`)")
+        raise CodecError("compressed values require feature level 5 (`dynamo cluster upgrade`)")
 
 
 def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:
     if entries:
         headers += "".join(text for entry in entries for text in entry)
     if "\r" in headers or "\n" in headers:
-        raise CodecError("its metadata has a line break")
+        raise CodecError("metadata contains a line break")
 
 
 def _check_value(value: Value) -> None:
@@ -215,4 +221,4 @@ def _check_value(value: Value) -> None:
         try:
             incarnation.value  # noqa: B018  as a read would compute it
         except RecursionError as error:
-            raise CodecError("its data type is nested too deeply") from error
+            raise CodecError("data type is nested too deeply") from error

@@ -12,7 +12,7 @@ from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.dumps.contents import AWAITED_MAX, DumpPage
 from dynamo.errors import CodecError
 
-_OUT_OF_ORDER: Final = "the chunks of a large collection do not belong together"
+_OUT_OF_ORDER: Final = "the chunks of a large collection are inconsistent"
 
 
 def expected_chunk_ids(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[ChunkId]:
@@ -53,4 +53,4 @@ class ChunkOrderChecker:
                 whole.add(self._name)
         for key, state in zip(page.keys, page.states, strict=True):
             if (roots := root_chunk_ids_in_encoded(state)) and (key, *roots) not in whole:
-                raise CodecError(f"the large collection {key!r:.100} lacks some of its members")
+                raise CodecError(f"large collection {key!r:.100} is missing some members")

@@ -57,16 +57,20 @@ def decompress_body(stored: bytes) -> bytes:
     """
     size_bytes = len(stored) + int.from_bytes(stored[-SAVINGS_FIELD_BYTES:])
     if not len(stored) < size_bytes <= min(BODY_BYTES_MAX, COMPRESSION_RATIO_MAX * len(stored)):
-        raise CodecError(f"a compressed body of {len(stored)} bytes claims {size_bytes}")
+        raise CodecError(
+            f"compressed body of {len(stored)} bytes declares an invalid size of {size_bytes} bytes"
+        )
     try:
         coder = _decompressors.pop()
     except IndexError:
         coder = zstandard.ZstdDecompressor()
     try:
         if zstandard.frame_content_size(stored) != size_bytes:
-            raise CodecError(f"a compressed body does not have the {size_bytes} bytes it claims")
+            raise CodecError(
+                f"compressed body does not match its declared size of {size_bytes} bytes"
+            )
         return coder.decompress(stored)
     except zstandard.ZstdError as error:
-        raise CodecError(f"a compressed body is damaged: {error}") from error
+        raise CodecError(f"compressed body is damaged: {error}") from error
     finally:
         _decompressors.append(coder)

@@ -36,5 +36,5 @@ def count_msgpack_items(packed: bytes, items_max: int) -> int:
                 unpacker.skip()
             items += 1
     except (msgpack.UnpackException, ValueError) as error:
-        raise CodecError(f"not MessagePack: {error!r}") from error
+        raise CodecError(f"invalid MessagePack: {error!r}") from error
     return max(items, claimed)

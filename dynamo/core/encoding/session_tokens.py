@@ -152,13 +152,16 @@ class SessionState:
                 entries = [] if token == NEW else _entries_in(token)
             except (CodecError, ValueError, struct.error) as error:
                 raise BadRequest(
-                    f"not a session token of this store: send the last one unchanged, or '{NEW}'"
+                    f"invalid session token: send the most recent token unchanged, or '{NEW}' to"
+                    " start a session"
                 ) from error
             for name, entry in entries:
                 before = session._entries.pop(name, None)
                 session._entries[name] = entry if before is None else entry.join(before)
                 if len(session._entries[name].context) > ACTORS_MAX:
-                    raise BadRequest(f"a session token has at most {ACTORS_MAX} writers of a key")
+                    raise BadRequest(
+                        f"a session token cannot track more than {ACTORS_MAX} writers per key"
+                    )
         return session
 
 
@@ -184,5 +187,5 @@ def _entries_in(token: str) -> list[tuple[bytes, SessionEntry]]:
         entries.append((name, SessionEntry(context, primaries, b"" if home == _NO_HOME else home)))
         at = end + home_bytes
     if version not in _HOME_BYTES_OF_VERSION or at != len(data):
-        raise CodecError("a token of another version or length")
+        raise CodecError("unsupported token version or length")
     return entries

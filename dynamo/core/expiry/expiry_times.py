@@ -147,4 +147,4 @@ def decode_expiry_times(body: bytes) -> dict[Dot, int]:
     try:
         return {Dot(actor, counter): at_ms for actor, counter, at_ms in _INSTANT.iter_unpack(body)}
     except struct.error as error:
-        raise CodecError(f"a touch of {len(body)} bytes") from error
+        raise CodecError(f"invalid touch record length: {len(body)} bytes") from error

@@ -46,7 +46,7 @@ def is_jitter(value: object) -> TypeGuard[float]:
 
 ALLOWED: Final[Mapping[str, str]] = {
     "ttl_s": f"a number of seconds from {TTL_S_MIN} to {TTL_S_MAX}, or 0 for no expiry",
-    "ttl_jitter": "a number from 0 to below 1, such as 0.1",
+    "ttl_jitter": "a number that is at least 0 and less than 1, such as 0.1",
 }
 
 _CHECKS: Final[Mapping[str, Callable[[object], bool]]] = {"ttl_s": is_ttl, "ttl_jitter": is_jitter}

@@ -84,10 +84,10 @@ def decode_generation(fact: Fact) -> Generation:
     kind, bucket = fact.name[:1], fact.name[1:]
     is_bucket = check_encoded_key(bucket + b"k")[1] == len(bucket)
     if kind != GENERATION or not is_bucket or len(fact.version) != _VERSION.size or fact.body:
-        raise CodecError("not the generation of a bucket")
+        raise CodecError("invalid bucket generation record")
     generation = Generation(bucket, *_VERSION.unpack(fact.version))
     if generation.number > NUMBER_MAX:
-        raise CodecError(f"a generation is at most {NUMBER_MAX}")
+        raise CodecError(f"bucket generation must be at most {NUMBER_MAX}")
     return generation
 
 

@@ -72,7 +72,7 @@ def state_after_touch(
         CodecError: a stored value is malformed.
     """
     if not state.clock().has_seen(read):
-        raise NotReady("the primaries of the key have not received its newest value yet")
+        raise NotReady("the key's primaries have not received its latest value yet")
     asked = decode_value(touch)
     values = dict(values_with_expiry(state))
     shown = {dot for dot, value in visible_values(state, conflicts) if value.is_alive(now_ms)}

@@ -49,8 +49,8 @@ class RangeQuery(NamedTuple):
         row = data[:-_CHECKSUM_BYTES]
         if not row or data[-_CHECKSUM_BYTES:] != self._checksum(row):
             raise BadRequest(
-                'Invalid "continuation". Give that of the page before, unchanged, with the same'
-                " bucket and field"
+                'Invalid "continuation". Pass the continuation from the previous page unchanged,'
+                " with the same bucket and field"
             )
         return self._replace(start=max(self.start, row + b"\0"))
 

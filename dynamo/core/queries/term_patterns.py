@@ -75,7 +75,7 @@ class TermPattern:
         self._encoding = "utf-8" if is_text and not _NAMES_A_BYTE.match(pattern) else "latin-1"
         try:
             if len(pattern) > PATTERN_BYTES_MAX:
-                raise ValueError(f"it has more than {PATTERN_BYTES_MAX} bytes")
+                raise ValueError(f"pattern is longer than {PATTERN_BYTES_MAX} bytes")
             in_rust, self.items = _translate_pattern(pattern.decode(self._encoding))
             schema = core_schema.str_schema(pattern=in_rust, regex_engine="rust-regex")
             self._accepts = SchemaValidator(schema).isinstance_python
@@ -102,7 +102,9 @@ def _translate_pattern(pattern: str) -> tuple[str, int]:
             parts.append("" if flags == "(?)" else flags)
         elif opens := token["opens"]:
             if opens == "(" and pattern.startswith("?", token.end()):
-                raise ValueError("(? begins only a named group or flags; there are no lookarounds")
+                raise ValueError(
+                    "(? must start a named group or flags; lookarounds are not supported"
+                )
             parts.append(opens if opens.endswith(":") else "(?:")
             counts.append(0)
         elif token[0] == ")":
@@ -114,10 +116,12 @@ def _translate_pattern(pattern: str) -> tuple[str, int]:
             parts += items
             counts[-1], last = counts[-1] + len(items), 1 if items else last
         if sum(counts) > ITEMS_MAX:
-            raise ValueError("it repeats too much")
+            raise ValueError("too many repetitions")
     translated = "".join(parts)
     if _IGNORES_CASE.search(translated) and len(_BEYOND_ASCII.findall(translated)) > FOLDED_MAX:
-        raise ValueError(f"with (?i) it may have at most {FOLDED_MAX} classes beyond ASCII")
+        raise ValueError(
+            f"a pattern with (?i) cannot contain more than {FOLDED_MAX} non-ASCII classes"
+        )
     return translated, counts[0]
 
 
@@ -139,7 +143,7 @@ def _translate_items(token: re.Match[str]) -> Iterator[str]:
 def _named_class(text: str) -> str:
     """Validate a class such as `[:alpha:]`. Rust reads an unknown name as a list of characters."""
     if text.strip("[:^]") not in _CLASS_NAMES.split():
-        raise ValueError(f"there is no class {text}")
+        raise ValueError(f"unknown character class {text}")
     return text
 
 

@@ -72,7 +72,8 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
     dead = {*changes.dead, *changes.replace} - survey.progress_by_node.keys()
     if placement.targets and not dead:
         raise BadRequest(
-            f"{len(placement.targets)} partitions still move: wait for them, or give up that move"
+            f"{len(placement.targets)} partitions are still being transferred: wait for the"
+            " rebalance to finish, or run `dynamo cluster abort`"
         )
     members = _members_after(changes, survey, dead)
     wanted = transitions.replicas_after_replacement(placement.target_replicas, changes.replace)
@@ -98,28 +99,33 @@ def check_voter_quorum(survey: ClusterMoveProgress) -> None:
     if not survey.has_voter_quorum:
         silent = sorted(voters - survey.progress_by_node.keys() - survey.removed)
         wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
-        besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""
+        besides = (
+            f" (not counting {', '.join(wiped)}, whose votes were lost with a disk)"
+            if wiped
+            else ""
+        )
         raise BadRequest(
-            f"a change needs the votes of {majority(len(voters))} of {len(voters)} members, and"
-            f" {sum(survey.remembers_votes.values())} answer{besides}. Start {', '.join(silent)},"
-            " or use `dynamo remove` on those that will never run again"
+            f"a membership change requires votes from {majority(len(voters))} of {len(voters)}"
+            f" members, but only {sum(survey.remembers_votes.values())} responded{besides}. Start"
+            f" {', '.join(silent)}, or run `dynamo remove` for nodes that are permanently gone"
         )
     if survey.placement.is_from_token_ring:
-        raise BadRequest("the members are still agreeing on their first placement: try again")
+        raise BadRequest("the cluster has not agreed on its initial placement yet: try again")
 
 
 def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> None:
     if same := [old for old, new in changes.replace.items() if old == new]:
         raise BadRequest(
-            f"{same[0]:.64} needs no plan to replace itself: start it with an empty data directory"
+            f"no plan is needed to replace {same[0]:.64} with itself: start it with an empty data"
+            " directory"
         )
     coming = [*changes.join, *changes.replace.values()]
     going = [*changes.leave, *changes.dead, *changes.replace]
     if twice := [node for node, count in Counter(coming + going).items() if count > 1]:
-        raise BadRequest(f"{twice[0]:.64} is named twice")
+        raise BadRequest(f"{twice[0]:.64} is specified more than once")
     for node in coming:
         if node not in survey.progress_by_node or not survey.progress_by_node[node].seat.voter:
-            raise BadRequest(f"{node:.64} does not answer: start it with this cluster's seeds")
+            raise BadRequest(f"{node:.64} is not responding: start it with this cluster's seeds")
         if (
             survey.progress_by_node[node].awaits_level
             and node not in survey.placement.replica_nodes
@@ -133,10 +139,10 @@ def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> Non
             raise BadRequest(f"{node:.64} is not a member")
     for node in changes.leave:
         if node not in survey.progress_by_node:
-            raise BadRequest(f"{node} does not answer: start it, or declare it dead")
+            raise BadRequest(f"{node} is not responding: start it, or declare it dead")
     for node in changes.dead:
         if node in survey.progress_by_node:
-            raise BadRequest(f"{node} is up: let it leave, so that it hands over what it holds")
+            raise BadRequest(f"{node} is up: make it leave instead, so that it hands off its data")
 
 
 def _members_after(
@@ -152,24 +158,35 @@ def _members_after(
         members[node] = members[node]._replace(state=state)
     for node, weight in changes.weight.items():
         if not 0 <= weight <= WEIGHT_MAX:
-            raise BadRequest(f"the weight of {node} must be 0 to {WEIGHT_MAX}, got {weight!s:.20}")
+            raise BadRequest(
+                f"weight for {node} must be between 0 and {WEIGHT_MAX}, got {weight!s:.20}"
+            )
         members[node] = members[node]._replace(weight=weight)
     sites = failure_domains_of(members)
     for node, zone in changes.zone.items():
         if len(zone) > ZONE_CHARS_MAX:
-            raise BadRequest(f"a zone has at most {ZONE_CHARS_MAX} characters, got {len(zone)}")
+            raise BadRequest(
+                f"zone name must be at most {ZONE_CHARS_MAX} characters long, got {len(zone)}"
+            )
         for mate in [other for other in members if sites[other] == sites[node]]:
             if changes.zone.get(mate, zone) != zone:
-                raise BadRequest(f"{node} and {mate} are on one machine, so they need one zone")
+                raise BadRequest(
+                    f"{node} and {mate} are on the same machine, so they must be in the same zone"
+                )
             members[mate] = members[mate]._replace(zone=zone)
     if dead and not changes.leave:
         members = with_enough_staying_members(members, survey.placement)
     left = sum(seat.takes_partitions for seat in members.values())
     if left < min(n, len(survey.placement.staying_members)):
-        or_else = ". A node that lost its disk needs no plan: start it empty" if dead else ""
+        or_else = (
+            ". If a node only lost its disk, no plan is needed: start it with an empty data"
+            " directory"
+            if dead
+            else ""
+        )
         raise BadRequest(
-            f"buckets with n_val {n} need {n} members, and {left} would be left: add nodes, or"
-            f" lower n_val first{or_else}"
+            f"buckets with n_val {n} require {n} members, but only {left} would remain: add nodes,"
+            f" or lower n_val first{or_else}"
         )
     return members
 
@@ -195,8 +212,8 @@ def _check_loss(after: Placement, survey: ClusterMoveProgress, accepted: int) ->
     lost = partitions_without_live_copy(after, survey.progress_by_node)
     if lost and lost != accepted:
         raise BadRequest(
-            f"in {lost} partitions, keys with n_val {after.n_min} have all their replicas on dead"
-            " members or lost disks. Start one of the dead, or give the keys up with"
+            f"in {lost} partitions, all replicas of keys with n_val {after.n_min} are on dead"
+            " members or lost disks. Start one of the dead members, or accept the data loss with"
             f" --accept-loss {lost}"
         )
 
@@ -205,6 +222,6 @@ def _check_free_space(after: Placement, survey: ClusterMoveProgress) -> None:
     for load in node_shares_of(after, survey.progress_by_node):
         if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(
-                f"{load.node} needs about {load.incoming_bytes:,} bytes of free space,"
-                f" and has {load.room_bytes:,}"
+                f"{load.node} needs about {load.incoming_bytes:,} bytes of free space, but has only"
+                f" {load.room_bytes:,}"
             )

@@ -98,7 +98,7 @@ def decode_progress(data: bytes) -> MoveProgress:
     try:
         return msgspec.msgpack.decode(data, type=MoveProgress)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-        raise CodecError(f"not a node's progress: {error}") from error
+        raise CodecError(f"invalid rebalance progress record: {error}") from error
 
 
 def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:

@@ -110,7 +110,10 @@ class AcceptorState(NamedTuple):
         """
         epoch, ballot, value = request
         if not self.epoch <= epoch <= NUMBER_MAX or not ballot.is_valid:
-            raise ValueError(f"no vote on {ballot} for epoch {epoch} after epoch {self.epoch}")
+            raise ValueError(
+                f"cannot vote on ballot {ballot} for epoch {epoch} (the current epoch is"
+                f" {self.epoch})"
+            )
         after = self if epoch == self.epoch else AcceptorState(epoch)
         if ballot >= after.promised:
             after = after._replace(promised=ballot)
@@ -144,7 +147,7 @@ def decode_acceptor_state(data: bytes) -> AcceptorState:
         epoch, promised, accepted, value = msgpack.unpackb(data)
         promises = AcceptorState(epoch, Ballot(*promised), Ballot(*accepted), value)
     except Exception as error:  # msgpack raises many exception types
-        raise CodecError(f"not a voter's promises: {error}") from error
+        raise CodecError(f"invalid Paxos voter state: {error}") from error
     if (
         type(epoch) is not int
         or not 0 <= epoch <= NUMBER_MAX
@@ -154,7 +157,7 @@ def decode_acceptor_state(data: bytes) -> AcceptorState:
         or promises.accepted > promises.promised
         or (value and promises.accepted == NO_BALLOT)
     ):
-        raise CodecError("a voter's promises are out of their limits")
+        raise CodecError("Paxos voter state is out of range")
     return promises
 
 

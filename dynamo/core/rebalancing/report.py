@@ -316,8 +316,8 @@ def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> l
         }
     for node, needed_bytes in survey.nodes_lacking_space.items():
         reasons[node] = (
-            f"needs about {needed_bytes:,} bytes of free space for its share, and has"
-            f" {survey.progress_by_node[node].room_bytes:,}: give it more, or a lower weight"
+            f"needs about {needed_bytes:,} bytes of free space for its share, but has only"
+            f" {survey.progress_by_node[node].room_bytes:,}: add disk space, or lower its weight"
         )
     return [
         MoveBlocker(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())
@@ -360,18 +360,28 @@ def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
     if dead := after.departed_members & after.voters:
         names = ", ".join(sorted(dead))
         thinned = sum(not dead.isdisjoint(nodes) for nodes in after.replicas)
-        risks.append(f"until the end, {thinned} partitions lack the copies of {names}")
-        risks.append(f"writes that only {names} had are lost, such as some with w=1")
+        risks.append(
+            f"until the rebalance completes, {thinned} partitions are missing their replicas on"
+            f" {names}"
+        )
+        risks.append(
+            f"writes stored only on {names} are lost, which can include writes made with w=1"
+        )
     if lost := partitions_without_live_copy(after, told):
-        risks.append(f"in {lost} partitions, the keys with n_val {after.n_min} are lost")
+        risks.append(f"keys with n_val {after.n_min} are lost in {lost} partitions")
     if silent := sorted(after.replica_nodes - after.departed_members - told.keys()):
-        risks.append(f"no answer from {', '.join(silent)}: their partitions wait until they return")
+        risks.append(
+            f"no response from {', '.join(silent)}: the affected partitions cannot be transferred"
+            " until these nodes return"
+        )
     machines = {after.failure_domains[node] for node in after.staying_members}
     if len(machines) < min(after.n_max, len(after.staying_members)):
-        risks.append(f"with fewer than {after.n_max} machines, some replicas share one")
+        risks.append(f"with fewer than {after.n_max} machines, some replicas share a machine")
     zones = {machine.zone for machine in machines}
     if 1 < len(zones) < after.n_max:
-        risks.append(f"with {len(zones)} zones, some of {after.n_max} replicas share one")
+        risks.append(
+            f"with {len(zones)} zones and {after.n_max} replicas, some replicas share a zone"
+        )
     return risks
 
 
@@ -388,10 +398,9 @@ def _notes(after: Placement) -> list[str]:
         relieved = {domain_of[node] for node in givers & after.staying_members}
         if len(domains) <= after.n_max and relieved and relieved <= joined < domains:
             return [
-                f"the new nodes relieve only {_describe_domains(level, relieved)}:"
-                f" with {len(domains)}"
-                f" {level}s and n_val {after.n_max}, each holds all data. Add nodes to"
-                f" {_describe_domains(level, domains - joined)} too"
+                f"the new nodes reduce the load only on {_describe_domains(level, relieved)}: with"
+                f" {len(domains)} {level}s and n_val {after.n_max}, each {level} holds all data."
+                f" Add nodes to {_describe_domains(level, domains - joined)} too"
             ]
     return []
 

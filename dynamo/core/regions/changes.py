@@ -112,9 +112,11 @@ def conflict_policy_and_datatype(properties: Properties) -> tuple[Conflicts, str
 def with_region_name(region_config: RegionConfig, name: str, identity: RegionId) -> RegionConfig:
     """The config with this region's name and id set. A region cannot be renamed."""
     if name == EACH:
-        raise BadRequest(f'"{EACH}" is no name for a region')
+        raise BadRequest(f'"{EACH}" is not a valid region name')
     if region_config.me and region_config.name != name:
-        raise BadRequest(f"this cluster is the region {region_config.name}, and cannot be renamed")
+        raise BadRequest(
+            f"this cluster is already region {region_config.name} and cannot be renamed"
+        )
     return region_config if region_config.me else replace(region_config, me=identity, name=name)
 
 
@@ -123,29 +125,32 @@ def with_card(
 ) -> RegionConfig:
     """The config with another region added, or with its card (connection details) replaced."""
     if not region_config.me:
-        raise BadRequest("this cluster is no region yet: run `dynamo region card NAME` first")
+        raise BadRequest("this cluster is not a region yet: run `dynamo region card NAME` first")
     if card.identity == region_config.me:
         raise BadRequest(
-            f"this is the card of {region_config.name} itself: add it in the other regions"
+            f"this card belongs to the local region, {region_config.name}: add it in the other"
+            " regions"
         )
     known = region_config.regions.get(card.identity)
     if known and known.is_removed:
         raise BadRequest(
-            f"{card.name} was removed for good, and may hold deleted values: export what only it"
-            " has, and let it join as a new cluster with empty data directories"
+            f"{card.name} was permanently removed and may hold deleted values: export any data that"
+            " exists only there, then rejoin it as a new cluster with empty data directories"
         )
     if card.name == EACH or region_config.region_named(card.name) not in (None, card.identity):
-        raise BadRequest(f"another region is called {card.name}: remove it, or choose a new name")
+        raise BadRequest(
+            f"a different region is already named {card.name}: remove it, or choose another name"
+        )
     if card.partitions != partitions:
         raise BadRequest(
-            f"{card.name} has {card.partitions} partitions and {region_config.name} has"
-            f" {partitions}: [cluster] partitions must be equal in all regions"
+            f"{card.name} has {card.partitions} partitions but {region_config.name} has"
+            f" {partitions}: [cluster] partitions must be the same in all regions"
         )
     if has_tls != bool(card.authority):
         without = card.name if has_tls else region_config.name
         raise BadRequest(f"{without} has no certificates: set [node] certs_dir in both regions")
     if not card.addresses:
-        raise BadRequest(f"the card of {card.name} has no address")
+        raise BadRequest(f"the card for {card.name} contains no addresses")
     if known:
         is_same = known.card == card
         return (
@@ -154,7 +159,7 @@ def with_card(
             else region_config.with_region(replace(known, card=card, version=known.version + 1))
         )
     if sum(not one.is_removed for one in region_config.regions.values()) + 1 >= REGIONS_MAX:
-        raise BadRequest(f"there are {REGIONS_MAX} regions already, the most allowed")
+        raise BadRequest(f"the limit of {REGIONS_MAX} regions has been reached")
     return region_config.with_region(Region(card))
 
 
@@ -163,10 +168,13 @@ def other_region_id(region_config: RegionConfig, name: str) -> RegionId:
     identity = region_config.region_named(name)
     if identity is None:
         if any(one.card.name == name for one in region_config.regions.values()):
-            raise BadRequest(f"{name} was removed for good")
-        raise BadRequest(f"there is no region {name} here: `dynamo region add` adds its card")
+            raise BadRequest(f"{name} was permanently removed")
+        raise BadRequest(f"unknown region {name}: add its card with `dynamo region add`")
     if identity == region_config.me:
-        raise BadRequest(f"{name} is this region: name another one, or ask a node there")
+        raise BadRequest(
+            f"{name} is the local region: specify a different region, or send the request to a node"
+            " in another region"
+        )
     return identity
 
 
@@ -188,8 +196,12 @@ def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionCon
     if share is None or share.stage is ShareStage.ENDED:
         for other in region_config.shares.values():
             if prefixes_overlap(other.prefix, asked.prefix):
-                raise BadRequest(f"{other} is shared as a whole, and is unshared by that name")
-        raise BadRequest("that is not shared: `dynamo region status` lists the shares")
+                raise BadRequest(
+                    f"{other} is shared as a whole, so it can only be unshared under that name"
+                )
+        raise BadRequest(
+            "this bucket or type is not shared: run `dynamo region status` to list the shares"
+        )
     return region_config.with_share(replace(share, stage=ShareStage.ENDED))
 
 
@@ -199,7 +211,8 @@ def draft_share(
     """Build the `Share` that an operator asks for, validated only against this region's config."""
     if region_config.name not in asked.among or len(set(asked.among)) < 2:
         raise BadRequest(
-            f"a share is among this region ({region_config.name or 'unnamed'}) and others"
+            f"a share must include this region ({region_config.name or 'unnamed'}) and at least one"
+            " other region"
         )
     among = {
         name: region_config.me
@@ -208,12 +221,12 @@ def draft_share(
         for name in asked.among
     }
     if asked.claims not in ("", EACH, *among):
-        raise BadRequest(f'claims are decided by one of {", ".join(among)}, or by "{EACH}"')
+        raise BadRequest(f'claims must be decided by one of {", ".join(among)}, or by "{EACH}"')
     conflicts, datatype = conflict_policy_and_datatype(properties)
     if asked.deletes == "win" and not (datatype or asked.type_and_bucket[0] == REDIS_TYPE):
         raise BadRequest(
-            "deletes can win only in Redis databases and in buckets of a data type; to extend a"
-            " session that is a plain object, touch it, which undoes no delete"
+            "deletes can win only in Redis databases and data type buckets; to extend a session"
+            " stored as a plain object, use a touch, which never undoes a delete"
         )
     before = region_config.entries.get(asked.prefix.hex())
     version = before.version + 1 if before else 1
@@ -235,9 +248,13 @@ def draft_share(
         return replace(share, origin=before.origin, stage=before.stage, since=before.since)
     for other in region_config.shares.values():
         if prefixes_overlap(other.prefix, share.prefix):
-            raise BadRequest(f"{other} is shared already, and a bucket belongs to one share")
+            raise BadRequest(
+                f"{other} is already shared, and a bucket cannot belong to more than one share"
+            )
     if len(region_config.shares) >= SHARES_MAX:
-        raise BadRequest(f"there are {SHARES_MAX} shares already: share a bucket type instead")
+        raise BadRequest(
+            f"the limit of {SHARES_MAX} shares has been reached: share a bucket type instead"
+        )
     return share
 
 
@@ -268,11 +285,10 @@ def with_share(
         if not is_empty:
             name = region_config.name_of(first)
             raise BadRequest(
-                f"{share} is not empty in {region_config.name}, and {name} has shared it first."
-                " Only the"
-                " first region may have data: export the keys here if you need them, and delete"
-                " them. They count until they are collected, so repeat this command in a few"
-                f" minutes. Only if {name} has no data in it, unshare it there and begin here"
+                f"{share} is not empty in {region_config.name}, but {name} shared it first, and"
+                " only the first region may have data. Export the keys here if needed, delete them,"
+                " and retry in a few minutes, once they are garbage-collected. If it is empty in"
+                f" {name}, you can instead unshare it there and share it here first"
             )
         share = replace(share, origin=founded.origin, stage=ShareStage.JOINING, era=era)
     for region, other in theirs.items():
@@ -306,15 +322,15 @@ def check_conditional_takeover(
         and not asked.even_if_paused
     ):
         raise BadRequest(
-            f"{conditional_takeover_warning(paused)} To take the claims over anyway, give --yes"
+            f"{conditional_takeover_warning(paused)} To take over the claims anyway, pass --yes"
         )
 
 
 def conditional_takeover_warning(paused: Sequence[str]) -> str:
     """The warning for an operator who takes over conditional writes from paused regions."""
     return (
-        f"{' and '.join(paused)} cannot be asked in the pause. A lock that was or still is granted"
-        " there can get a second holder here, until the same command is run there."
+        f"{' and '.join(paused)} cannot be contacted while replication is paused. A lock granted"
+        " there can be acquired by a second holder here until the same command is run there."
     )
 
 
@@ -324,8 +340,8 @@ def unshare_warning(share: str, here: str, left: Sequence[str], *, is_ended: boo
     if is_ended:
         return f"To share {share} with {names} again, {here} must first delete all its keys."
     return (
-        f"{names} can be named again only until the other regions leave it out too. After that it"
-        f" must first delete all its keys of {share}."
+        f"{names} can be added back only until the other regions also remove it from the share."
+        f" After that, it must first delete all its keys in {share}."
     )
 
 
@@ -358,18 +374,21 @@ def _conflict(
     name, before = region_config.name_of(region), region_config.shares.get(share.origin)
     if other.origin != share.origin or is_foreign:
         return (
-            f"{name} has a copy of its own, which may hold deleted values. Run `dynamo region"
-            f" unshare` in {name} and empty it there; then share it here first"
+            f"{name} has an independent copy, which may hold deleted values. Run `dynamo region"
+            f" unshare` in {name} and delete the keys there; then share it here first"
         )
     if other.conflicts != share.conflicts:
         here, there = _POLICIES[share.conflicts], _POLICIES[other.conflicts]
-        return f"it has {here} here, and {there} in {name}"
+        return f"it uses {here} here, but {there} in {name}"
     if other.datatype != share.datatype:
         here, there = share.datatype or "none", other.datatype or "none"
-        return f"its data type is {here} here, and {there!s:.40} in {name}"
+        return f"its data type is {here} here, but {there!s:.40} in {name}"
     # The region that takes over conditional writes must change its config last, so that two regions
     # never decide them at the same time.
     if other.claims != share.claims and (before is None or share.claims == region_config.me):
         claims = region_config.name_of(other.claims) or "nobody"
-        return f"in {name}, its claims are decided by {claims:.64}; say the same, or begin there"
+        return (
+            f"in {name}, its claims are decided by {claims:.64}; use the same setting here, or"
+            " change it there first"
+        )
     return ""

@@ -64,17 +64,26 @@ class SharedChannels:
         """The fact to gossip that shares or unshares a prefix. Raises `BadRequest` if invalid."""
         prefix, shares = asked.prefix.encode(), self.regions_by_prefix(region_config)
         if not asked.among and prefix not in shares:
-            raise BadRequest("that prefix is not shared: `dynamo region status` lists the shares")
+            raise BadRequest(
+                "this prefix is not shared: run `dynamo region status` to list the shares"
+            )
         if asked.among and (region_config.name not in asked.among or len({*asked.among}) < 2):
             raise BadRequest(
-                f"a share is among this region ({region_config.name or 'unnamed'}) and others"
+                f"a share must include this region ({region_config.name or 'unnamed'}) and at least"
+                " one other region"
             )
         if b"*" in prefix:
-            raise BadRequest("channels are shared by their beginning, not by a pattern: omit the *")
+            raise BadRequest("channels are shared by prefix, not by pattern: omit the *")
         if prefix not in shares and len(shares) >= SHARES_MAX:
-            raise BadRequest(f"{SHARES_MAX} prefixes are shared already: share a shorter one")
+            raise BadRequest(
+                f"the limit of {SHARES_MAX} shared prefixes has been reached: share a shorter"
+                " prefix"
+            )
         if prefix not in self._versions and len(self._versions) >= _KNOWN_MAX:
-            raise BadRequest(f"{_KNOWN_MAX} prefixes were shared in this cluster's life: reuse one")
+            raise BadRequest(
+                f"the lifetime limit of {_KNOWN_MAX} distinct shared prefixes has been reached:"
+                " reuse an earlier prefix"
+            )
         others = sorted(
             {
                 other_region_id(region_config, name)

@@ -189,8 +189,9 @@ class RegionFacts:
                 raise NotReady(reason)
         if key.startswith(self.region_config.not_yet_served_prefixes):
             raise NotReady(
-                f"{self.region_config.name} is still being filled with"
-                f" {self.region_config.share_of(key)}: `dynamo region status` shows the progress"
+                f"{self.region_config.name} has not finished the initial sync of"
+                f" {self.region_config.share_of(key)}: run `dynamo region status` to see the"
+                " progress"
             )
 
     def check_conditional_writes(self, key: bytes) -> None:
@@ -203,8 +204,8 @@ class RegionFacts:
         if share is not None and share.claims not in (EACH, region_config.me):
             where = f"send it to {region_config.name_of(share.claims)}, or " if share.claims else ""
             raise BadRequest(
-                f"this has one winner, and {region_config.name} does not decide that for {share}:"
-                f" {where}see `dynamo region share --claims`"
+                f"this conditional write must have a single winner, but {region_config.name} does"
+                f" not decide claims for {share}: {where}see `dynamo region share --claims`"
             )
 
     def is_actor_of_other_region(self, actor: Actor) -> bool:

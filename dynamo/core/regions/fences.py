@@ -22,7 +22,9 @@ from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_reg
 FENCE: Final = REGIONS + b"fence/"
 _RESTORED: Final = FENCE + b"restored/"
 _REFUSED: Final = FENCE + b"refused/"
-_FENCED_MESSAGE: Final = "serves no reads here, and takes no writes, since they would never cross"
+_FENCED_MESSAGE: Final = (
+    "rejects reads and writes in this region, because writes would never be replicated"
+)
 
 
 class Fence(msgspec.Struct, frozen=True):
@@ -76,8 +78,8 @@ class FenceRegistry:
                 name = region_config.name_of(refusing)
                 found[share.prefix] = (
                     f"{share} {_FENCED_MESSAGE}: {self.refusal_reason_of_region(refusing)}."
-                    f" Send its clients to {name}, or go on alone with"
-                    f" `dynamo region remove {name}` in {region_config.name}"
+                    f" Redirect its clients to {name}, or continue independently with `dynamo"
+                    f" region remove {name}` in {region_config.name}"
                 )
         return found
 
@@ -90,9 +92,9 @@ class FenceRegistry:
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.other_regions_of(share))):
                 reason = (
-                    f"{share} {_FENCED_MESSAGE}: this cluster is a"
-                    f" backup or clone of {original.name}, which shared it with {others}. Send its"
-                    " clients there, or go on alone with `dynamo region unshare` here"
+                    f"{share} {_FENCED_MESSAGE}: this cluster is a backup or clone of"
+                    f" {original.name}, which shared it with {others}. Redirect its clients there,"
+                    " or continue independently with `dynamo region unshare` here"
                 )
                 facts.append(self._change_fact(_RESTORED + share.prefix, reason))
         return facts

@@ -284,7 +284,7 @@ def decode_region_record(data: bytes, kind: type[_V]) -> _V:
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-        raise CodecError(f"not a record of regions: {error!s:.100}") from error
+        raise CodecError(f"invalid region record: {error!s:.100}") from error
 
 
 def join_configs(one: RegionConfig, other: RegionConfig) -> RegionConfig:

@@ -357,5 +357,5 @@ def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{list_nodes(nodes)} refused {pluralize(count, 'Redis command')} {LATELY}, as"
             " unsupported or not granted; the log says which.",
             "At a cost. A program may hide the error, and leave its work undone.",
-            f'Search the log of {list_nodes(nodes)} for "a Redis command is refused".',
+            f'Search the log of {list_nodes(nodes)} for "Redis command rejected".',
         )

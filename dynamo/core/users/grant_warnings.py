@@ -24,14 +24,14 @@ def warnings_about_user_change(
     warnings = (one for grant in by_type.values() for one in _warnings_about_type(grant, types))
     warning_lines = list(islice(warnings, _TYPES_NAMED_MAX))
     warning_lines += [
-        f"channels belong to no database, so {grant.permission} is granted only on the channel"
-        f" named {grant.bucket}; for all channels, grant it on `redis`"
+        f"channels do not belong to a database, so {grant.permission} is granted only on the"
+        f" channel named {grant.bucket}; to cover all channels, grant it on `redis`"
         for grant in change.grant
         if grant.permission in OF_CHANNELS and grant.bucket.isdigit()
     ]
     return warning_lines + [
-        f"{user.info.name} keeps {grant.permission} on {describe_scope(grant.scope)} through a"
-        " wider grant"
+        f"{user.info.name} still has {grant.permission} on {describe_scope(grant.scope)} through a"
+        " broader grant"
         for grant in change.revoke
         if user.has_permission(grant.permission, grant.scope)
         or user.channels.allows_channel(grant.permission, grant.scope[1])
@@ -43,9 +43,11 @@ def _warnings_about_type(grant: Grant, types: Mapping[bytes, bool]) -> Iterator[
     if is_active is None:
         known = [one.decode("utf-8", "replace") for one in types]
         similar = difflib.get_close_matches(name[:BUCKET_TYPE_BYTES_MAX], known, n=1, cutoff=0.8)
-        meant = f"did you mean {similar[0]}?" if similar else "buckets without a type have default"
+        meant = (
+            f"did you mean {similar[0]}?" if similar else "use `default` for buckets without a type"
+        )
         if not similar and not grant.bucket:
             meant = f"for the bucket {name}, grant on `default {name}`"
-        yield f"there is no bucket type {name}, so the grant allows nothing yet; {meant}"
+        yield f"bucket type {name} does not exist, so the grant allows nothing yet; {meant}"
     elif not is_active:
-        yield f"the bucket type {name} is not active, so the grant allows nothing yet"
+        yield f"bucket type {name} is not active, so the grant allows nothing yet"

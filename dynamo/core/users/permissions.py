@@ -76,7 +76,9 @@ def grants_of(permissions: Iterable[str], bucket_type: str = "", bucket: str = "
     names = [permissions] if isinstance(permissions, str) else list(permissions)
     for name in names:
         if name not in list(Permission):
-            raise BadRequest(f"{name!r:.80} is no permission; there are {', '.join(Permission)}")
+            raise BadRequest(
+                f"unknown permission {name!r:.80}; valid permissions are {', '.join(Permission)}"
+            )
     return [Grant(Permission(name), bucket_type, bucket) for name in names]
 
 

@@ -97,7 +97,7 @@ def decode_user(fact: Fact) -> tuple[str, UserRecord]:
     try:
         return fact.name[1:].decode(), msgspec.msgpack.decode(fact.body, type=UserRecord)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-        raise CodecError(f"not the record of a user: {error!s:.100}") from error
+        raise CodecError(f"invalid user record: {error!s:.100}") from error
 
 
 def join_users(one: Fact, other: Fact) -> Fact:

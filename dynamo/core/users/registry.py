@@ -106,7 +106,7 @@ class UserRegistry:
             UnknownUser: there is none.
         """
         if name not in self.users:
-            raise UnknownUser(f"there is no user {name!r:.80}")
+            raise UnknownUser(f"user {name!r:.80} does not exist")
         return self.users[name]
 
     def creation_fact(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
@@ -117,13 +117,16 @@ class UserRegistry:
         """
         if not _NAME.fullmatch(name) or name == LOCAL_ADMIN:
             raise BadRequest(
-                f"{name!r:.80} cannot be a user's name: it has up to 64 letters, digits and _.@-,"
-                f" begins with a letter or digit, and is not {LOCAL_ADMIN}"
+                f"invalid username {name!r:.80}: it must consist of at most 64 letters, digits and"
+                f" _.@-, must start with a letter or digit, and cannot be {LOCAL_ADMIN}"
             )
         if name in self.users:
-            raise BadRequest(f"the user {name} exists already")
+            raise BadRequest(f"user {name} already exists")
         if name not in self._records and len(self._records) >= NAMES_MAX:
-            raise BadRequest(f"{NAMES_MAX} names are known: use that of a removed user again")
+            raise BadRequest(
+                f"the limit of {NAMES_MAX} usernames has been reached: reuse the name of a removed"
+                " user"
+            )
         record = self._records.get(name, UserRecord()).as_created(nonce)
         return self._changed_user_fact(name, record, change, password)
 
@@ -150,15 +153,20 @@ class UserRegistry:
             # Only an exact grant can be revoked, not a part of a wider one.
             if _entry_of(grant) not in held:
                 on = describe_scope(grant.scope)
-                raise BadRequest(f"{name} has no grant of {grant.permission} on exactly {on}")
+                raise BadRequest(
+                    f"{name} has no {grant.permission} grant that exactly matches {on}"
+                )
             values[_entry_of(grant)] = None
         if change.keep_old_password and (password is None or change.drop_old_password):
-            raise BadRequest("keep_old_password needs a new password, and no drop_old_password")
+            raise BadRequest(
+                "keep_old_password requires a new password and cannot be combined with"
+                " drop_old_password"
+            )
         if change.keep_old_password and _OLD_PASSWORD in held:
             raise BadRequest(
-                f"{name} has two passwords already, and clients may use either. If all use the"
-                " newer, drop the old one first (--drop-old); if the newer is lost, first set the"
-                " one in use again (--choose)"
+                f"{name} already has two passwords, and clients may be using either. If all clients"
+                " use the newer one, drop the old one first (--drop-old); if the newer one is lost,"
+                " first set the password that is in use again (--choose)"
             )
         if password is not None:
             values[_PASSWORD] = password
@@ -175,22 +183,22 @@ class UserRegistry:
         others_bytes = sum(self._sizes_bytes.values()) - self._sizes_bytes.get(name, 0)
         if size_bytes > USER_BYTES_MAX or others_bytes + size_bytes > ALL_BYTES_MAX:
             raise BadRequest(
-                f"grants take at most {USER_BYTES_MAX} bytes for one user and {ALL_BYTES_MAX} for"
-                " all: grant on bucket types instead of buckets"
+                f"grants cannot exceed {USER_BYTES_MAX} bytes per user or {ALL_BYTES_MAX} bytes in"
+                " total: grant on bucket types instead of buckets"
             )
 
 
 def _entry_of(grant: Grant) -> Name:
     if grant.bucket and not grant.bucket_type:
-        raise BadRequest("a grant on a bucket needs its bucket type, such as default")
+        raise BadRequest("a grant on a bucket requires a bucket type, such as default")
     if grant.bucket_type and grant.permission in OF_CLUSTER:
-        raise BadRequest(f"{grant.permission} can be granted only on any")
+        raise BadRequest(f"{grant.permission} can be granted only on `any`")
     if grant.bucket and grant.permission in OF_TYPES:
-        raise BadRequest(f"{grant.permission} can be granted only on a bucket type, or on any")
+        raise BadRequest(f"{grant.permission} can be granted only on a bucket type or on `any`")
     is_on_channels = grant.scope[0] in (b"", REDIS_TYPE) and "*" not in grant.bucket[:-1]
     if grant.permission in OF_CHANNELS and not is_on_channels:
         raise BadRequest(
-            f"{grant.permission} is granted on `redis` for all channels, on `redis CHANNEL`, or on"
+            f"{grant.permission} must be granted on `redis` (all channels), `redis CHANNEL` or"
             " `redis 'PREFIX*'`"
         )
     return _GRANT, grant.permission.value, grant.bucket_type, grant.bucket

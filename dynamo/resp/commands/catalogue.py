@@ -70,7 +70,7 @@ class CommandCatalogue:
             if len(words) != 5 or words[2].upper() != b"FILTERBY":
                 raise Failure(SYNTAX)
             if words[3].upper() != b"PATTERN":
-                raise unsupported_error("COMMAND LIST filters only by PATTERN")
+                raise unsupported_error("COMMAND LIST supports only the PATTERN filter")
             pattern = words[4].lower()
         matches = GlobPattern(pattern, client.work_counter).matches_key
         return CommandPlan((), lambda _: [*filter(matches, self._rows_by_name)])

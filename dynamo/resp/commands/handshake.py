@@ -141,7 +141,7 @@ def ping(client: RedisClient, words: Words) -> CommandPlan:
 def config_get(client: RedisClient, words: Words) -> CommandPlan:
     """CONFIG GET pattern [pattern ...]."""
     if len(words) > 2 + 16:
-        raise unsupported_error("CONFIG GET takes at most 16 patterns")
+        raise unsupported_error("CONFIG GET accepts at most 16 patterns")
     patterns = [GlobPattern(word.lower(), client.work_counter) for word in words[2:]]
     policy = client.api.databases.eviction_policy(client.database)
     settings = _SETTINGS | {b"maxmemory-policy": policy.encode()}
@@ -159,5 +159,5 @@ def _checked_name(name: bytes) -> bytes | None:
     if not re.fullmatch(rb"[!-~]*", name):
         raise Failure("ERR Client names cannot contain spaces, newlines or special characters.")
     if len(name) > 1024:
-        raise unsupported_error("a client's name has at most 1024 bytes")
+        raise unsupported_error("client name must be at most 1024 bytes long")
     return name or None

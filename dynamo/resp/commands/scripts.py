@@ -32,12 +32,12 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     keys, arguments = tuple(words[3 : 3 + count]), tuple(words[3 + count :])
     if len(set(keys)) > 1:
         raise unsupported_error(
-            "a script can have only one key, since keys are on different nodes;"
-            " use fields of one hash"
+            "a script can access only one key, because keys are stored on different nodes; use the"
+            " fields of a single hash instead"
         )
     if keys and not keys[0]:
         raise unsupported_error(
-            "the key in KEYS is empty; name a key, or give 0 as the number of keys"
+            "the key in KEYS is empty; specify a key, or pass 0 as the number of keys"
         )
     on_keys = client.api.logins.granted_permissions(
         client.credentials, _KEY_PERMISSIONS, client.database

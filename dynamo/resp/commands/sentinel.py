@@ -129,7 +129,7 @@ async def get_master_address(client: RedisClient, words: Words) -> Reply:
         api, asked = client.api, words[2][:128].decode(errors="replace")
         if not client.totals.log_rates.acquire_or_get_wait_s("master", 1, api.stopwatch_s()):
             fields = {"client": client.origin.host, "asked": asked, "master": api.cluster_name}
-            log.warning("a Redis client asks Sentinel for an unknown master", extra=fields)
+            log.warning("Sentinel request for an unknown master", extra=fields)
         return EncodedReply(b"*-1\r\n") if client.protocol == 2 else None
 
 

@@ -115,7 +115,9 @@ def subscribe(*, is_pattern: bool) -> Runner:
     async def run(client: RedisClient, words: Words) -> Reply:
         api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
         if is_pattern and sum(map(len, words)) > _PATTERNS_BYTES_MAX:
-            raise unsupported_error(f"a PSUBSCRIBE has at most {_PATTERNS_BYTES_MAX} bytes")
+            raise unsupported_error(
+                f"PSUBSCRIBE patterns must total at most {_PATTERNS_BYTES_MAX} bytes"
+            )
         of_cluster = [topic for topic in topics if _is_cluster_topic(client, topic)]
         api.logins.charge_for_keys(client.credentials, client.origin, len(of_cluster))
         api.pubsub.subscribe(_recipient(client), client.credentials, of_cluster)
@@ -146,8 +148,8 @@ def _is_cluster_topic(client: RedisClient, topic: Topic) -> bool:
         return False
     if topic.name.startswith(_NOTIFICATIONS):
         raise unsupported_error(
-            f"nothing would arrive on '{quote_argument(topic.name)}': this store has no keyspace"
-            " notifications; PUBLISH after the write instead"
+            f"cannot subscribe to '{quote_argument(topic.name)}': keyspace notifications are not"
+            " supported; PUBLISH after the write instead"
         )
     pubsub.require_usable()
     channels.require_channel_name_length(topic.name)

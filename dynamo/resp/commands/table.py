@@ -132,30 +132,32 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("flushall", -1, _LIST + _DELETE, run=keys.flush, is_for_all=True),
 )
 
-_APART: Final = "keys are on different nodes, and no command is atomic across two"
+_APART: Final = "keys are stored on different nodes, so multi-key commands cannot be atomic"
 
 _REFUSED: Final = {
-    "function fcall fcall_ro": "this store has no functions; use EVAL",
-    "renamenx smove copy move swapdb": f"{_APART}; write the new key, and then remove the old",
+    "function fcall fcall_ro": "Redis functions are not available; use EVAL",
+    "renamenx smove copy move swapdb": f"{_APART}; write the new key, and then delete the old one",
     "sintercard sunionstore sinterstore sdiffstore": (
-        f"{_APART}; use SUNION, SINTER or SDIFF, which only read"
+        f"{_APART}; use the read-only SUNION, SINTER or SDIFF"
     ),
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim"
     " xautoclaim xsetid": (
-        "this store has no streams, and keeps no record of what a consumer has read; use a list"
-        " with BLPOP for jobs, or PUBLISH for events"
+        "streams are not available, because this store does not track what each consumer has read;"
+        " use a list with BLPOP for jobs, or PUBLISH for events"
     ),
     "ssubscribe sunsubscribe spublish": (
-        "shard channels belong to Redis Cluster; use SUBSCRIBE and PUBLISH, whose messages go only"
-        " to nodes with a subscriber"
+        "shard channels are specific to Redis Cluster; use SUBSCRIBE and PUBLISH, which send"
+        " messages only to nodes that have a subscriber"
     ),
     "zunionstore zinterstore zdiffstore zrangestore zunion zinter zintercard zdiff": (
         f"{_APART}; read each key with ZRANGE"
     ),
     "wait waitaof save bgsave bgrewriteaof": (
-        "a write is acknowledged only when a quorum of its replicas has stored it"
+        "writes are already acknowledged only after a quorum of replicas has stored them"
     ),
-    "replicaof slaveof failover": "every node serves all keys, and none is a replica",
+    "replicaof slaveof failover": (
+        "every node serves all keys, and there are no master or replica roles"
+    ),
     "latency monitor": "use SLOWLOG GET, the console's Traffic view, or /metrics",
 }
 
@@ -196,11 +198,11 @@ def _subcommand(name: bytes, words: Words) -> Command:
         raise wrong_arity_error(name.decode())
     if (command := _BY_NAME.get(b"%b|%b" % (name, words[1].lower()))) is None:
         known = ", ".join(one.decode() for one in _BY_NAME if one.startswith(name + b"|"))
-        why = f"unknown subcommand '{quote_argument(words[1])}'. This store has {known}."
+        why = f"unknown subcommand '{quote_argument(words[1])}'. Supported subcommands: {known}."
         if [word.lower() for word in words[:3]] == [b"config", b"set", b"maxmemory-policy"]:
             why += (
-                " To evict keys of database N, run:"
-                """ dynamo bucket update --type redis N '{"eviction":"allkeys-random"}'"""
+                " To enable eviction in database N, run: dynamo bucket update --type redis N"
+                ' \'{"eviction":"allkeys-random"}\''
             )
         raise Failure(f"ERR {why}") if name == b"client" else unsupported_error(why)
     return command

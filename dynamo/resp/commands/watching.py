@@ -22,7 +22,7 @@ from dynamo.core.datatypes.operations import CheckVersion, Outcome, ReadKey
 from dynamo.core.ids import Key
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, WatchedKey
 
-_ACROSS_KEYS = "since this store has no transactions across keys"
+_ACROSS_KEYS = "because multi-key transactions are not supported"
 
 
 async def watch(client: RedisClient, words: Words) -> Reply:
@@ -67,11 +67,11 @@ def plan_watched_exec(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     Raises a `Failure` if the WATCH has failed, or if the plan writes another key.
     """
     if watched.version is None:
-        raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
+        raise Failure("EXECABORT Transaction discarded because WATCH failed.")
     for key, operation in plan.steps:
         if key != watched.key and type(operation) is not ReadKey:
             raise unsupported_error(
-                f"the MULTI had no effect: it can write only the watched key, and not"
+                "the MULTI had no effect: it can write only the watched key, not"
                 f" '{quote_argument(key.key)}', {_ACROSS_KEYS}"
             )
     return _with_version_check(plan, watched.key, watched.version)

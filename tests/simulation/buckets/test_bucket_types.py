@@ -102,7 +102,7 @@ def test_type_is_usable_on_all_nodes_only_after_activation() -> None:
         assert not await activate(world, "n3")
         await watch.done()
         assert watch.used == {1}
-        with pytest.raises(BadRequest, match="carts is active already"):
+        with pytest.raises(BadRequest, match="carts is already active"):
             await create(world, "n4", 5)
 
     in_world(1, FOUR, scenario)
@@ -201,7 +201,7 @@ def test_briefly_active_type_cannot_be_redefined(seed: int) -> None:
         try:
             await create(world, "n2", 2)
         except BadRequest as refused:
-            assert "active already" in str(refused)  # noqa: PT017  it may have been told already
+            assert "already active" in str(refused)  # noqa: PT017  it may have been told already
         await activate(world, "n2")
         await watch.done()
         assert watch.used == {1}
@@ -311,7 +311,7 @@ async def until_activated(world: World, at: NodeId, rng: random.Random) -> None:
         try:
             await create(world, at, n_val=1 + int(at[1:]) % 3)
         except BadRequest as error:
-            if "active already" in str(error):
+            if "already active" in str(error):
                 return
             raise
         try:

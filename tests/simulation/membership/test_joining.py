@@ -378,7 +378,7 @@ def test_gossip_converges_when_both_sides_filled_property_registry(seed: int) ->
         await world.wait_until_healthy(within_s=60)
         for node in world.running_nodes():
             assert node.properties.size_bytes > 1.9 * REGISTRY_BYTES_MAX
-            with pytest.raises(BadRequest, match="together"):
+            with pytest.raises(BadRequest, match="total size"):
                 node.properties.change_fact(BUCKETS[0], {"n_val": 1}, node.view.me)
 
     in_world(seed, WorldOptions(nodes=3), scenario)

@@ -130,7 +130,7 @@ async def a_removed_region_runs_on(globe):
     await asyncio.sleep(15)
     assert await globe.shown("eu1", KEY) == set()
     assert "eu has removed us" in (await globe.status("us")).regions[0].problem
-    with pytest.raises(BadRequest, match="removed for good"):
+    with pytest.raises(BadRequest, match="permanently removed"):
         await globe.operate("eu", lambda it: it.add_region(globe.cards["us"]))
 
 
@@ -155,9 +155,9 @@ async def a_region_is_added_by_one_that_is_then_removed(globe):
 async def a_new_region_is_asked_before_it_is_filled(globe):
     await _added_by_us_alone(globe)
     context = (await globe.read("eu1", KEY))[1]
-    with pytest.raises(NotReady, match="being filled"):
+    with pytest.raises(NotReady, match="initial sync"):
         await globe.shown("asia1", KEY)
-    with pytest.raises(NotReady, match="being filled"):
+    with pytest.raises(NotReady, match="initial sync"):
         await globe.delete("asia1", KEY, context)
     await globe.share("eu", "us", "asia")
     assert await globe.shown("asia1", KEY) == {"old"}

@@ -54,9 +54,9 @@ def test_restored_region_is_fenced_until_bucket_is_reshared():
         await restart(globe, "us", detached=True)
         await restart(globe, "us")
         await fenced(globe, "us", "backup or clone of us, which shared it with eu")
-        with pytest.raises(NotReady, match="takes no writes"):
+        with pytest.raises(NotReady, match="rejects reads and writes"):
             await globe.update("us1", redis("lock"), SetText(b"me", only_if="missing"))
-        with pytest.raises(NotReady, match="takes no writes"):
+        with pytest.raises(NotReady, match="rejects reads and writes"):
             await globe.delete("us2", KEY)
         await asyncio.sleep(3)
         assert "a backup or clone" in (await globe.status("eu")).regions[0].problem

@@ -145,7 +145,7 @@ def test_initial_sync_blocks_only_dumps_of_that_bucket():
         globe.cut("eu", "us")
         us, carts = globe.worlds["us"], CARTS.encode()
         for selection in (KeySelection(), KeySelection(carts), KeySelection(carts, b"b")):
-            with pytest.raises(NotReady, match="still being filled"):
+            with pytest.raises(NotReady, match="initial sync"):
                 await us.ask("us1", lambda api, it=selection: api.dumps.begin_dump(it))
         await us.ask("us1", lambda api: api.dumps.begin_dump(KeySelection(b"default")))
 
@@ -326,10 +326,10 @@ def test_invalid_requests_are_rejected_without_effect():
         for why, mistake in {
             "not empty in us": globe.share("eu", "us", at=["us"]),
             "last_write_wins here": globe.share("eu", "us", at=["us"], **default),
-            "no region asia": globe.share("eu", "asia", at=["eu"]),
-            "is shared already": globe.share("eu", "us", at=["eu"], bucket="b"),
+            "unknown region asia": globe.share("eu", "asia", at=["eu"]),
+            "is already shared": globe.share("eu", "us", at=["eu"], bucket="b"),
             "--claims": globe.share("eu", "us", at=["eu"], bucket_type="redis", bucket="0"),
-            "card of eu itself": globe.operate("eu", lambda it: it.add_region(globe.cards["eu"])),
+            "local region, eu": globe.operate("eu", lambda it: it.add_region(globe.cards["eu"])),
             "is not shared": globe.operate(
                 "us", lambda it: it.share(ShareRequest(bucket_type=CARTS))
             ),

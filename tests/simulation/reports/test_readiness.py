@@ -80,7 +80,7 @@ def test_refilling_node_fails_readiness_only_if_a_peer_has_its_data():
             await asyncio.sleep(3)
             assert await passing(world, ["n2", "n3"]) == (expected, expected)
             assert await named(world, ["n2", "n3"]) == sentinels
-            assert "refilled" in world.machines[name].api.readiness.why_not_ready()
+            assert "rebuilt" in world.machines[name].api.readiness.why_not_ready()
 
     in_world(1, WorldOptions(seeds=3, partitions=8, settings=SETTINGS), scenario)
 

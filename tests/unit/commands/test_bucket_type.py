@@ -123,7 +123,7 @@ async def test_riak_error_codes_are_explained(
     node.says(f"PUT {request_}", status=400, body=body)
     done = await run(node, command, "carts", '{"n_val":"x"}')
     assert "not_integer" in done.stderr
-    assert "a whole number from 1 to 64" in done.stderr
+    assert "an integer between 1 and 64" in done.stderr
 
 
 @pytest.mark.parametrize("command", ["create", "activate", "status", "update"])

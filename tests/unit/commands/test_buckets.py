@@ -48,7 +48,7 @@ async def test_invalid_property_name_or_value_is_explained(node):
     misspelt = await run(node, "bucket", "update", "b", '{"alow_mult":true}')
     assert (misspelt.exit_code, node.asked) == (2, [])
     assert "allow_mult" in misspelt.stderr
-    assert "from 1 to 64" in (await run(node, "bucket", "update", "b", '{"n_val":0}')).stderr
+    assert "between 1 and 64" in (await run(node, "bucket", "update", "b", '{"n_val":0}')).stderr
 
 
 async def test_keys_filters_by_prefix_or_index(node):

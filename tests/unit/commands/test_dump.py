@@ -147,7 +147,7 @@ async def test_truncated_dump_restores_nothing():
         DUMP.write_bytes((await source.run("dump", "-")).stdout_bytes[:-1])
         refused = await target.run("restore", str(DUMP))
         assert (refused.exit_code, await target.names()) == (1, set())
-        assert "cut off" in refused.stderr
+        assert "truncated" in refused.stderr
 
 
 async def test_dump_retries_and_resumes_after_last_complete_page():

@@ -78,7 +78,7 @@ async def test_ineffective_grant_or_revoke_warns_with_suggestion(run):
     assert "mean counters" in await warning_of("grant riak_kv.get on counter visits to")
     assert not await warning_of("grant riak_kv.get on default carts to")
     assert not await warning_of("grant riak_kv.get on any to")
-    assert "wider" in await warning_of("revoke riak_kv.get on default carts from")
+    assert "broader" in await warning_of("revoke riak_kv.get on default carts from")
 
 
 async def test_unacknowledged_user_change_lists_nodes(run, monkeypatch):
@@ -97,7 +97,7 @@ async def test_usage_errors_change_nothing_and_suggest_remedy(run):
         ("user add shop --choose", 2, "between 8 and 256"),
         ("user add shop --node localhost:1", 2, "--node cannot be combined"),
         ("user add shop --login-file local-admin", 2, "only one"),
-        ("user show shop", 1, "no user"),
+        ("user show shop", 1, "does not exist"),
         ("grant get on any to shop", 1, "riak_kv.get"),
         ("grant riak_kv.get on default '' to shop", 2, "invalid syntax"),
         ("grant riak_kv.get on default/ to shop", 2, "invalid syntax"),
@@ -155,9 +155,9 @@ def test_node_commands_share_login_options_without_password_flag():
 
 async def test_login_before_first_user_reports_no_users(run):
     write_login_file("early", "admin", "prepared ahead")
-    assert "no user yet" in (await run("status --login-file early", 1)).stderr
+    assert "no users exist" in (await run("status --login-file early", 1)).stderr
     await run("user add other --config node.toml")
-    assert "password is wrong" in (await run("status --login-file early", 1)).stderr
+    assert "incorrect username or password" in (await run("status --login-file early", 1)).stderr
 
 
 async def test_stdin_password_is_parsed_like_login_file(run):

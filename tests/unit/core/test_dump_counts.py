@@ -124,7 +124,7 @@ def test_item_limit_stops_growing_with_the_number_of_siblings(monkeypatch):
 
 
 def test_siblings_too_costly_to_merge_are_rejected():
-    with pytest.raises(BadRequest, match="to be merged"):
+    with pytest.raises(BadRequest, match="to merge"):
         validate_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
     sketch = Content(Kind.HLL, ContentNode((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):

@@ -75,8 +75,8 @@ def test_only_shared_keys_replicate_to_linked_regions(region_config, region, key
 @pytest.mark.parametrize(
     ("changed", "why"),
     [
-        ({"partitions": 16}, "partitions must be equal"),
-        ({"identity": ASIA}, "another region is called us"),
+        ({"partitions": 16}, "partitions must be the same"),
+        ({"identity": ASIA}, "a different region is already named us"),
         ({"authority": "PEM"}, "eu has no certificates"),
     ],
 )

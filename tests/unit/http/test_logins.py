@@ -172,7 +172,7 @@ async def test_only_user_admin_is_protected_without_required_logins(logins, capl
         stats = json.loads((await at.client.ask("GET", "/stats", ADMIN)).body)
         counted = [stats["logins_refused_total"], stats["permissions_denied_total"]]
         assert counted == ([2, 1] if logins == "trial" else [0, 0])
-        assert ("would be refused" in caplog.text) == (logins == "trial")
+        assert ("would be rejected" in caplog.text) == (logins == "trial")
         assert [await at.status("PUT", "/admin/users/x", who) for who in ({}, nobody)] == [401, 403]
 
 

@@ -59,7 +59,7 @@ def run(source, call=lambda words: list(words), work=None):
 def test_endless_script_is_stopped_and_counted(source):
     began_s, work = time.process_time(), WorkCounter()
     work.steps = STEPS_MAX * 4 // 5  # as after other scripts of a MULTI
-    assert "takes too long" in run(source, work=work)
+    assert "timed out" in run(source, work=work)
     assert time.process_time() - began_s < 1
     assert work.steps >= STEPS_MAX
     assert run("return 1") == b":1\r\n"
@@ -79,7 +79,7 @@ def test_endless_script_is_stopped_and_counted(source):
     ],
 )
 def test_memory_limit_is_enforced_per_script(source):
-    assert f"has {BYTES_MAX} bytes" in run(source)
+    assert f"limited to {BYTES_MAX} bytes" in run(source)
     assert run("return #redis.call(string.rep('x', 1e6))[1]") == b":1000000\r\n"
 
 
@@ -100,7 +100,7 @@ def test_time_limit_covers_value_conversion(as_reply):
     script = Script(b"return #redis.call('get')", (), () if as_reply else SIMILAR, ())
     began_s, work = time.process_time(), WorkCounter()
     work.steps = STEPS_MAX * 4 // 5
-    with pytest.raises(Failure, match="takes too long"):
+    with pytest.raises(Failure, match="timed out"):
         SANDBOX.run(script, lambda _: SIMILAR if as_reply else [], 1, work)
     assert time.process_time() - began_s < 1
 
@@ -148,7 +148,9 @@ def test_call_accepts_all_unpacked_arguments(count):
 
 
 def test_oversized_reply_aborts_script():
-    assert f"has {BYTES_MAX} bytes" in run("pcall(redis.call, 1)", lambda _: [b"x" * 2**20] * 5)
+    assert f"limited to {BYTES_MAX} bytes" in run(
+        "pcall(redis.call, 1)", lambda _: [b"x" * 2**20] * 5
+    )
 
 
 @pytest.mark.parametrize(
@@ -165,8 +167,8 @@ def test_oversized_reply_aborts_script():
         ("local function f() return 1 + f() end f()", "stack overflow"),
         ("local t = {} t[1] = t return t", "64 levels"),
         ("return " + "(" * 300 + "1" + ")" * 300, "Error compiling"),
-        ("local function f(a, b, --[[ ) ]] c, -- '\n d, ...) return ... end", "3 other parameters"),
-        ("\x1bLuaQ", "no bytecode"),
+        ("local function f(a, b, --[[ ) ]] c, -- '\n d, ...) return ... end", "3 named parameters"),
+        ("\x1bLuaQ", "bytecode"),
         ("return loadstring('return 1')", "no loadstring"),
     ],
 )

@@ -66,9 +66,9 @@ async def test_absent_members_do_not_count_toward_limit(monkeypatch):
         changes = ("SREM", "k", "m0"), ("SREM", "k", *range(400), "m0", "m1"), ("SADD", "k", 1)
         replies = await at.client.pipeline(("MULTI",), *changes, ("SMEMBERS", "k"), ("EXEC",))
         assert replies[-1] == [1, 1, 1, [b"1", *map(str.encode, NAMES[2:])]]
-        assert "at most 300" in await at.client.ask("SADD", "k", *range(400))
+        assert "more than 300" in await at.client.ask("SADD", "k", *range(400))
         await at.client.ask("SADD", "k", *range(100))
-        assert "at most 300" in await at.client.ask("SMISMEMBER", "k", *range(400))
+        assert "more than 300" in await at.client.ask("SMISMEMBER", "k", *range(400))
 
 
 async def test_key_emptied_by_merged_siblings_does_not_exist():

@@ -281,7 +281,7 @@ async def test_node_reports_loading_before_join():
 async def test_existing_redis_type_is_used_only_if_strict(monkeypatch):
     monkeypatch.setitem(BUCKET_TYPES, "redis", {})
     async with front_end() as at:
-        assert "of its own" in await at.client.ask("FLUSHALL")
+        assert "user-defined" in await at.client.ask("FLUSHALL")
         assert not await at.api.buckets.change_properties(
             Bucket(b"redis", b""), {"sloppy_quorum": False}
         )

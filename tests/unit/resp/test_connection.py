@@ -115,7 +115,7 @@ async def test_partial_command_times_out_but_idle_client_does_not(monkeypatch):
 async def test_oversized_reply_is_rejected(command):
     async with front_end(**SMALL) as at:
         await at.client.pipeline(("SET", "k", VALUE), ("HSET", "h", "f", VALUE))
-        assert "ask for less" in await at.client.ask(*command)
+        assert "request less" in await at.client.ask(*command)
         assert await at.client.ask("GET", "k") == VALUE
 
 

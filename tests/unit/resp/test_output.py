@@ -14,7 +14,7 @@ async def test_repeated_key_counts_toward_reply_size_each_time():
         *_, many = await at.client.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 100, ("EXEC",))
         *_, sizes = await at.client.pipeline(("MULTI",), *[("SCARD", "k")] * 100, ("EXEC",))
         assert ([len(members) for members in few], sizes) == ([1000] * 2, [1000] * 100)
-        assert many.startswith("UNSUPPORTED the answers would exceed")
+        assert many.startswith("UNSUPPORTED the responses would exceed")
         assert at.api.large_answers.reserved_bytes == 0
 
 
@@ -25,7 +25,7 @@ async def test_expensive_reply_is_rejected_and_reports_possible_write(monkeypatc
         await at.client.ask("SADD", "k", *range(1000))
         *_, read = await at.client.pipeline(("MULTI",), *scans, ("EXEC",))
         *_, written = await at.client.pipeline(("MULTI",), ("INCR", "n"), *scans, ("EXEC",))
-        assert read.startswith("UNSUPPORTED the reply takes too much work")
+        assert read.startswith("UNSUPPORTED the reply is too expensive")
         assert written.startswith("ERR outcome unknown")
         assert [page for _, page in await at.client.pipeline(*scans)] == [[]] * 100
 

@@ -131,7 +131,7 @@ async def test_misscoped_channel_grants_are_rejected_or_warn():
             with pytest.raises(BadRequest):
                 await at.api.users.create("web", UserChange(grant=[Grant(PUBLISH, *scope)]))
         made = await at.api.users.create("web", UserChange(grant=[Grant(PUBLISH, "redis", "0")]))
-        assert any("no database" in warning for warning in made.warnings)
+        assert any("not belong to a database" in warning for warning in made.warnings)
 
 
 async def test_wildcard_subscription_gets_no_messages_without_grant():

@@ -143,7 +143,7 @@ async def test_short_scripts_share_time_limit_in_multi():
     async with front_end() as at:
         *_, replies = await at.client.pipeline(("MULTI",), *[script] * 1000, ("EXEC",))
         assert replies[0] is None
-        assert "takes too long" in replies[-1]
+        assert "timed out" in replies[-1]
         assert await at.client.ask(*script) is None
 
 

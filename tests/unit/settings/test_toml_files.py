@@ -385,7 +385,7 @@ def test_write_omits_defaults(tmp_path):
     [
         ("[cluster.bucket_types.t]\nalow_mult = true", ["alow_mult", "allow_mult"]),
         ("[cluster.bucket_defaults]\nnval = 2", ["nval", "n_val"]),
-        ("[cluster.bucket_defaults]\nn_val = 0", ["n_val", "from 1 to 64"]),
+        ("[cluster.bucket_defaults]\nn_val = 0", ["n_val", "between 1 and 64"]),
         ('[cluster.bucket_types.t]\npw = "most"', ["pw", '"one"', '"quorum"', '"all"']),
         ('[cluster.bucket_defaults]\nallow_mult = "maybe"', ["allow_mult", "true or false"]),
         (

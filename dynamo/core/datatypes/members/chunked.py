@@ -258,7 +258,10 @@ def is_named_count_within_limit(count: int, size: int) -> bool:
 
 
 def _too_many_names() -> BadRequest:
-    return BadRequest(f"one request names at most {NAMED_MAX} members of a large key; send several")
+    return BadRequest(
+        f"a single request cannot access more than {NAMED_MAX} members of a large key; split it"
+        " into several requests"
+    )
 
 
 def as_chunked(children: Children, kind: Kind, workspace: ChunkWorkspace) -> ChunkedMembers:
@@ -312,7 +315,7 @@ def decode_member(value: bytes) -> ContentNode:
     try:
         return _decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise CodecError(f"not a member of a collection: {error}") from error
+        raise CodecError(f"invalid collection member: {error}") from error
 
 
 def encode_sortable_score(score: float) -> bytes:
@@ -326,7 +329,7 @@ def decode_index_score(key: bytes) -> float:
     bits = int.from_bytes(key[:SCORE_BYTES])
     score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[0]
     if math.isnan(score):
-        raise CodecError("the index of a sorted set has a score that is no number")
+        raise CodecError("sorted set index contains a score that is not a number")
     return score
 
 

@@ -16,7 +16,7 @@ SELECTED_MAX: Final = 10_000
 SELECTED_BYTES_MAX: Final = 64 * 2**20
 
 TOO_MANY: Final = (
-    f"an answer has at most {SELECTED_MAX} members and {SELECTED_BYTES_MAX >> 20} MiB of a key"
+    f"a response is limited to {SELECTED_MAX} members and {SELECTED_BYTES_MAX >> 20} MiB per key"
 )
 
 _Count: TypeAlias = Annotated[int, Meta(ge=0)]

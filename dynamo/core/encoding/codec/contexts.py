@@ -86,23 +86,28 @@ def decode_context(data: bytes) -> dict[Actor, int]:
     """
     payload = data[:-_CHECKSUM_BYTES]
     if not payload or zlib.crc32(payload) != int.from_bytes(data[-_CHECKSUM_BYTES:]):
-        raise CodecError(f"not a context of this store ({len(data)} bytes)")
+        raise CodecError(f"not a valid context for this store ({len(data)} bytes)")
     key_hash = b""
     if payload[:1] == _BOUND_CONTEXT_VERSION and len(payload) > (start := 1 + KEY_HASH_BYTES):
         key_hash, payload = payload[1:start], payload[start:]
     version = payload[:1]
     if version not in (_WHOLE, _HEADS):
-        raise CodecError(f"a context of unknown version {payload[0]}")
+        raise CodecError(f"unknown context version {payload[0]}")
     count, rest = divmod(len(payload) - 1, _CONTEXT_ENTRY.size)
     if rest or count > CONTEXT_ACTORS_MAX:
-        raise CodecError(f"a context of {len(data)} bytes, at most {CONTEXT_ACTORS_MAX} actors")
+        raise CodecError(
+            f"context has an invalid length of {len(data)} bytes (the limit is {CONTEXT_ACTORS_MAX}"
+            " actors)"
+        )
     context: dict[Actor, int] = {}
     before = b""
     for actor, counter in _CONTEXT_ENTRY.iter_unpack(memoryview(payload)[1:]):
         if actor <= before:
-            raise CodecError("the actors of a context are not in order")
+            raise CodecError("context actors are not sorted")
         if not 0 < counter <= CONTEXT_COUNTER_MAX:
-            raise CodecError(f"a context claims counter {counter}, at most {CONTEXT_COUNTER_MAX}")
+            raise CodecError(
+                f"context counter {counter} is out of range (the maximum is {CONTEXT_COUNTER_MAX})"
+            )
         context[Actor(actor)] = counter
         before = actor
     if version == _HEADS:

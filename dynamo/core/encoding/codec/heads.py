@@ -57,7 +57,7 @@ def decode_any_head(data: bytes) -> Head:
         len(data) > _METADATA_ITEMS_MAX
         and count_msgpack_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
     ):
-        raise CodecError(f"the head of an encoded value has more than {_METADATA_ITEMS_MAX} items")
+        raise CodecError(f"value header contains more than {_METADATA_ITEMS_MAX} items")
     try:
         # A header has no maps or extensions; the limits of 0 refuse them before they are built.
         fields = msgpack.unpackb(
@@ -69,22 +69,22 @@ def decode_any_head(data: bytes) -> Head:
             max_ext_len=0,
         )
     except ValueError as error:
-        raise CodecError(f"the head of an encoded value is not msgpack: {error}") from error
+        raise CodecError(f"value header is not valid MessagePack: {error}") from error
     if type(fields) is tuple and len(fields) == _SHORT_FIELDS:
         fields = (*fields[:-1], None, 0, fields[-1])
     if type(fields) is not tuple or tuple(map(type, fields)) not in _HEAD_TYPES:
-        raise CodecError(f"not the fields of a value: {fields!r:.80}")
+        raise CodecError(f"invalid fields in value header: {fields!r:.80}")
     head: Head = fields
     _, _, meta, links, indexes, time_ms, expires_at_ms, state_bytes, _ = head
     for number in (time_ms, expires_at_ms or 0, state_bytes):
         if not 0 <= number <= _TIME_MS_MAX:
-            raise CodecError(f"a time or length of a value is out of its limits: {number}")
+            raise CodecError(f"timestamp or length in value header is out of range: {number}")
     if (
         (meta and not all(map(_is_pair, meta)))
         or (links and not all(map(_is_link, links)))
         or (indexes and not all(map(_is_pair, indexes)))
     ):
-        raise CodecError("an entry of metadata, links or indexes has the wrong form")
+        raise CodecError("malformed metadata, link or index entry")
     return head
 
 

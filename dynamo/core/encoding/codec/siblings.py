@@ -23,7 +23,7 @@ VIEWED_BYTES_MIN: Final = 2**20
 
 COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 
-_BAD_ENTRY = "a clock entry out of order or of bounds: actor {!r}, counter {}, {} live values"
+_BAD_ENTRY = "clock entry is out of order or out of range: actor {!r}, counter {}, {} live values"
 _CLOCK_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQI")
 
 # Most states have one actor and one value. This struct unpacks all that precedes that value.
@@ -67,7 +67,9 @@ def decode_siblings(encoded: bytes) -> Siblings:
             whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
             return Siblings({actor: (counter, (whole[ONE_VALUE_HEADER_BYTES:],))})
     if len(encoded) > STATE_ENTRIES_MAX and count_actors_and_values(encoded) > STATE_ENTRIES_MAX:
-        raise CodecError(f"a state has at most {STATE_ENTRIES_MAX} actors and values")
+        raise CodecError(
+            f"a key's state cannot contain more than {STATE_ENTRIES_MAX} actors and values"
+        )
     clock = clock_of(encoded)
     at = U32_BYTES + len(clock)
     entries: dict[Actor, Entry] = {}
@@ -88,9 +90,11 @@ def decode_siblings(encoded: bytes) -> Siblings:
                 values.append(whole[start:at])
             entries[actor] = (counter, tuple(values))
     except struct.error as error:
-        raise CodecError(f"encoded siblings are cut short: {error}") from error
+        raise CodecError(f"encoded siblings are truncated: {error}") from error
     if at != len(encoded):
-        raise CodecError(f"encoded siblings of {at} bytes in {len(encoded)}")
+        raise CodecError(
+            f"encoded siblings have the wrong length: expected {at} bytes, got {len(encoded)}"
+        )
     return Siblings(entries=entries)
 
 
@@ -118,7 +122,7 @@ def clock_of(encoded: bytes) -> bytes:
             return encoded[U32_BYTES:end]
     elif not encoded:
         return b""
-    raise CodecError(f"not encoded siblings: {encoded[:32]!r}")
+    raise CodecError(f"invalid encoded siblings: {encoded[:32]!r}")
 
 
 def highest_counter(clocks: Iterable[bytes], actor: Actor) -> int:
@@ -142,7 +146,7 @@ def decode_clock(clock: bytes) -> DottedVersionVector:
             before = actor
             entries[actor] = (counter, counter - live)
     except struct.error as error:
-        raise CodecError(f"a clock of {len(clock)} bytes") from error
+        raise CodecError(f"invalid clock length: {len(clock)} bytes") from error
     return DottedVersionVector(entries=entries)
 
 

@@ -42,7 +42,10 @@ def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | No
     """
     meta, links, indexes = value.meta, value.links, value.indexes
     if (meta or links or indexes) and max(map(len, (meta, links, indexes))) > VALUE_ENTRIES_MAX:
-        raise BadRequest(f"more than {VALUE_ENTRIES_MAX} metadata entries, links or index entries")
+        raise BadRequest(
+            f"a value cannot have more than {VALUE_ENTRIES_MAX} metadata entries, links or index"
+            " entries"
+        )
     body = value.body
     deleted: bool | None = value.deleted
     if compress and BODY_BYTES_MIN <= len(body) <= BODY_BYTES_MAX and not deleted:
@@ -161,13 +164,15 @@ def decode_value(data: Encoded) -> Value:
     try:
         head_end = U32_BYTES + length_at(data)[0]
     except struct.error as error:
-        raise CodecError(f"an encoded value of {len(data)} bytes") from error
+        raise CodecError(f"invalid encoded value length: {len(data)} bytes") from error
     content_type, encoding, meta, links, indexes, time_ms, expires_at_ms, state_bytes, deleted = (
         decode_head(data[U32_BYTES:head_end])
     )
     body_start = head_end + state_bytes
     if body_start > len(data):
-        raise CodecError(f"the body of an encoded value begins at {body_start} of {len(data)}")
+        raise CodecError(
+            f"invalid body offset {body_start} in an encoded value of {len(data)} bytes"
+        )
     body, state = data[body_start:], data[head_end:body_start]
     if state_bytes == ORDER_BYTES and version_in(state):
         state = b""

@@ -32,7 +32,7 @@ COMMANDS_MAX = 40
 FILLS, FILL_MEMBERS, FILL_MEMBER_BYTES = 40, 4, 20_000
 """What a large key begins with. One command fits into the smallest cache that a seed draws."""
 
-_RESTORE_MET_A_FLUSH = "a bucket was flushed meanwhile: restore the page again"
+_RESTORE_MET_A_FLUSH = "a bucket was flushed during the restore: restore the page again"
 """The answer in a healthy cluster too: a page is not restored again behind a flush."""
 
 

@@ -110,7 +110,7 @@ class TestMembers:
         async def _(world, nodes):
             counts, endless = script("return redis.call('incr', KEYS[1])"), script("while 1 do end")
             first, refused, last = await send(world, nodes[1], [counts, endless, counts])
-            assert (first, "takes too long" in refused) == (1, True)
+            assert (first, "timed out" in refused) == (1, True)
             assert last == 2 or "busy running long scripts" in last
 
     def test_commands_with_large_replies_are_not_grouped(self, send):

@@ -19,7 +19,7 @@ def test_redis_type_is_strict_by_default_and_can_be_relaxed():
     registry.apply(registry.decode(registry.change_fact(DATABASE, {"sloppy_quorum": True}, N1)))
     assert registry.properties_of(DATABASE).sloppy_quorum
     assert not registry.properties_of(Bucket(b"redis", b"1")).sloppy_quorum
-    with pytest.raises(BadRequest, match="built-in"):
+    with pytest.raises(BadRequest, match="built in"):
         registry.type_creation_fact(b"redis", {}, N1)
 
 

@@ -162,7 +162,7 @@ def test_all_properties_can_be_written_back() -> None:
         *[(name, "maybe", "not_boolean") for name in ("allow_mult", "notfound_ok", "dvv_enabled")],
         *[(name, None, "not_boolean") for name in ("basic_quorum", "sloppy_quorum")],
         *[("n_val", value, "not_integer") for value in (0, -1, "3", 1.5, True, None, [3])],
-        ("n_val", 65, "not above 64"),
+        ("n_val", 65, "must not exceed 64"),
         ("old_vclock", 0, "not_integer"),
         *[("r", value, "not_valid_quorum") for value in (0, "default", "zzz", True, 1.0, 2**40)],
         *[(name, -1, "not_valid_quorum") for name in ("dw", "pr", "pw", "node_confirms")],
@@ -411,7 +411,9 @@ def test_value_nesting_depth_is_limited(deep: int) -> None:
         value = [value] if level % 2 else {"a": value}
     kept = registry()
     if deep > DEPTH_MAX:
-        assert kept.validate_changes(PLAIN, {"deep": value}) == {"deep": "nested more than 32 deep"}
+        assert kept.validate_changes(PLAIN, {"deep": value}) == {
+            "deep": "nested more than 32 levels deep"
+        }
         body = b'{"deep":%b1%b}' % (b"[" * deep, b"]" * deep)
         fact = Fact(b"p\7defaultb", b"\0\0\0\0\0\1n1", body)
         with pytest.raises(CodecError):

@@ -82,7 +82,7 @@ def test_operations_in_one_update_share_budget(monkeypatch):
     key, draw = Key(ENTRANTS), op.ReadKey(AtRandom(None, 100, repeats=True, seed=1))
     monkeypatch.setattr(budget, "STEPS_MAX", 5000)
     key.apply(draw)
-    with pytest.raises(BadRequest, match="too much work"):
+    with pytest.raises(BadRequest, match="work limit"):
         key.apply(*[draw] * 5)
 
 

@@ -61,5 +61,5 @@ def test_inconsistent_placement_is_rejected(change):
     placement = ring_in_order(["n1", "n2"], 1).placement
     assert decode_placement(placement.to_fact()).n_min == 2
     fact = replace(placement, **change).to_fact()
-    with pytest.raises(CodecError, match="contradicts"):
+    with pytest.raises(CodecError, match="inconsistent"):
         decode_placement(fact)

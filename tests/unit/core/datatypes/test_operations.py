@@ -222,7 +222,7 @@ def test_oversized_values_and_results_are_rejected():
     copy = Copy()
     with pytest.raises(BadRequest, match="value"):
         copy.run(SetText(bytes(200)), bytes_max=100)
-    with pytest.raises(BadRequest, match="answers"):
+    with pytest.raises(BadRequest, match="results"):
         copy.run(SetText(bytes(50)), ReadKey(), ReadKey(), bytes_max=100)
 
 

@@ -218,7 +218,7 @@ def clock_bytes(*clock: tuple[bytes, int, int]) -> bytes:
         pytest.param(clock_bytes((A, 0, 0)), id="nothing seen"),
         pytest.param(clock_bytes((A, 1, 2)), id="more live than seen"),
         pytest.param(clock_bytes((A, 2**63 + 1, 0)), id="no room to mint"),
-        pytest.param(clock_bytes((A, 1, 0))[:-1], id="cut short"),
+        pytest.param(clock_bytes((A, 1, 0))[:-1], id="truncated"),
     ],
 )
 @pytest.mark.parametrize("values", [0, 2])

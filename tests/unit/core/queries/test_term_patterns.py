@@ -91,5 +91,5 @@ def test_invalid_or_oversized_pattern_gives_one_line_error(pattern):
 
 
 def test_lookaround_is_rejected_with_specific_error():
-    with pytest.raises(BadRequest, match="no lookarounds"):
+    with pytest.raises(BadRequest, match="lookarounds are not supported"):
         TermPattern(b"(?<=a)b")

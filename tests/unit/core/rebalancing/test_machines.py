@@ -85,7 +85,7 @@ def test_replacement_does_not_put_two_replicas_on_one_machine():
 def test_zone_change_applies_to_whole_machine():
     survey = surveyed(on_machines(6, 3))
     assert planned_placement(MembershipChanges(zone={"n4": "a"}), survey).members["n1"].zone == "a"
-    with pytest.raises(BadRequest, match="one machine"):
+    with pytest.raises(BadRequest, match="same machine"):
         planned_placement(MembershipChanges(zone={"n1": "a", "n4": "b"}), survey)
 
 
@@ -97,7 +97,7 @@ def test_a_gateway_joins_without_a_move_and_without_free_space():
 
 
 def test_gateway_does_not_count_towards_minimum_member_count():
-    with pytest.raises(BadRequest, match="2 would be left"):
+    with pytest.raises(BadRequest, match="2 would remain"):
         planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(3)))
 
 
@@ -118,12 +118,12 @@ def notes_of(placement, **new):
 @pytest.mark.parametrize(("size", "zones"), [(3, "abc"), (6, "abc")])
 def test_preview_warns_if_new_node_relieves_only_its_zone(size, zones):
     (note,) = notes_of(born(size, zones), n9=asking(zone="a"))
-    assert all(words in note for words in ("only zone 'a'", "'b' and 'c'"))
+    assert all(words in note for words in ("only on zone 'a'", "'b' and 'c'"))
 
 
 def test_preview_warns_if_new_node_relieves_only_its_machine():
     (note,) = notes_of(on_machines(6, 3), n9=asking(machine="m2"))
-    assert "only machine 'm2'" in note
+    assert "only on machine 'm2'" in note
 
 
 def test_preview_has_no_warning_if_all_domains_are_relieved():

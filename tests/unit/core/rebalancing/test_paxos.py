@@ -51,7 +51,7 @@ def test_outbid_proposer_retries_and_adopts_accepted_value():
     [(4, 1, "a"), (NUMBER_MAX + 1, 1, "a"), (5, 0, "a"), (5, NUMBER_MAX + 1, "a"), (5, 1, "")],
 )
 def test_vote_rejects_earlier_epoch_or_invalid_ballot(epoch, number, by):
-    with pytest.raises(ValueError, match="no vote"):
+    with pytest.raises(ValueError, match="cannot vote"):
         AcceptorState(5).vote(VoteRequest(epoch, Ballot(number, by), None))
 
 

@@ -79,10 +79,10 @@ async def test_client_warns_of_foreign_context_in_bulk_and_datatypes(node):
         carts = client.bucket("carts")
         await carts.put_many({"ann": b"milk", "bob": b"beer"})
         [bob] = await carts.get_many(["bob"])
-        with pytest.warns(UsageWarning, match="another key"):
+        with pytest.warns(UsageWarning, match="different key"):
             deleted = await carts.delete_many([("ann", bob.context), ("bob", bob.context)])
         assert deleted == [False, True]
-        with pytest.warns(UsageWarning, match="another key"):
+        with pytest.warns(UsageWarning, match="different key"):
             assert not await carts.delete("ann", context=bob.context)
         assert await carts.get("ann")
 
@@ -92,6 +92,6 @@ async def test_client_warns_of_foreign_context_in_bulk_and_datatypes(node):
         for one in (ann, bob):
             await one.update({"name": "x", "admin": True})
         changes = {"name": None, "admin": False, "city": "Oslo"}
-        with pytest.warns(UsageWarning, match="another key"):
+        with pytest.warns(UsageWarning, match="different key"):
             await ann.update(changes, context=(await bob.get()).context)
         assert (await ann.get()).value == {"name": "x", "admin": True, "city": "Oslo"}

@@ -91,7 +91,7 @@ async def test_rebuilding_node_responds_to_ping_but_is_not_ready(node, client):
     add_members(node, n2=(0,))
     node.stores.refill.begin_after_disk_loss()
     unready = await client.get("/ready")
-    assert (unready.status, "refilled" in unready.text) == (503, True)
+    assert (unready.status, "rebuilt" in unready.text) == (503, True)
     assert (await client.get("/ping")).status == 200
 
 
@@ -117,7 +117,7 @@ async def test_quorum_check_allows_best_rebuilding_node_but_not_stopping_node(no
     assert "redis_port" in (await client.get("/ready?quorum=redis")).text
     add_members(node, n2=(0,))
     node.stores.refill.begin_after_disk_loss()
-    assert "refilled" in (await client.get("/ready")).text
+    assert "rebuilt" in (await client.get("/ready")).text
     assert (await client.get("/ready?quorum=http")).status == 200
     node.is_withdrawn = True
     assert "stopping" in (await client.get("/ready?quorum=http")).text
