@@ -1,5 +1,6 @@
 """The system's Chromium, and a tab that notes errors and requests."""
 
+import re
 import shutil
 from contextlib import asynccontextmanager
 
@@ -7,6 +8,7 @@ from playwright.async_api import async_playwright, expect
 
 WIDE = {"width": 1440, "height": 900}
 WAIT_MS = 20_000
+_PENDING = re.compile("Connecting to|Loading…")
 expect.set_options(timeout=WAIT_MS)
 
 
@@ -55,7 +57,7 @@ class Tab:
         """Go to a view, and wait until it has all its answers."""
         await self.page.goto(f"{self.url}/console#{view}")
         await self.shows(view.partition("/")[0].title(), "nav [aria-current]")
-        await expect(self.page.locator("main")).not_to_contain_text("Asking")
+        await expect(self.page.locator("main")).not_to_contain_text(_PENDING)
 
     async def shows(self, text, selector="main", **how):
         await expect(self.page.locator(selector)).to_contain_text(text, **how)

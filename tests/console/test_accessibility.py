@@ -43,7 +43,7 @@ async def test_every_view_meets_wcag_in_light_and_dark_and_fits_390_px(tab, clie
     for view in ("overview", f"ring/shop/b/{key}", "traffic", "keys", f"keys/shop/b/{key}"):
         await tab.open(view)
         await check()
-    await tab.click("Delete the key…")
+    await tab.click("Delete key…")
     await check()
 
 
@@ -60,7 +60,7 @@ async def test_chart_key_editor_and_ring_work_with_keyboard_only(tab, client):
         raise AssertionError(f"Tab does not reach {name}")
 
     await tab.open("overview")
-    await reach("button", "Skip to the content")
+    await reach("button", "Skip to content")
     await keyboard.press("Enter")
     chart = await reach("slider", "Requests")
     await keyboard.press("Home")
@@ -70,7 +70,7 @@ async def test_chart_key_editor_and_ring_work_with_keyboard_only(tab, client):
     await tab.shows("fruit/kiwi was not found", "h1")
     await reach("textbox", "Store a value")
     await keyboard.type("green")
-    opener = await reach("button", "Store as the first value…")
+    opener = await reach("button", "Create key…")
     await keyboard.press("Enter")
     await keyboard.press("Escape")
     await expect(opener).to_be_focused()
@@ -82,7 +82,7 @@ async def test_chart_key_editor_and_ring_work_with_keyboard_only(tab, client):
 
     await reach("link", "Ring", by="Shift+Tab")
     await keyboard.press("Enter")
-    await tab.shows("is hashed")
+    await tab.shows("hashes to")
     await reach("slider", "Partition")
     await keyboard.press("Home")
     await keyboard.press("ArrowLeft")

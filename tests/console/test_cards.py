@@ -17,7 +17,7 @@ from tests.console.canned import NOW_MS, of_thirty_nodes, regions
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 
-NO_WORDS = re.compile(r"\b(null|undefined|NaN|Infinity|Invalid)\b|\[object|`|cannot be shown")
+NO_WORDS = re.compile(r"\b(null|undefined|NaN|Infinity|Invalid)\b|\[object|`|Could not display")
 
 READS = {
     "overview": ("health", "history", "moves", "regions", "each/tombstones"),
@@ -91,9 +91,9 @@ async def test_cards_render_with_null_fields(tab, reports, view, known):
         await opener.click()
     assert not NO_WORDS.findall(await tab.page.text_content("body"))
     if view == "overview":
-        await tab.shows("the oldest of unknown age" if known else "No report came")
+        await tab.shows("oldest hint is unknown" if known else "Timed out waiting for a report")
         await expect(tab.page.get_by_text("lag unknown")).to_have_count(2 if known else 0)
-        await expect(tab.page.get_by_text("Cluster level")).to_have_count(0)
+        await expect(tab.page.get_by_text(re.compile("^Feature level"))).to_have_count(0)
 
 
 @pytest.mark.parametrize(
@@ -101,8 +101,8 @@ async def test_cards_render_with_null_fields(tab, reports, view, known):
     [
         ("overview", "regions", "shares", ["Regions"]),
         ("overview", "history", "events", ["Requests", "Read latency", "Write latency", "Events"]),
-        ("overview", "moves", "waits", ["Moves"]),
-        ("overview", "health", "verdict.live", ["Verdict"]),
+        ("overview", "moves", "waits", ["Rebalancing"]),
+        ("overview", "health", "verdict.live", ["Health status"]),
         ("overview", "health", "verdict.troubles", ["Nodes"]),
         ("ring/fruit/apple", "partitions", "replicas", ["Partitions", "Preference list"]),
         ("keys/fruit/apple", "copies/fruit/apple", "siblings", ["Key", "Values"]),
@@ -112,7 +112,7 @@ async def test_cards_render_with_null_fields(tab, reports, view, known):
 async def test_broken_card_shows_error_without_affecting_others(
     tab, reports, view, path, field, titles
 ):
-    tab.excused, headings = ["cannot be shown"], tab.page.locator("main section")
+    tab.excused, headings = ["Could not display"], tab.page.locator("main section")
     await serve(tab, reports)
     await tab.open(view)
     cards = await headings.count()
@@ -157,7 +157,7 @@ async def test_fact_lists_fit_390_px_without_breaking_words(tab, reports):
 async def test_regions_card_shows_clocks_slow_keys_and_restore(tab, reports):
     await serve(tab, reports)
     await tab.open("overview")
-    for text in ("behind", "in redis/0: on its way", "deletes win"):
+    for text in ("behind", "in redis/0: transfer in progress", "deletes win"):
         await expect(tab.page.locator(".sentences").get_by_text(text)).to_be_visible()
     restored, (first, *others) = (
         Regions(fenced=["redis/0 takes no writes"]),

@@ -29,24 +29,24 @@ async def test_create_and_resolve_conflict_then_delete_key(tab, carts):
     page = tab.page
     await carts.put("alice", b'["milk"]', content_type=JSON)
     await tab.open("keys/shop/carts/alice")
-    await page.get_by_text("Change or delete it").click()
+    await page.get_by_text("Edit or delete").click()
     await page.get_by_label("New value").fill('["milk", "tea"]')
     seen = (await carts.get("alice")).context
     await carts.put("alice", b'["milk",9007199254740993]', content_type=JSON, context=seen)
-    await tab.click("Store in place of the old value…")
+    await tab.click("Replace value…")
     await tab.confirm("Store")
 
     await tab.shows("has 2 values", "h1")
     await expect(page.locator("mark")).to_have_text(['"tea"', "9007199254740993"])
-    await tab.click("Store in place of all 2…")
+    await tab.click("Replace all 2 values…")
     await tab.confirm("Store")
     await tab.shows("has one value", "h1")
     assert [*map(json.loads, await bodies(carts, "alice"))] == [["milk", "tea", 2**53 + 1]]
 
-    await page.get_by_text("Change or delete it").click()
-    await tab.click("Delete the key…")
+    await page.get_by_text("Edit or delete").click()
+    await tab.click("Delete key…")
     await tab.confirm("Delete")
-    await tab.shows("is deleted", "h1")
+    await tab.shows("was deleted", "h1")
     assert await bodies(carts, "alice") == []
 
 
@@ -69,7 +69,7 @@ async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
     assert ["inside_bin", " a"] in before["indexes"]
     await carts.put("logo", b"a draft", content_type="text/plain")
     await tab.open("keys/shop/carts/logo")
-    await tab.click("Keep this one…")
+    await tab.click("Keep this version…")
     await tab.shows("a draft", "dialog ul")
     await expect(tab.dialog.locator(".warn")).to_have_count(0)
     await tab.confirm("Store")
@@ -82,9 +82,9 @@ async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
 
     after["meta"] = [["by", "ann, "]]  # from two header lines, the second one empty
     await tab.can("/admin/copies/shop/carts/logo", report | {"siblings": [after, after]})
-    await tab.click("Look again")
+    await tab.click("Refresh")
     await tab.shows("ann,")
-    await tab.page.get_by_role("button", name="Keep this one…").first.click()
+    await tab.page.get_by_role("button", name="Keep this version…").first.click()
     await tab.shows("X-Riak-Meta-by", "dialog .warn")
 
 
@@ -149,14 +149,14 @@ async def test_failed_write_reports_whether_outcome_is_unknown(tab, carts):
 
     await tab.page.route("**/keys/late?*", send_twice)
     await tab.page.get_by_label("Store a value").fill("first")
-    await tab.click("Store as the first value…")
+    await tab.click("Create key…")
     await tab.click("Store")
     await tab.shows("412", "dialog [role=alert]")
     assert await bodies(carts, "late") == [b"first"]
-    await tab.shows("may have taken effect", "dialog")
+    await tab.shows("first attempt may have taken effect", "dialog")
     await tab.page.route("**/keys/late?*", lambda route: route.abort())
     await tab.click("Store")
-    await tab.shows("may or may not", "dialog")
+    await tab.shows("outcome is unknown", "dialog")
     await expect(tab.dialog.get_by_role("button", name="Store")).to_be_disabled()
     assert await bodies(carts, "late") == [b"first"]
 
@@ -183,9 +183,9 @@ async def test_first_value_after_delete_does_not_replace_unseen_write(tab, clien
     await fruit.put("plum", b"old")
     await fruit.delete("plum")
     await tab.open("keys/fruit/plum")
-    await tab.shows("is deleted", "h1")
+    await tab.shows("was deleted", "h1")
     await fruit.put("plum", b"unseen")
-    await tab.click("Store as the first value…")
+    await tab.click("Create key…")
     async with tab.page.expect_response("**/keys/plum?*"):
         await tab.click("Store")
     assert await bodies(fruit, "plum") == [b"unseen"]
@@ -198,12 +198,12 @@ async def test_editor_rejects_non_utf8_charset(tab, carts):
     page = tab.page
     await carts.put("latin", b"cafe", content_type="text/plain; charset=ISO-8859-1")
     await tab.open("keys/shop/carts/latin")
-    await page.get_by_text("Change or delete it").click()
+    await page.get_by_text("Edit or delete").click()
     await page.get_by_label("New value").fill("café")
-    await tab.click("Store in place of the old value…")
+    await tab.click("Replace value…")
     await expect(page.locator("textarea:invalid")).to_be_focused()
     await page.get_by_label("Content type").fill('text/plain; charset="UTF-8"')
-    await tab.click("Store in place of the old value…")
+    await tab.click("Replace value…")
     await tab.confirm("Store")
     assert await bodies(carts, "latin") == ["café".encode()]
 
@@ -213,7 +213,7 @@ async def test_dialog_lists_every_discarded_value_and_line(tab, carts):
         await carts.put("twice", body, content_type="text/plain")
     await tab.open("keys/shop/carts/twice")
     await tab.page.get_by_label("Resolve the conflict").fill("tea")
-    await tab.click("Store in place of all 4…")
+    await tab.click("Replace all 4 values…")
     lost = tab.dialog.get_by_role("listitem")
     await expect(lost).to_contain_text(["2 bytes", "2 bytes", "tea"])
     await expect(lost).to_have_count(3)
@@ -223,18 +223,18 @@ async def test_stale_draft_shows_warning(tab, carts):
     page, warning = tab.page, tab.dialog.locator(".warn")
     await carts.put("stale", b"milk\ntea", content_type="text/plain")
     await tab.open("keys/shop/carts/stale")
-    await page.get_by_text("Change or delete it").click()
+    await page.get_by_text("Edit or delete").click()
     await page.get_by_label("New value").fill("milk\ntea\nrice")
     seen = (await carts.get("stale")).context
     await carts.put("stale", b"milk", content_type="text/plain", context=seen)
     await tab.open("ring")
     await tab.open("keys/shop/carts/stale")
-    await page.get_by_text("Change or delete it").click()
-    await tab.click("Store in place of the old value…")
+    await page.get_by_text("Edit or delete").click()
+    await tab.click("Replace value…")
     await expect(warning).to_be_visible()
     await tab.confirm("Store")
     await tab.shows("rice", ".value")
-    await tab.click("Store in place of the old value…")
+    await tab.click("Replace value…")
     await expect(warning).to_have_count(0)
 
 
@@ -242,7 +242,7 @@ async def test_dialog_stays_open_until_write_completes(tab):
     page, held = tab.page, asyncio.Queue()
     await page.route("**/keys/slow?*", lambda route: held.put_nowait(route))
     await tab.open("keys/shop/carts/slow")
-    await tab.click("Store as the first value…")
+    await tab.click("Create key…")
     await tab.click("Store")
     write = await asyncio.wait_for(held.get(), WAIT_MS / 1000)
     for _ in range(3):
@@ -272,12 +272,12 @@ async def test_set_is_shown_merged_and_can_be_deleted(tab, client):
 
     # With strict quorums a delete is a tombstone of its own, and no update of the set.
     await request.delete(f"{bucket}/keys/bob?sloppy_quorum=false", headers={"x-riak-vclock": seen})
-    await tab.click("Look again")
+    await tab.click("Refresh")
     await tab.shows("merged from 2 versions")
     await expect(tab.page.locator("pre span")).to_have_text(["[", json.dumps(MARKUP), "]"])
-    await tab.click("Delete the key…")
+    await tab.click("Delete key…")
     await tab.confirm("Delete")
-    await tab.shows("is deleted", "h1")
+    await tab.shows("was deleted", "h1")
 
 
 async def test_ttl_is_shown_and_kept_on_edit(tab, carts):
@@ -286,9 +286,9 @@ async def test_ttl_is_shown_and_kept_on_edit(tab, carts):
     await tab.open("keys/shop/carts/timed")
     await tab.shows("has one value", "h1")
     await tab.shows("Expires in 1.9 h", "article.value")
-    await tab.page.get_by_text("Change or delete it").click()
+    await tab.page.get_by_text("Edit or delete").click()
     await tab.page.get_by_label("New value").fill("two")
-    await tab.click("Store in place of the old value…")
+    await tab.click("Replace value…")
     await tab.confirm("Store")
     await tab.shows("two", "article.value")
     assert 6900 < (await carts.get("timed")).ttl_s <= 7001
@@ -306,16 +306,16 @@ async def test_search_as_you_type_and_lookup_in_current_bucket(tab, client):
     await tab.open("keys")
     await tab.click("logins")
     await tab.shows("3 keys in bucket logins")
-    await page.get_by_label("Key begins with").press_sequentially("a:")
+    await page.get_by_label("Key prefix").press_sequentially("a:")
     await expect(keys).to_have_text(["a:1", "a:2"])
     await expect(page.locator(".found tbody tr").first).to_have_text("a:1text/plain4 B1.9 h")
-    await page.get_by_label("Find by").select_option("index")
+    await page.get_by_label("Search by").select_option("index")
     await page.get_by_label("Field").fill("user_bin")
     await tab.shows(MARKUP, ".found")
     await page.get_by_label("Term").fill("ann")
     await expect(keys).to_have_text(["a:1", "b:1"])
     await page.get_by_label("Field").fill("age_int")
-    await tab.shows("Type an integer")
+    await tab.shows("Enter an integer")
     await page.get_by_label("Term").fill("10")
     await page.get_by_label("Up to").fill("100")
     await expect(keys).to_have_text(["a:2", "b:1"])
@@ -330,7 +330,7 @@ async def test_search_falls_back_to_listing_without_query_grant(tab, client):
     await tab.page.route("**/index/**", lambda route: route.fulfill(status=403))
     await tab.open("keys")
     await tab.click("herbs")
-    await tab.page.get_by_label("Key begins with").fill("m")
+    await tab.page.get_by_label("Key prefix").fill("m")
     await expect(tab.page.locator(".found tbody th")).to_have_text(["mace", "mint"])
 
 
@@ -349,7 +349,7 @@ async def test_create_map_type_and_update_map(tab, client):
     await page.get_by_label("Name").fill("visits")
     await page.get_by_label("Number").fill(str(2**53 + 1))
     await tab.click("Add to a counter…")
-    await tab.confirm("Change")
+    await tab.confirm("Update")
     changed = (await (await page.request.get(url)).json())["value"]
     assert changed == {"city_register": "Oslo", "visits_counter": 2**53 + 1}
 
@@ -363,7 +363,7 @@ async def test_trailing_star_searches_by_prefix_in_either_field(tab, client):
     await field.fill("starred/session:1*")
     await field.press("Enter")
     await expect(found).to_have_text(["session:1", "session:12"])
-    await page.get_by_label("Key begins with").fill("session:2*")
+    await page.get_by_label("Key prefix").fill("session:2*")
     await expect(found).to_have_text(["session:2"])
     await field.fill("star*")
     await field.press("Enter")
@@ -375,4 +375,4 @@ async def test_trailing_star_searches_by_prefix_in_either_field(tab, client):
     await field.fill("session:1*")
     await field.press("Enter")
     await tab.shows("in database 0")
-    await expect(page.get_by_label("Key begins with")).to_have_value("session:1")
+    await expect(page.get_by_label("Key prefix")).to_have_value("session:1")

@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 
 async def test_login_is_kept_in_memory_and_cleared_on_logout(browser, tmp_path):
     async def log_in(password):
-        await page.get_by_label("User").fill("ann")
+        await page.get_by_label("Username").fill("ann")
         await page.get_by_label("Password").fill(password)
         await tab.click("Log in")
 
@@ -35,7 +35,7 @@ async def test_login_is_kept_in_memory_and_cleared_on_logout(browser, tmp_path):
         await tab.shows("dynamo.observe")
         await client.users.grant("ann", ["dynamo.observe", "riak_kv.get", "riak_kv.get_preflist"])
         await tab.shows("crimson")
-        await tab.shows("not change", "footer")
+        await tab.shows("read-only", "footer")
         assert password not in page.url + await page.content()
         assert await browser.storage_state() == {"cookies": [], "origins": []}
         assert await page.evaluate("sessionStorage.length") == 0

@@ -33,10 +33,10 @@ async def test_root_opens_overview_with_links_to_other_nodes(tab, cluster):
     await tab.click("n2")
     address = cluster.urls[1].removeprefix("http://")
     await tab.shows(re.compile(rf"{address}.*Uptime\d.*Keys\d.*Free space\d"), ".details")
-    await tab.shows("no authentication", "footer")
-    await tab.page.get_by_text("seen from").click()
-    await tab.page.get_by_role("link", name="open n2").click()
-    await tab.shows("seen from n2", "header")
+    await tab.shows("Authentication is disabled", "footer")
+    await tab.page.get_by_text("connected to").click()
+    await tab.page.get_by_role("link", name="Open n2").click()
+    await tab.shows("connected to n2", "header")
     tab.requests = [sent for sent in tab.requests if not sent.url.startswith(f"{tab.url}/")]
     tab.url = cluster.urls[1]
 
@@ -56,9 +56,10 @@ async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client
         await bucket.put(key, b"x", w=3)
         with pytest.raises(DynamoError):
             await bucket.get(key, pr=3)
-        await tab.shows("1 hint waits for n4")
+        await tab.shows("1 hint pending for n4")
         await tab.shows(f"{held} partitions with 2 of 3", ".state")
-        await expect(page.get_by_text("Without n4")).to_have_count(0)  # the verdict has said it
+        # The health status already names n4, so the cards do not repeat it.
+        await expect(page.get_by_text("Excludes n4")).to_have_count(0)
 
         await tab.open("ring")
         await page.get_by_label("Bucket/key").fill(f"outage/{key}")
@@ -67,7 +68,7 @@ async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client
         await tab.shows(f"{stand_in} stands in", ".stops")
         await page.get_by_role("link", name="Keys", exact=True).click()
         await tab.shows(re.compile(f"{stand_in}.*1 value"), "tr:has-text('stand-in for n4')")
-        await tab.shows("no answer", "tr:has(th:text('n4'))")
+        await tab.shows("no response", "tr:has(th:text('n4'))")
         # n4 is no replica of this key, but may hold a hint from a time when it stood in.
         await tab.open(f"keys/outage/{elsewhere}")
         await tab.shows(f"outage/{elsewhere} was not found", "h1")
@@ -76,7 +77,7 @@ async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client
         await expect(page.locator(".request", has_text="failed").first).to_contain_text(
             f"outage/{key}"
         )
-        await tab.shows("Without n4")
+        await tab.shows("Excludes n4")
     finally:
         await cluster.nodes["n4"].restart()
     await tab.open("overview")
@@ -106,7 +107,7 @@ async def test_unhealthy_nodes_are_listed_first(tab):
     await expect(names).to_have_text(["n17", "n23", "n30", "n1", "n2", "n3", "n4", "n5"])
     await tab.shows(re.compile("n30 joins.*n17 down"), ".events")
     await tab.shows("dynamo cluster upgrade")
-    await tab.shows("reach n23 without a login")
+    await tab.shows("connect to n23 without credentials")
     await tab.click("Show all 30 nodes")
     await expect(names).to_have_count(30)
 
@@ -118,7 +119,7 @@ async def test_unhealthy_nodes_are_listed_first(tab):
 
     await tab.open("ring")
     await tab.shows("10 of 25 replicas")
-    await tab.shows("2 partitions wait for n17")
+    await tab.shows("2 partitions are waiting for n17")
     await page.get_by_role("slider").press("Home")
     await tab.shows("n30 is copying", ".stops")
     await page.get_by_role("slider").press("End")
@@ -149,7 +150,7 @@ async def test_region_overview_shows_lag_and_replicated_buckets(tab, client):
     await tab.can("/admin/regions", to_builtins(Regions(name="eu", regions=[us], shares=[carts])))
     await tab.open("overview")
     await tab.shows("unreachable, lag 90 ms, 12 keys queued")
-    await tab.shows("carts among eu and us")
+    await tab.shows("carts (eu and us)")
 
 
 async def test_overview_lists_hidden_writes_and_escapes_keys(tab, client):

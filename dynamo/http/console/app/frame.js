@@ -1,4 +1,4 @@
-// What surrounds the views, and what replaces them while the node does not answer.
+// The page header and footer, and the notices shown while the node is not responding.
 
 import { h } from "../lib/dom.js";
 import { byName, clock, duration, listed } from "../lib/format.js";
@@ -18,11 +18,7 @@ export function banner({ health, name }, views, current) {
   const others = otherConsoles(health);
   return h(
     "div",
-    h(
-      "button.skip",
-      { onclick: () => document.querySelector("main").focus() },
-      "Skip to the content",
-    ),
+    h("button.skip", { onclick: () => document.querySelector("main").focus() }, "Skip to content"),
     h("strong", health.cluster),
     h("nav", { "aria-label": "Views" }, views.map(link)),
     isWarning &&
@@ -33,8 +29,8 @@ export function banner({ health, name }, views, current) {
       ),
     h(
       "details.seen-from",
-      h("summary", h("span", "seen from "), h("b", health.node), ` ${clock(health.at_ms)} UTC`),
-      h("div", others.length ? others : "No other node can be opened from here."),
+      h("summary", h("span", "connected to "), h("b", health.node), ` ${clock(health.at_ms)} UTC`),
+      h("div", others.length ? others : "No other node's console is available."),
     ),
     logOutButton(),
   );
@@ -49,20 +45,20 @@ function otherConsoles(health) {
     .filter((one) => one.node !== health.node && one.opinion === "up")
     .filter((one) => sharing[one.http].length === 1)
     .sort((a, b) => byName(a.node, b.node))
-    .map(({ node, http }) => h("a", { key: node, href: consoleAt(http) }, `open ${node}`));
+    .map(({ node, http }) => h("a", { key: node, href: consoleAt(http) }, `Open ${node}`));
 }
 
 export function silenceNotice(health, ageMs, error) {
   const others = otherConsoles(health).slice(0, OTHERS_NAMED);
   return h(
     "section.state.warn",
-    h("h2.large", `${health.node} has not answered for ${duration(ageMs)}.`),
+    h("h2.large", `${health.node} has not responded for ${duration(ageMs)}.`),
     h(
       "p",
       { role: "alert" },
       error.status > 0 && `(${error.message}) `,
-      "All below is older than that.",
-      others.map((link, at) => [at ? ", " : " The others may be well: ", link]),
+      "The information below is out of date.",
+      others.map((link, at) => [at ? ", " : " Try another node: ", link]),
     ),
   );
 }
@@ -71,18 +67,31 @@ export function withoutAnswer(error) {
   const notice = (tone, title, text) =>
     h(`section.state.${tone}`, h("h1", title), h("p", text), logOutButton());
   if (!error)
-    return notice("ok", `Asking ${location.host} …`, "Usually this takes less than a second.");
+    return notice(
+      "ok",
+      `Connecting to ${location.host}…`,
+      "This usually takes less than a second.",
+    );
   if (error.status === 401) return loginForm();
   if (error.status === 426)
-    return notice("warn", "Logins need TLS.", `Open https://${location.host}/console instead.`);
-  if (error.status === 403) return notice("warn", "You may not see this cluster.", error.message);
-  return notice("warn", `${location.host} cannot tell yet. This page keeps asking.`, error.message);
+    return notice(
+      "warn",
+      "Authentication requires HTTPS.",
+      `Open https://${location.host}/console instead.`,
+    );
+  if (error.status === 403)
+    return notice("warn", "You do not have permission to view this cluster.", error.message);
+  return notice(
+    "warn",
+    `Could not get the cluster status from ${location.host}. Retrying…`,
+    error.message,
+  );
 }
 
 export function rightsNote(rights) {
-  if (rights?.may_write === false) return "You may look, not change.";
+  if (rights?.may_write === false) return "You have read-only access.";
   return (
     rights?.authentication === "none" &&
-    "There is no authentication: whoever reaches this port may read and change everything."
+    "Authentication is disabled: anyone who can reach this port can read and modify all data."
   );
 }

@@ -1,4 +1,4 @@
-// The form that asks for a login, and the button that ends it.
+// The login form and the logout button.
 
 import { askAgain } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
@@ -32,15 +32,15 @@ export function loginForm() {
     h(
       "form",
       { onsubmit },
-      field("User", { name: "user", autocomplete: "username", autocapitalize: "none" }),
+      field("Username", { name: "user", autocomplete: "username", autocapitalize: "none" }),
       field("Password", { name: "password", type: "password", autocomplete: "current-password" }),
       state.failure && h("p", { role: "alert" }, sign("bad", state.failure.message)),
       h("button.primary", { disabled: state.isAsking }, "Log in"),
     ),
-    h("p", "The login is kept until you reload or close this page."),
+    h("p", "You stay logged in until you reload or close this page."),
   );
 }
 
-/** To load the page again forgets the login, and all that was read with it. */
+/** Reloading the page discards the credentials and all data that was loaded with them. */
 export const logOutButton = () =>
   loggedIn() && h("button.log-out", { onclick: () => location.reload() }, `Log out ${loggedIn()}`);

@@ -1,4 +1,4 @@
-// Chooses the view by the address, and draws the page whenever something may have changed.
+// Selects the view from the URL, and redraws the page whenever its state may have changed.
 
 import { keysView } from "../keys/view.js";
 import { answer, sweep } from "../lib/answers.js";
@@ -54,7 +54,7 @@ function drawPage() {
   };
   const title = `${view.title} – ${health.cluster}`;
   if (document.title !== title) document.title = title;
-  patch(header, [isolated("The menu", () => banner(page, VIEWS, view))]);
+  patch(header, [isolated("Menu", () => banner(page, VIEWS, view))]);
   patch(main, [
     page.isOld && error && silenceNotice(health, ageMs, error),
     h(
@@ -86,7 +86,7 @@ function onKey(event) {
   field?.select();
 }
 
-// Not at once: a patch may cause an event, such as a blur, that asks for the next one.
+// Deferred, because a patch can fire an event (such as blur) that requests another redraw.
 addEventListener("redraw", () => queueMicrotask(draw));
 addEventListener("hashchange", onNavigation);
 addEventListener("keydown", onKey);

@@ -1,4 +1,4 @@
-// The buckets of a type, beside the keys of one.
+// The list of a type's buckets, next to the keys of the selected bucket.
 
 import { answer, askAgain } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
@@ -12,7 +12,7 @@ import { bucketTypes } from "./types.js";
 const PAGE = 50;
 const NAMES_MAX = 1000;
 
-// Not in the address: a list of keys is much work, which a link on another site must not cause.
+// Not stored in the URL: listing keys is expensive, so a link on another site must not trigger it.
 const chosen = { bucket_type: "default", bucket: null, buckets: PAGE };
 
 function choose(changes) {
@@ -20,7 +20,7 @@ function choose(changes) {
   redraw();
 }
 
-/** On a narrow screen, and below many buckets, the search would open out of sight. */
+/** Scrolls to the search form, which can be off screen on narrow displays or below a long list. */
 function chooseBucket(bucket) {
   choose({ bucket });
   requestAnimationFrame(() =>
@@ -28,7 +28,7 @@ function chooseBucket(bucket) {
   );
 }
 
-/** Show the keys of a bucket that begin with a text. */
+/** Show the keys of a bucket that start with `prefix`. */
 export function searchByPrefix({ bucket_type, bucket }, prefix) {
   chosen.bucket_type = bucket_type;
   location.hash = "keys";
@@ -70,21 +70,19 @@ function bucketList(show) {
   const [path, where] = [bucketsPath(bucket_type), `of type ${bucket_type}`];
   const entry = answer(path, { stamp: count, load: () => readNames(path, "buckets", count) });
   const more = () => choose({ buckets: Math.min(4 * count, NAMES_MAX) });
-  return card(`The buckets ${where}`, entry, ({ names, hasMore }) => [
-    heading(
-      `${hasMore ? `${names.length} of the buckets` : many(names.length, "bucket")} ${where}`,
-    ),
+  return card(`Buckets ${where}`, entry, ({ names, hasMore }) => [
+    heading(`${hasMore ? `First ${names.length} buckets` : many(names.length, "bucket")} ${where}`),
     names.length
       ? h(
           "ul.picks",
           names.toSorted(byName).map((name) => h("li", { key: name }, show(name))),
         )
       : firstKey(),
-    names.length > 0 && chosen.bucket == null && h("p.note", "Choose a bucket to search its keys."),
+    names.length > 0 && chosen.bucket == null && h("p.note", "Select a bucket to search its keys."),
     h(
       "div.actions",
       hasMore && count < NAMES_MAX && h("button", { onclick: more }, "More buckets"),
-      h("button", { onclick: () => askAgain(path) }, "List buckets again"),
+      h("button", { onclick: () => askAgain(path) }, "Refresh buckets"),
     ),
   ]);
 }
@@ -92,7 +90,7 @@ function bucketList(show) {
 function firstKey() {
   const path = keysPath({ ...chosen, bucket: chosen.bucket ?? "b" }).replaceAll("'", "%27");
   return [
-    h("p.note", "Look up any key above to store a value there, or:"),
+    h("p.note", "To store a value, look up any key above, or run:"),
     h("pre.command", `curl -X PUT -H 'Content-Type: text/plain' -d hello '${url(path)}/k'`),
   ];
 }
@@ -105,7 +103,7 @@ function hotKeys() {
           "ul.picks",
           hot.map((name) => h("li", keyLink(name))),
         )
-      : h("p.note", "No key stands out."),
+      : h("p.note", "No hot keys were detected."),
     without(silent),
   ]);
 }

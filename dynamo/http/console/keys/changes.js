@@ -9,8 +9,8 @@ import { essence, linesOf, occurrences } from "./values.js";
 
 const LOSSES_MAX = 8;
 
-export const inPlace = ({ length }) =>
-  ["as the first value", "in place of the old value"][length] ?? `in place of all ${length}`;
+export const storeLabel = ({ length }) =>
+  ["Create key", "Replace value"][length] ?? `Replace all ${length} values`;
 
 /** A sibling's metadata as headers, one for each entry. */
 export function metadataOf({ content_encoding, meta, indexes, links }) {
@@ -24,7 +24,7 @@ export function metadataOf({ content_encoding, meta, indexes, links }) {
   ];
 }
 
-/** The headers that store a sibling's metadata again. */
+/** The request headers that preserve a sibling's metadata. */
 function headersOf(sibling) {
   const indexes = [...Map.groupBy(sibling.indexes, ([field]) => field)].map(([field, entries]) => [
     field,
@@ -34,8 +34,8 @@ function headersOf(sibling) {
 }
 
 /**
- * The terms of one index as a header. HTTP trims a header, so its ends get terms that have no space
- * there. That may be the same term twice, which the node stores once.
+ * Join the terms of one index into a header value. HTTP trims header values, so terms without outer
+ * whitespace go first and last. This may repeat a term, which the node deduplicates.
  */
 function termLine(terms) {
   if (terms.length === 1) return terms[0];
@@ -44,7 +44,7 @@ function termLine(terms) {
   return [first, ...terms.filter((term) => term !== first && term !== last), last].join(", ");
 }
 
-/** Ask before `body`, a text or the bytes of `base`, is stored with the metadata of `base`. */
+/** Confirm, then store `body` (text, or the bytes of `base`) with the metadata of `base`. */
 export function confirmStore(target, { body, type, base, isOutdated }) {
   const { key, values } = target;
   const metadata = base ? metadataOf(base) : [];
@@ -57,7 +57,7 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
   const kept = new Map(comparable(isText ? linesOf(body, type) : [], metadata));
   const lostValues = values
     .filter((value) => value.text == null && value.bytes !== body)
-    .map((value) => `a whole value of ${many(value.size_bytes, "byte")}, ${value.content_type}`);
+    .map((value) => `an entire value (${many(value.size_bytes, "byte")}, ${value.content_type})`);
   const lostLines = values
     .filter((value) => value.text != null)
     .flatMap((value) => comparable(value.lines, metadataOf(value)))
@@ -66,13 +66,25 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
   const leftS = base?.expiresAtMs && Math.max(Math.ceil((base.expiresAtMs - Date.now()) / 1000), 1);
   const expiry = leftS ? `&ttl_s=${leftS}&ttl_jitter=0` : "";
   confirmChange({
-    title: `Store this ${inPlace(values)}?`,
+    title: `${storeLabel(values)}?`,
     explanation: [
       isOutdated &&
-        h("p", sign("warn", "The key has changed since you began to edit. This may undo that.")),
+        h(
+          "p",
+          sign(
+            "warn",
+            "The key has changed since you started editing. Storing this value may undo that change.",
+          ),
+        ),
       trimmed.length > 0 &&
-        h("p", sign("warn", `This alters ${listed(trimmed)}: a browser trims outer spaces.`)),
-      leftS > 0 && h("p", `It keeps its expiry, in ${duration(1000 * leftS)}.`),
+        h(
+          "p",
+          sign(
+            "warn",
+            `${listed(trimmed)} will change, because browsers trim leading and trailing whitespace from headers.`,
+          ),
+        ),
+      leftS > 0 && h("p", `The value will still expire in ${duration(1000 * leftS)}.`),
       values.length > 0 && [losses(lost), unseenWrites(key)],
     ],
     action: "Store",
@@ -84,7 +96,7 @@ export function confirmDelete(target) {
   confirmChange({
     title: `Delete ${label(target.name)}?`,
     explanation: [
-      h("p", `${many(target.values.length, "value")} will be gone. This cannot be undone.`),
+      h("p", `${many(target.values.length, "value")} will be deleted. This cannot be undone.`),
       unseenWrites(target.key),
     ],
     action: "Delete",
@@ -111,9 +123,9 @@ function write({ name, key, values, onChanged }, request, done, query = "") {
 
 function losses(lines) {
   if (!lines.length)
-    return h("p", "The new value has every line, too. Order and indentation are not compared.");
+    return h("p", "The new value contains all existing lines, ignoring order and indentation.");
   return [
-    h("p", "This will be gone:"),
+    h("p", "The following will be discarded:"),
     h(
       "ul",
       lines.slice(0, LOSSES_MAX).map((line) => h("li", h("code", `− ${line.slice(0, 120)}`))),
@@ -126,6 +138,6 @@ const unseenWrites = ({ allow_mult }) =>
   h(
     "p.muted",
     allow_mult
-      ? "A write that is not shown on this page stays, as a sibling."
-      : "This bucket keeps no siblings: a write made since you looked is replaced, too.",
+      ? "Any write that is not shown on this page will be kept as a sibling."
+      : "This bucket does not keep siblings, so any write made since you loaded the key will also be replaced.",
   );

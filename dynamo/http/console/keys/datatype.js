@@ -1,4 +1,4 @@
-// A key that holds a data type: one value, which only operations change.
+// The view of a data type, which has a single value that is changed by operations.
 
 import { answer } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
@@ -12,7 +12,7 @@ import { isAlive, opened, shownLines, timeLeft } from "./values.js";
 
 export const KIND_NAMES = { gset: "grow-only set", hll: "HyperLogLog", zset: "sorted set" };
 
-/** What the key holds, such as "set"; nothing if it has no value or a plain one. */
+/** The key's data type, such as "set". Falsy if the key is missing or is a plain object. */
 export function datatypeOf({ siblings }) {
   const values = siblings.filter(isAlive);
   const kind = values.every((value) => value.datatype) && values[0]?.datatype;
@@ -21,14 +21,14 @@ export function datatypeOf({ siblings }) {
 
 export function datatypeView({ name, mayWrite }, key, reload) {
   const isMerged = key.siblings.length > 1;
-  // Only the store knows what concurrent versions add up to.
+  // Only the server can merge concurrent versions.
   const entry = isMerged && answer(objectPath(name), { stamp: key.context, load: readValue });
   const value = isMerged ? entry.data : opened(key.siblings[0]);
   const target = { name, key, values: [value], onChanged: reload };
   return h(
     "section",
     { key: objectPath(name) },
-    heading("The value", isMerged && `merged from ${many(key.siblings.length, "version")}`),
+    heading("Value", isMerged && `merged from ${many(key.siblings.length, "version")}`),
     value &&
       h(
         "div.values",
@@ -46,15 +46,15 @@ export function datatypeView({ name, mayWrite }, key, reload) {
       h(
         "button.danger",
         { disabled: !mayWrite, onclick: () => confirmDelete(target) },
-        "Delete the key…",
+        "Delete key…",
       ),
     ),
   );
 }
 
 function partNote({ members }) {
-  if (!members) return "Only its beginning is shown.";
-  return `It has ${many(members, "member")}. Only the first ones are shown.`;
+  if (!members) return "Only the beginning of the value is shown.";
+  return `The key has ${many(members, "member")}, of which only the first are shown.`;
 }
 
 async function readValue(path) {
@@ -66,6 +66,6 @@ async function readValue(path) {
     return opened({ content_type, expires_in_ms, is_whole: true }, bytes);
   } catch (error) {
     if (error.status !== 404) throw error;
-    return { lines: ["Nothing is left: it was deleted or has expired."], is_whole: true };
+    return { lines: ["The key was deleted or has expired."], is_whole: true };
   }
 }

@@ -4,12 +4,12 @@ import { h, redraw } from "../lib/dom.js";
 import { moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
-import { confirmDelete, confirmStore, inPlace, metadataOf } from "./changes.js";
+import { confirmDelete, confirmStore, metadataOf, storeLabel } from "./changes.js";
 import { essence, hasExpired, mismatch, opened, shownLines, timeLeft, union } from "./values.js";
 
 /**
- * What is being written. `base` is the sibling whose metadata it will have, and `context` is that
- * of the values it was filled in from.
+ * The value being edited. `base` is the sibling whose metadata it inherits, and `context` is the
+ * context of the values that it was prefilled from.
  */
 let draft = null;
 
@@ -30,7 +30,7 @@ function draftFor(name, key) {
     type: base?.content_type ?? "text/plain",
     origin: merged ? "the union of the siblings" : base && `value ${siblings.indexOf(base) + 1}`,
   };
-  // A new look at the same key keeps what was typed.
+  // Refreshing the same key preserves the user's edits.
   const written = draft?.isEdited && draft.id === shortPath(name) ? draft : proposal;
   return { ...written, id: shortPath(name), key, siblings, values, isCommon };
 }
@@ -56,7 +56,7 @@ export function editor({ name, mayWrite }, key, reload) {
     { key: draft.id },
     values.length > 0 && [
       isConflict
-        ? heading("Siblings", "• marks lines that are not in all of them")
+        ? heading("Siblings", "• marks lines that are not in every sibling")
         : heading("Value"),
       h(
         "div.values",
@@ -64,14 +64,14 @@ export function editor({ name, mayWrite }, key, reload) {
       ),
     ],
     values.length > 0 && !isConflict
-      ? h("details.change", h("summary", "Change or delete it"), fields)
+      ? h("details.change", h("summary", "Edit or delete"), fields)
       : fields,
   );
 }
 
 function siblingCard(sibling, number, target, mayWrite) {
   const { deleted, lines, text, bytes, content_type: type, is_whole } = sibling;
-  const title = deleted ? "A delete" : number ? `Value ${number}` : type;
+  const title = deleted ? "Tombstone" : number ? `Value ${number}` : type;
   const take = () => {
     if (deleted) return confirmDelete(target);
     if (text == null) return confirmStore(target, { body: bytes, type, base: sibling });
@@ -89,7 +89,12 @@ function siblingCard(sibling, number, target, mayWrite) {
     timeLeft(sibling),
     metadataOf(sibling).map((pair) => h("p.note", pair.join(": "))),
     !is_whole &&
-      h("p.note", "Only its beginning, without metadata; ", h("code", "dynamo get"), " shows all."),
+      h(
+        "p.note",
+        "Truncated and shown without metadata. Use ",
+        h("code", "dynamo get"),
+        " to read the entire value.",
+      ),
     h(
       "div",
       h("span.muted", !deleted && [size(sibling.size_bytes), number && `, ${type}`]),
@@ -97,7 +102,7 @@ function siblingCard(sibling, number, target, mayWrite) {
         h(
           "button",
           { disabled: !mayWrite || !is_whole, onclick: take },
-          text == null ? "Keep this one…" : "Take this one",
+          text == null ? "Keep this version…" : "Use this value",
         ),
     ),
   );
@@ -117,8 +122,8 @@ function form(target, isConflict, mayWrite) {
   const rows = Math.max(4, Math.min(text.split("\n").length + 1, 20));
   const note =
     values.length && !base
-      ? "What is stored cannot be edited here, only replaced"
-      : isConflict && !isOutdated && origin && `Filled in: ${origin}`;
+      ? "The stored value cannot be edited here, but you can replace it"
+      : isConflict && !isOutdated && origin && `Prefilled with ${origin}`;
   return h(
     "form.editor",
     { onsubmit },
@@ -144,15 +149,15 @@ function form(target, isConflict, mayWrite) {
             oninput: (event) => edit({ type: event.target.value }),
           }),
         ),
-        h("button.primary", `Store ${inPlace(values)}…`),
+        h("button.primary", `${storeLabel(values)}…`),
         values.length > 0 &&
           h(
             "button.danger",
             { type: "button", onclick: () => confirmDelete(target) },
-            "Delete the key…",
+            "Delete key…",
           ),
       ),
     ),
-    !mayWrite && h("p.note", "You may look, not change."),
+    !mayWrite && h("p.note", "You have read-only access."),
   );
 }

@@ -1,5 +1,5 @@
-// The form that changes a data type, or a key of Redis clients. It sends one operation, so what
-// others change meanwhile stays.
+// The form that updates a data type or a Redis key. It sends a single operation, so concurrent
+// changes by other clients are preserved.
 
 import { confirmChange } from "../lib/confirm.js";
 import { h, redraw } from "../lib/dom.js";
@@ -14,9 +14,9 @@ const integer = (digits) => String(BigInt(digits)); // a number would be rounded
 const ADD = { "Add a member": [["Member"], (member) => text({ add: member })] };
 const REMOVE = { "Remove a member": [["Member"], (member) => text({ remove: member })] };
 
-/** For each kind its operations: the labels of their inputs, and what makes a body of these. */
+/** The operations of each data type, with their input labels and a request body builder. */
 const OPERATIONS = {
-  counter: { "Add a number": [["Number"], (n) => named("increment", integer(n))] },
+  counter: { Increment: [["Number"], (n) => named("increment", integer(n))] },
   set: { ...ADD, ...REMOVE },
   gset: ADD,
   hll: ADD,
@@ -27,7 +27,7 @@ const OPERATIONS = {
     "Remove from a set": [["Name", "Member"], inMap("set", (remove) => text({ remove }))],
     "Enable a flag": [["Name"], inMap("flag", () => text("enable"))],
     "Disable a flag": [["Name"], inMap("flag", () => text("disable"))],
-    "Remove a field": [["Field, as shown"], (field) => text({ remove: field })],
+    "Remove a field": [["Field (with type suffix)"], (field) => text({ remove: field })],
   },
   string: { "Replace the text": [["New value"], (set) => text({ set })] },
   zset: {
@@ -51,7 +51,7 @@ const FORMATS = {
 
 let chosen = null;
 
-/** `value` is as `opened` returns it. */
+/** `value` is a result of `opened`. */
 export function operationForm({ name, onChanged }, kind, value, mayWrite) {
   const operations = OPERATIONS[kind];
   if (!operations) return null;
@@ -65,17 +65,21 @@ export function operationForm({ name, onChanged }, kind, value, mayWrite) {
     const body = resource === "counters" ? integer(given[0]) : bodyOf(...given);
     const path = `${bucketPath(name)}/${resource}/${encode(name.key)}`;
     confirmChange({
-      title: `Change ${label(name)}?`,
+      title: `Update ${label(name)}?`,
       explanation: h(
         "p",
-        kind === "string" ? "A write made since you looked is replaced, too. " : "The rest stays. ",
-        isRedis ? "The key keeps its expiry." : "If the bucket has a TTL, it begins anew.",
+        kind === "string"
+          ? "Any write made since you loaded the key will also be replaced. "
+          : "The rest of the value will not change. ",
+        isRedis
+          ? "The key keeps its expiry."
+          : "If the bucket has a TTL, the key's expiry will be reset.",
       ),
       requests: [{ method: "POST", path, headers: [["Content-Type", "application/json"]], body }],
-      action: "Change",
+      action: "Update",
       onDone() {
         onChanged();
-        return "Changed.";
+        return "Updated.";
       },
     });
   };
@@ -89,7 +93,7 @@ export function operationForm({ name, onChanged }, kind, value, mayWrite) {
     { onsubmit },
     kind === "string" &&
       value.text == null &&
-      h("p.note", "What is stored cannot be edited here, only replaced."),
+      h("p.note", "The stored value cannot be edited here, but you can replace it."),
     h(
       "fieldset.fields",
       { disabled: !mayWrite },
@@ -98,7 +102,7 @@ export function operationForm({ name, onChanged }, kind, value, mayWrite) {
       labels.map((one) => input(one, kind === "string" && (value.text ?? ""))),
       h("button.primary", `${action}…`),
     ),
-    !mayWrite && h("p.note", "You may look, not change."),
+    !mayWrite && h("p.note", "You have read-only access."),
   );
 }
 

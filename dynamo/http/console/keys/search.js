@@ -1,4 +1,4 @@
-// The keys of one bucket, found by their beginning or by an index, a page at a time.
+// Paginated search for a bucket's keys, by prefix or by index.
 
 import { answer } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
@@ -12,7 +12,7 @@ const PAGE = 50;
 const PAGES_MAX = 20;
 const TYPING_MS = 200;
 
-/** Above all text. A range from a text to the text with this has all that begin with it. */
+/** Sorts after all text, so the range from `prefix` to `prefix + END` is a prefix search. */
 const END = "%FF";
 
 const NOTHING = { by: "key", prefix: "", field: "", first: "", last: "" };
@@ -21,7 +21,7 @@ let search = null;
 
 function searchIn(bucket) {
   const id = bucketPath(bucket);
-  // `asked` follows `typed` after a pause, and `rows` stay until those of the next search are here.
+  // `asked` is the debounced copy of `typed`. `rows` is kept until the next results arrive.
   if (search?.id !== id) search = { id, typed: NOTHING, asked: NOTHING, pages: 1, look: 0 };
   return search;
 }
@@ -32,7 +32,7 @@ export function setPrefix(bucket, prefix) {
   Object.assign(mine, { typed, asked: typed, pages: 1, look: mine.look + 1, rows: [] });
 }
 
-/** A `*` at the end means what the field means anyway. */
+/** A trailing `*` is redundant, because the field is already a prefix. */
 const withoutStar = (asked) => ({ ...asked, prefix: asked.prefix.replace(/\*$/, "") });
 
 function type(changes, afterMs = TYPING_MS) {
@@ -63,7 +63,7 @@ export function keySearch(bucket, level, whenEmpty) {
   const isAll = asked.by === "key" && !asked.prefix;
   const hasMore = !data || data.continuation || data.hasMore;
   const counted = many(rows.length, isAll ? "key" : "match", isAll ? "keys" : "matches");
-  const title = !rows.length && !data ? "Keys" : hasMore ? `The first ${counted}` : counted;
+  const title = !rows.length && !data ? "Keys" : hasMore ? `First ${counted}` : counted;
   return h(
     "section.wide",
     { key: search.id },
@@ -77,17 +77,17 @@ export function keySearch(bucket, level, whenEmpty) {
         ? whenEmpty
         : h(
             "p.note",
-            "No key matches.",
-            /[*?]/.test(asked.prefix) && " Only a * at the end is a wildcard.",
+            "No matching keys.",
+            /[*?]/.test(asked.prefix) && " The only supported wildcard is a trailing *.",
           )),
     (data?.hasMore || (data?.continuation && pages === PAGES_MAX)) &&
-      h("p.note", "There are more. Narrow the search to see them."),
+      h("p.note", "There are more results. Narrow the search to see them."),
     !lack &&
       h(
         "div.actions",
         (data ? data.continuation && pages < PAGES_MAX : pages > 1 && !error) &&
           h("button", { onclick: () => data && change({ pages: pages + 1 }) }, "More keys"),
-        h("button", { onclick: () => change({ look: look + 1, pages: 1 }) }, "List keys again"),
+        h("button", { onclick: () => change({ look: look + 1, pages: 1 }) }, "Refresh keys"),
       ),
   );
 }
@@ -114,7 +114,7 @@ function form({ by, prefix, field, first, last }) {
     { role: "search", onsubmit: (event) => event.preventDefault() },
     h(
       "label",
-      "Find by",
+      "Search by",
       h(
         "select",
         { onchange: (event) => type({ by: event.target.value }, 0) },
@@ -122,33 +122,33 @@ function form({ by, prefix, field, first, last }) {
       ),
     ),
     by === "key"
-      ? input("Key begins with", "prefix", prefix)
+      ? input("Key prefix", "prefix", prefix)
       : [
           input("Field", "field", field, "user_bin"),
-          input(isNumber || last ? "Term" : "Term begins with", "first", first),
+          input(isNumber || last ? "Term" : "Term prefix", "first", first),
           input("Up to", "last", last, "optional"),
         ],
   );
 }
 
-/** What a search by index still needs; nothing if it can be sent. */
+/** A prompt for the input that an index search still needs, or "" if it is complete. */
 function lacking({ field, first, last }) {
   if (!/_(bin|int)$/i.test(field))
-    return "Type the field of an index. It ends in _bin for text, or in _int for integers.";
+    return "Enter an index field. Its name ends in _bin for text, or in _int for integers.";
   if (/_int$/i.test(field) && !(/^-?\d+$/.test(first) && /^(-?\d+)?$/.test(last)))
-    return "Type an integer as the term, and another one for a range.";
+    return "Enter an integer term. To search a range, also enter an upper bound.";
   return "";
 }
 
 function queryPath({ by, prefix, field, first, last }) {
-  // No part of a path can be empty, or only dots.
+  // A path segment cannot be empty, "." or "..".
   const part = (text) => encode(text) + (/^\.{0,2}$/.test(text) ? "%00" : "");
   const range = (from, to) => `${part(from)}/${to ? part(to) : encode(from) + END}`;
   if (by === "key") return prefix ? `$key/${range(prefix)}` : "$bucket/_";
   return `${encode(field)}/${/_int$/i.test(field) ? `${first}/${last || first}` : range(first, last)}`;
 }
 
-/** The answers for the pages that are shown. Each is asked for when the one before is here. */
+/** The responses for the visible pages. Each page is requested once the previous one arrives. */
 function pagesOf(bucket, asked, level) {
   const first = `${search.id}/index/${queryPath(asked)}?return_terms=true&max_results=${PAGE}`;
   const entries = [];
@@ -164,7 +164,7 @@ function pagesOf(bucket, asked, level) {
 }
 
 async function page(path, bucket, { by, prefix }, level) {
-  // Without the level or the grant for queries, a list finds the first keys in no order.
+  // Without the feature level or grant for index queries, fall back to an unordered key listing.
   async function listed() {
     const query = `&prefix=${encode(prefix)}`;
     const { names, hasMore } = await readNames(keysPath(bucket), "keys", 4 * PAGE, query);
@@ -178,7 +178,7 @@ async function page(path, bucket, { by, prefix }, level) {
   return { ...found, rows: pairs.map(([term, key], at) => ({ term, key, ...facts[at] })) };
 }
 
-/** Kind, size and time left of each key, as a read shows them. */
+/** Read each key to get its type, size and expiry. */
 async function factsOf(bucket, pairs) {
   if (!pairs.length) return [];
   const keys = pairs.map(([, key]) => ({ key_base64: btoa(asHeader(key)) }));
@@ -186,7 +186,7 @@ async function factsOf(bucket, pairs) {
   const response = await send({ path, method: "POST", body: JSON.stringify({ keys }) });
   return (await response.json()).results.map(({ status, values = [] }) => {
     const live = values.filter((value) => !value.deleted);
-    if (!live.length) return { kind: { 404: "gone", 413: "too large to list" }[status] };
+    if (!live.length) return { kind: { 404: "not found", 413: "too large to list" }[status] };
     const endsMs = Date.now() + 1000 * Math.max(...live.map((value) => value.ttl_s ?? Infinity));
     if (live[0].content_type === "application/riak_summary") {
       const [, type, count] = /^\{"type":"(\w+)","count":(\d+)\}$/.exec(live[0].value) ?? [];
@@ -224,7 +224,7 @@ function table(bucket, rows) {
     );
   return h(
     "table.stacking.found",
-    columns(["Key", ...(hasTerms ? ["Term"] : []), "Kind"], ["Size", "Expires in"]),
+    columns(["Key", ...(hasTerms ? ["Term"] : []), "Type"], ["Size", "Expires in"]),
     h("tbody", rows.map(row)),
   );
 }

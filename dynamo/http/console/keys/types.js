@@ -10,8 +10,8 @@ import { card, heading } from "../lib/widgets.js";
 const PATH = "/admin/bucket-types";
 
 const CONFLICTS = {
-  "Keep all, as siblings": { allow_mult: true },
-  "Show the newest": { allow_mult: false },
+  "Keep all as siblings": { allow_mult: true },
+  "Return the newest": { allow_mult: false },
   "Last write wins": { allow_mult: false, last_write_wins: true, dvv_enabled: false },
 };
 
@@ -63,11 +63,11 @@ function form(mayWrite) {
       h(
         "label",
         "Replicas (n_val)",
-        h("input", { name: "n_val", type: "number", min: 1, placeholder: "the default" }),
+        h("input", { name: "n_val", type: "number", min: 1, placeholder: "default" }),
       ),
       h(
         "label",
-        "Keys hold (datatype)",
+        "Contents (datatype)",
         h(
           "select",
           { name: "datatype", onchange: onDatatype },
@@ -85,7 +85,7 @@ function form(mayWrite) {
       ),
       h("button.primary", "Create…"),
     ),
-    !mayWrite && h("p.note", "You may look, not change."),
+    !mayWrite && h("p.note", "You have read-only access."),
   );
 }
 
@@ -117,13 +117,16 @@ function create(event) {
 
 function activate(name, action, before) {
   confirmChange({
-    title: `${action} the bucket type ${name}?`,
-    explanation: h("p", "To activate it, every node must answer. A type cannot be deleted."),
+    title: `${action} bucket type ${name}?`,
+    explanation: h(
+      "p",
+      "Activation requires all nodes to be reachable. Bucket types cannot be deleted.",
+    ),
     requests: [...before, { method: "POST", path: `${PATH}/${encode(name)}/activate` }],
     action,
     onDone() {
       askAgain(PATH);
-      return `The bucket type ${name} is active.`;
+      return `Activated bucket type ${name}.`;
     },
   });
 }

@@ -1,5 +1,5 @@
 // Stored values as text. JSON is handled as tokens and never converted, because JavaScript would
-// round its large numbers and reorder its names.
+// round its large numbers and reorder object keys.
 
 import { h } from "../lib/dom.js";
 import { duration, many } from "../lib/format.js";
@@ -23,12 +23,12 @@ function isJson(text) {
   }
 }
 
-/** Why a text cannot be stored with this content type; empty if it can. */
+/** The reason why `text` cannot be stored with this content type, or "" if it can. */
 export function mismatch(text, type) {
   if (isJsonType(type) && !isJson(text)) return "This is not valid JSON.";
   const charset = /;\s*charset\s*=\s*"?([^\s";]+)/i.exec(type)?.[1] ?? "utf-8";
   if (!/^utf-?8$/i.test(charset) && /\P{ASCII}/u.test(text))
-    return `This text is sent as UTF-8, but its content type says ${charset}.`;
+    return `The text is sent as UTF-8, but the content type specifies ${charset}.`;
   return "";
 }
 
@@ -50,7 +50,7 @@ export function opened(sibling, bytes = bytesOf(sibling.body_base64)) {
 
 const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 
-/** The first lines of a value as elements; those that are not common are marked. */
+/** Render the first lines of a value, highlighting those that are not common to all siblings. */
 export const shownLines = (lines, isCommon = () => true) => [
   lines.slice(0, LINES_MAX).map((line) => h(isCommon(line) ? "span" : "mark", line)),
   lines.length > LINES_MAX &&
@@ -81,10 +81,10 @@ export function linesOf(text, type) {
   return (mayBeJson && isJson(text) ? indented(text) : text).split(/\r?\n/);
 }
 
-/** A line as it is compared with those of other values. */
+/** Normalize a line for comparison with the lines of other values. */
 export const essence = (line) => line.trim().replace(/,$/, "");
 
-/** Each text as `[id, text]`. The id tells the second occurrence of a text from the first. */
+/** Map each text to `[id, text]`, where the id distinguishes repeated occurrences. */
 export function occurrences(texts) {
   const times = new Map();
   return texts.map((text) => {
@@ -110,7 +110,7 @@ export function union(values) {
   const isArray = ({ text, content_type }) =>
     isJsonType(content_type) && text?.trimStart().startsWith("[") && isJson(text);
   if (values.length < 2 || !values.every(isArray)) return null;
-  // An element that a value has twice stays twice.
+  // Duplicate elements within one value are preserved.
   const merged = new Map(values.flatMap(({ text }) => occurrences(elements(text))));
   return indented(`[${[...merged.values()].join(",")}]`);
 }

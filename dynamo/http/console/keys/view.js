@@ -1,4 +1,4 @@
-// Keys: what each node holds of one key; without a key, the buckets.
+// The keys view: each node's replica of a key, or the bucket list if no key is selected.
 
 import { answer, askAgain } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
@@ -19,7 +19,7 @@ export function keysView(page) {
     onPrefix: searchByPrefix,
   });
   if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page)];
-  // Never polled: a write must replace only the values that its author has looked at.
+  // Never polled: a write must replace only the values that its author has seen.
   const entry = answer(path);
   const key = entry.data;
   return [
@@ -39,8 +39,8 @@ function summary(entry, { name, health }, reload) {
     key &&
       h(
         "p.note",
-        `Read ${duration(performance.now() - entry.receivedMs)} ago. `,
-        h("button.link", { onclick: reload }, "Look again"),
+        `Loaded ${duration(performance.now() - entry.receivedMs)} ago. `,
+        h("button.link", { onclick: reload }, "Refresh"),
       ),
     caveat(entry),
   );
@@ -53,7 +53,7 @@ function replicas({ partition, copies }, { name, health }) {
     heading("Replicas", link),
     h(
       "table.stacking",
-      columns(["Node", "Role", "Holds", "Version", "Newest write"]),
+      columns(["Node", "Role", "Contents", "Version", "Newest write"]),
       h(
         "tbody",
         copies.map((copy) => row(copy, health.at_ms)),
@@ -64,14 +64,14 @@ function replicas({ partition, copies }, { name, health }) {
 
 function headline({ siblings, context, allow_mult }) {
   const values = siblings.filter(isAlive).length;
-  // Absence is never certain: `copies` omits a silent node that holds a hint from earlier.
-  if (!context) return "was not found on any node that answered";
+  // Absence is never certain: `copies` omits unresponsive nodes that may hold an earlier hint.
+  if (!context) return "was not found on any node that responded";
   const datatype = datatypeOf({ siblings });
   if (datatype) return `is a ${datatype}`;
   if (!values || (!allow_mult && !isAlive(siblings[0])))
-    return siblings.some(hasExpired) && !siblings[0].deleted ? "has expired" : "is deleted";
+    return siblings.some(hasExpired) && !siblings[0].deleted ? "has expired" : "was deleted";
   const isDeleted = siblings.some((sibling) => sibling.deleted);
-  return `has ${values === 1 ? "one value" : `${values} values`}${isDeleted ? " and a delete" : ""}`;
+  return `has ${values === 1 ? "one value" : `${values} values`}${isDeleted ? " and a tombstone" : ""}`;
 }
 
 function remarks({ siblings, copies, context, allow_mult }, health) {
@@ -88,21 +88,21 @@ function remarks({ siblings, copies, context, allow_mult }, health) {
       (context && copy.standing === "missing" && copy.role === "primary"),
   );
   return [
-    !context && "The nodes below would hold it. ",
+    !context && "The nodes below are responsible for this key. ",
     siblings.length > 1 && [
-      "Clients wrote without having seen each other's writes; ",
+      "Clients wrote this key concurrently; ",
       datatypeOf({ siblings })
-        ? "a read merges them. "
+        ? "reads merge the versions. "
         : allow_mult
-          ? "all are kept until a client resolves the conflict. "
-          : "in this bucket a read returns only the newest. ",
+          ? "all versions are kept until a client resolves the conflict. "
+          : "in this bucket, reads return only the newest version. ",
     ],
     behind.length > 0 &&
-      `${listed(behind)} ${behind.length > 1 ? "are" : "is"} behind; repair will update ${behind.length > 1 ? "them" : "it"}. `,
-    !behind.length && newest.length > 1 && `The ${newest.length} replicas found are equal. `,
-    silent.length > 0 && `What is on ${listed(silent)} is not known. `,
+      `${listed(behind)} ${behind.length > 1 ? "are" : "is"} out of date and will be repaired automatically. `,
+    !behind.length && newest.length > 1 && `The ${newest.length} replicas found are in sync. `,
+    silent.length > 0 && `The contents of ${listed(silent)} are unknown. `,
     silentOthers.length > 0 &&
-      `${listed(silentOthers)} did not answer lately, and may hold a write that is not shown. `,
+      `${listed(silentOthers)} did not respond recently, and may hold a write that is not shown. `,
   ];
 }
 
@@ -115,7 +115,7 @@ function row(
     newcomer: "new replica",
     former: "former replica",
   };
-  const absent = { unknown: sign("warn", "no answer"), missing: "nothing" };
+  const absent = { unknown: sign("warn", "no response"), missing: "not found" };
   return h(
     "tr",
     h("th", { scope: "row" }, node),
@@ -126,7 +126,7 @@ function row(
       version && [
         h("code", version.slice(0, 8)),
         " ",
-        standing === "behind" ? sign("warn", "behind") : h("span.muted", "newest"),
+        standing === "behind" ? sign("warn", "stale") : h("span.muted", "newest"),
       ],
     ),
     h("td.muted.whole", atMs != null && `${clock(atMs)} UTC, ${duration(nowMs - atMs)} ago`),

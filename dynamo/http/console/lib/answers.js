@@ -1,5 +1,5 @@
-// The answers that the page shows. A view calls `answer` while it is drawn, and that asks the node
-// if it is time. So only what is shown is asked for, and nothing while the page is hidden.
+// A cache of the responses that the page displays. Views call `answer` while they render, which
+// sends a request if one is due. Only visible data is fetched, and none while the page is hidden.
 
 import { redraw } from "./dom.js";
 import { readJson } from "./http.js";
@@ -9,8 +9,8 @@ const RETRY_MS = 5000;
 const entries = new Map();
 
 /**
- * What is known of a path: `{ data, error, receivedMs }`. After an error, `data` is the last answer.
- * It is asked for again after `everyS`, or when `stamp` changes.
+ * The cached state of a path: `{ data, error, receivedMs }`. After an error, `data` keeps its last
+ * value. The path is fetched again after `everyS`, or when `stamp` changes.
  */
 export function answer(path, { everyS = Infinity, stamp, load = readJson } = {}) {
   if (!entries.has(path)) entries.set(path, { dueMs: 0 });
@@ -39,7 +39,7 @@ export function askAgain(path) {
   redraw();
 }
 
-/** Forget what the last drawing did not use. Returns the milliseconds until something is due. */
+/** Evict entries that the last render did not use. Returns the time to the next fetch, in ms. */
 export function sweep() {
   let dueMs = Infinity;
   for (const [path, entry] of entries) {
@@ -50,6 +50,6 @@ export function sweep() {
   return dueMs - performance.now();
 }
 
-/** A stamp that changes with the placement and with the nodes that can be reached. */
+/** A stamp that changes whenever the placement or the set of reachable nodes changes. */
 export const topology = (health) =>
   [health.epoch, health.nodes.filter((one) => one.opinion === "up").map((one) => one.node)].join();

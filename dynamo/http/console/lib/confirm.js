@@ -1,4 +1,4 @@
-// Every change goes through this dialog. It shows the very requests that it then sends.
+// The confirmation dialog for all changes. It shows the exact requests that it will send.
 
 import { h, patch } from "./dom.js";
 import { size } from "./format.js";
@@ -12,8 +12,8 @@ const toast = document.getElementById("toast");
 let toastTimer;
 
 /**
- * Ask, and send `requests` one after the other if the user agrees.
- * `word` must be typed first. `onDone` gets the last response and returns what to tell the user.
+ * Show the dialog, and send `requests` in order if the user confirms. If `word` is given, the user
+ * must type it first. `onDone` receives the last response and returns the message to display.
  */
 export function confirmChange({ title, explanation, requests, action, isDangerous, word, onDone }) {
   const state = { typed: "", isSending: false, failure: null };
@@ -38,7 +38,7 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
 
   function draw(changes) {
     const { typed, isSending, failure } = Object.assign(state, changes);
-    // Sent again, a write that took effect would become a sibling of itself.
+    // Retrying a write that took effect would create a duplicate sibling.
     const disabled = isSending || (failure && !failure.definite) || (word && typed !== word);
     const oninput = (event) => draw({ typed: event.target.value });
     patch(dialog, [
@@ -48,7 +48,7 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
         h("h2", { id: "question" }, title),
         explanation,
         requests.map((request) => h("pre", asText(request))),
-        word && h("label", `Type ${word} to go on`, h("input", { autocomplete: "off", oninput })),
+        word && h("label", `Type ${word} to confirm`, h("input", { autocomplete: "off", oninput })),
         failure &&
           h("p", { role: "alert" }, sign("bad", outcome(failure, sent)), " ", failure.message),
         h(
@@ -65,7 +65,7 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
   }
 
   dialog.oncancel = () => !state.isSending;
-  // Browsers do not let a page refuse a second Escape.
+  // Browsers close a dialog on the second Escape even if the page cancels the event.
   dialog.onclose = () => state.isSending && dialog.showModal();
   dialog.replaceChildren();
   draw();
@@ -74,11 +74,13 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
 
 function outcome(failure, sent) {
   if (!failure.definite)
-    return "It may or may not have taken effect, and may still do so. Look before you try again.";
+    return "The outcome is unknown: the request may have taken effect, or may do so later. Check the current state before you retry.";
   if (failure instanceof Unsent && !sent) return "Nothing was changed.";
   return [
-    sent ? `Request ${sent + 1} was refused; those before it are done. ` : "It was refused. ",
-    "If the browser sent it twice, the first may have taken effect. Look before you try again.",
+    sent
+      ? `Request ${sent + 1} was rejected, but the earlier requests succeeded. `
+      : "The request was rejected. ",
+    "If the browser sent it twice, the first attempt may have taken effect. Check the current state before you retry.",
   ];
 }
 

@@ -1,6 +1,6 @@
-// Views describe elements with `h`, and `patch` changes in the page only what differs from the last
-// description. So what the user typed, opened, selected or focused stays as it is. Texts become
-// text nodes and attributes; nothing is ever parsed as HTML.
+// A minimal virtual DOM. Views describe elements with `h`, and `patch` applies only the differences
+// from the previous description, which preserves input, selection, focus and open elements. Strings
+// become text nodes or attribute values, and are never parsed as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -8,7 +8,7 @@ const described = new WeakMap();
 
 /**
  * Describe an element: `h("td.num", { colspan: 2 }, "text", [more])`. Properties are optional;
- * `key` identifies an element among its siblings, which otherwise its position does.
+ * `key` identifies an element among its siblings, and defaults to the element's position.
  */
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split(".");
@@ -18,7 +18,7 @@ export function h(selector, ...children) {
   return { tag, key, props, children };
 }
 
-/** Make the children of `parent` what `children` describes. */
+/** Update the children of `parent` to match `children`. */
 export function patch(parent, children) {
   const wanted = identified(children, "", new Map());
   const kept = new Map();
@@ -32,13 +32,13 @@ export function patch(parent, children) {
     const node = kept.get(id) ?? create(child.tag, parent);
     update(node, child);
     described.set(node, { id, props: child.props });
-    // To move a node would take the focus from it, so the others move around it.
+    // Moving the focused node would blur it, so move the other nodes around it.
     if (node === next || node.contains(document.activeElement)) next = node.nextSibling;
     else parent.insertBefore(node, next);
   }
 }
 
-/** Flatten nested lists. Gaps count, so a child that appears does not displace its siblings. */
+/** Flatten nested lists. Empty slots are counted, so a new child does not shift its siblings. */
 function identified(children, path, into) {
   children.forEach((child, position) => {
     if (Array.isArray(child)) return identified(child, `${path}${position}.`, into);
@@ -69,11 +69,11 @@ function update(node, child) {
 function assign(element, name, value) {
   if (name.startsWith("on")) element[name] = value;
   else if (name === "style")
-    element.style.cssText = value ?? ""; // the policy forbids the attribute
+    element.style.cssText = value ?? ""; // the CSP forbids the style attribute
   else if (name === "value") element.value = value ?? "";
   else if (value == null || value === false) element.removeAttribute(name);
   else element.setAttribute(name, value === true ? "" : value);
 }
 
-/** Ask for the page to be described and patched again. */
+/** Schedule a redraw of the page. */
 export const redraw = () => void dispatchEvent(new Event("redraw"));

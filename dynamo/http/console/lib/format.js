@@ -1,4 +1,4 @@
-// Numbers with their units, times, and lists of nodes.
+// Formatting of numbers, units, times and lists of nodes.
 
 const NAMED_MAX = 4;
 const grouped = new Intl.NumberFormat("en");
@@ -29,7 +29,7 @@ export function duration(ms) {
   return seconds < 172800 ? `${number(seconds / 3600, 1)} h` : many(seconds / 86400, "day");
 }
 
-/** Date and time in UTC. A value may have been written by a clock that is beyond any date. */
+/** Date and time in UTC. Returns "?" for a timestamp outside the range of `Date`. */
 export const moment = (atMs) => new Date(atMs).toJSON()?.slice(0, -5).replace("T", " ") ?? "?";
 export const clock = (atMs) => moment(atMs).slice(-8);
 

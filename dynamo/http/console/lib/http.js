@@ -6,9 +6,9 @@ const TIMEOUT_MS = 25_000;
 export const url = (path) => ROOT + path;
 
 /**
- * `status` is 0 without an answer. `definite` says that the last attempt surely had no effect.
- * There may have been an earlier one: when a reused connection ends before the answer, a browser
- * sends the request again, whatever its method, and does not tell the page.
+ * `status` is 0 if there was no response. `definite` guarantees that the last attempt had no
+ * effect. There may have been an earlier attempt: if a reused connection closes before the response
+ * arrives, browsers silently resend the request, regardless of its method.
  */
 class Failure extends Error {
   constructor(message, status, definite) {
@@ -20,13 +20,13 @@ class Failure extends Error {
 /** The request never left the page. */
 export class Unsent extends Failure {}
 
-/** `{ user, authorization }`. It is in this variable alone, and never in the browser's storage. */
+/** `{ user, authorization }`. Kept only in memory, never in the browser's storage. */
 let login = null;
 
 /** The user who has logged in, if any. */
 export const loggedIn = () => login?.user;
 
-/** Use a login from now on, if the node takes it. */
+/** Use these credentials for later requests, if the node accepts them. */
 export async function logIn(user, password) {
   const bytes = new TextEncoder().encode(`${user}:${password}`);
   const tried = { user, authorization: `Basic ${btoa(String.fromCharCode(...bytes))}` };
@@ -34,23 +34,23 @@ export async function logIn(user, password) {
   login = tried;
 }
 
-/** Send a request, and return its response if that is a success. */
+/** Send a request and return the response. Throws a `Failure` unless the status is 2xx. */
 export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...options }) {
-  // Browsers resolve these parts however they are encoded, and would ask for another resource.
+  // Browsers resolve dot segments even if they are encoded, and would request the wrong resource.
   if (/\/\.\.?(\/|\?|$)/.test(path)) {
-    throw new Unsent('A browser cannot send "." or ".." as a name.', 400, true);
+    throw new Unsent('Browsers cannot send "." or ".." as a name.', 400, true);
   }
   const signal = AbortSignal.timeout(timeoutMs);
-  // With the first header, a 401 does not open the browser's own dialog, which has no logout.
+  // X-Requested-With stops a 401 from opening the browser's login dialog, which has no logout.
   const sent = [["X-Requested-With", "console"], ...(options.headers ?? [])];
   if (as) sent.push(["Authorization", as.authorization]);
   const request = { ...options, headers: sent, signal, cache: "no-store" };
   const response = await fetch(url(path), request).catch(() => {
-    throw new Failure("The node did not answer.", 0, false);
+    throw new Failure("The node did not respond.", 0, false);
   });
   if (response.ok) return response;
   const { status, statusText, headers } = response;
-  if (status === 401 && as === login) login = null; // more tries would count as guesses
+  if (status === 401 && as === login) login = null; // retries would count as failed logins
   const text = (await response.text()).trim().slice(0, 500);
   const stated = headers.get("X-Dynamo-Definite");
   const reason = !text || text.startsWith("<") ? statusText : text;
@@ -59,7 +59,7 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
 
 export const readJson = async (path, timeoutMs) => (await send({ path, timeoutMs })).json();
 
-/** The first names of a streamed list. To leave the stream ends the listing in the cluster. */
+/** Read the first names of a streamed listing. Closing the stream cancels the listing. */
 export async function readNames(path, field, namesMax, query = "") {
   const response = await send({ path: `${path}?${field}=stream${query}` });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -73,7 +73,7 @@ export async function readNames(path, field, namesMax, query = "") {
       for (let end; (end = objectEnd(text)); text = text.slice(end)) {
         const page = JSON.parse(text.slice(0, end));
         if (page.error)
-          throw new Failure(`The list failed: ${page.reason ?? page.error}`, 503, true);
+          throw new Failure(`Listing failed: ${page.reason ?? page.error}`, 503, true);
         names = names.concat(page[field]);
       }
     }
@@ -83,7 +83,7 @@ export async function readNames(path, field, namesMax, query = "") {
   return { names: names.slice(0, namesMax), hasMore: names.length > namesMax };
 }
 
-/** Where the first object of a stream ends; 0 if it is incomplete. They are not nested. */
+/** The end offset of the first JSON object, or 0 if it is incomplete. Objects are not nested. */
 function objectEnd(text) {
   let isInString = false;
   for (let at = 0; at < text.length; at++) {

@@ -1,8 +1,8 @@
-// Nodes by the machines that they share.
+// Groups nodes by machine.
 
 import { byName } from "./format.js";
 
-/** Groups `{ machine, nodes }`, by name. A node that is a machine by itself has no `machine`. */
+/** Returns `{ machine, nodes }` groups, sorted by name. A standalone node has no `machine`. */
 export function byMachine(nodes) {
   const sorted = nodes.toSorted((a, b) => byName(a.node, b.node));
   return [...Map.groupBy(sorted, (one) => one.machine || one.node)]

@@ -1,6 +1,6 @@
-// Names of keys in paths, links and fields. A name is `{ bucket_type, bucket, key }`.
+// Key names in paths, links and input fields. A name is `{ bucket_type, bucket, key }`.
 //
-// Names are bytes. In the node's JSON, a byte that is not UTF-8 is a surrogate from U+DC80 on.
+// Names are bytes. In JSON, bytes that are not valid UTF-8 appear as surrogates from U+DC80 up.
 
 const STRAY = 0xdc00;
 const ENCODED_CHARACTER = /%[cd].%[89ab].|%e.(%[89ab].){2}|%f.(%[89ab].){3}|%[\da-f]{2}/gi;
@@ -25,7 +25,7 @@ export function decode(part) {
   });
 }
 
-/** A text as `fetch` wants a header: one character for each byte. */
+/** Encode text as a header value for `fetch`, with one character per byte. */
 export const asHeader = (text) =>
   encode(text).replace(/%(..)/g, (_, hex) => String.fromCharCode(byteOf(hex)));
 
@@ -42,7 +42,7 @@ export const bucketPath = (name) => `${bucketsPath(name.bucket_type)}/${encode(n
 export const keysPath = (name) => `${bucketPath(name)}/keys`;
 export const objectPath = (name) => `${keysPath(name)}/${encode(name.key)}`;
 
-/** The inverse of `shortPath`, from its parts; null if they name no key. */
+/** Parse the segments of a `shortPath`. Returns null if they do not identify a key. */
 export function fromParts(encoded) {
   if (![2, 3].includes(encoded.length) || encoded.includes("")) return null;
   const [key, bucket, bucket_type = "default"] = encoded.map(decode).reverse();
@@ -50,9 +50,9 @@ export function fromParts(encoded) {
 }
 
 /**
- * What a user typed: a `label`, or the encoded path of an object. Keys may have slashes, so a label
- * of three parts begins with a bucket type only if that is among `types`. A text without a
- * slash is a key of the bucket `within`.
+ * Parse user input, which is a `label` or an encoded object path. Keys may contain slashes, so the
+ * first of three segments is a bucket type only if it is listed in `types`. Input without a slash
+ * is a key in the bucket `within`.
  */
 export function fromField(text, types, within) {
   if (within && /^[^/]+$/.test(text)) return { ...within, key: text };

@@ -1,4 +1,4 @@
-// Small pieces that several views have.
+// Small components shared by several views.
 
 import { h } from "./dom.js";
 import { listed, percent } from "./format.js";
@@ -27,11 +27,11 @@ export const facts = (pairs, look) =>
 export const keyLink = (name, text = label(name)) =>
   h("a", { href: `#keys/${shortPath(name)}` }, h("bdi", text));
 
-/** A sentence of the node, in which commands stand between backticks. */
+/** Render a message from the node, formatting text between backticks as code. */
 export const prose = (text) =>
   text?.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", part) : part));
 
-/** The state of a node; nothing for a member that is well. */
+/** The status badge of a node. Healthy members have none. */
 export function nodeState({ node, opinion, state }, verdict) {
   if (state === "removed") return sign("bad", state);
   if (verdict.away.includes(node)) return sign("bad", "down");
@@ -41,10 +41,10 @@ export function nodeState({ node, opinion, state }, verdict) {
   return state !== "member" && sign("changing", state);
 }
 
-/** Which nodes an answer lacks, apart from those that the page has `named` already. */
+/** A note listing the nodes missing from a report, except those already `named` on the page. */
 export function without(silent, named = []) {
   const others = silent.filter((node) => !named.includes(node));
-  return others.length > 0 && h("p.note", `Without ${listed(others)}, which did not answer.`);
+  return others.length > 0 && h("p.note", `Excludes ${listed(others)}, which did not respond.`);
 }
 
 export function columns(texts, numbers = []) {
@@ -52,37 +52,41 @@ export function columns(texts, numbers = []) {
   return h("thead", h("tr", cells("th", texts), cells("th.num", numbers)));
 }
 
-/** Why an answer is missing or old; nothing if it is neither. */
+/** A note explaining why data is missing or out of date, if it is. */
 export function caveat({ data, error }) {
   if (error)
     return h(
       "p.note",
-      sign("warn", data ? "Not up to date." : "Not known."),
+      sign("warn", data ? "Out of date." : "Unavailable."),
       " ",
       prose(error.message),
     );
-  return !data && h("p.note", "Asking …");
+  return !data && h("p.note", "Loading…");
 }
 
-/** The last error of each card, so that the browser's log gets it once and not every second. */
+/** The last error of each card, so that it is logged once rather than on every redraw. */
 const logged = new Map();
 
-/** What `draw` describes. If it throws, a card with this title says so, and the page goes on. */
+/** Return the result of `draw`, or an error card if it throws, so that other cards still render. */
 export function isolated(title, draw) {
   try {
     return draw();
   } catch (error) {
-    if (logged.get(title) !== `${error}`) console.error(`${title} cannot be shown:`, error);
+    if (logged.get(title) !== `${error}`) console.error(`Could not display ${title}:`, error);
     logged.set(title, `${error}`);
     return h(
       "section.broken",
       h("h2", title),
-      h("p.note", sign("warn", "This cannot be shown."), ` It is a bug of the console: ${error}`),
+      h(
+        "p.note",
+        sign("warn", "Could not display this panel."),
+        ` This is a bug in the console: ${error}`,
+      ),
     );
   }
 }
 
-/** A section that shows an answer, or under `title` why there is none. */
+/** A section that shows a response, or `title` and the reason why there is none. */
 export const card = (title, entry, show) =>
   isolated(title, () =>
     h("section", entry.data ? show(entry.data) : h("h2", title), caveat(entry)),
@@ -94,8 +98,8 @@ async function typeNames() {
 }
 
 /**
- * The field for a key. `onSame` is called if it names the key that is shown already, and `onPrefix`,
- * if given, with a bucket and the text before a final `*`.
+ * The key lookup form. Calls `onSame` if the input is the key already shown. If the input ends in
+ * `*`, calls `onPrefix` (if given) with the bucket and the prefix.
  */
 export function keyField(view, name, action, onSame, { within = name, onPrefix } = {}) {
   const onsubmit = async (event) => {
@@ -104,9 +108,9 @@ export function keyField(view, name, action, onSame, { within = name, onPrefix }
     if (name && find.value === forField(name)) return onSame();
     const types = find.value.split("/").length > 2 ? await typeNames() : [];
     const isPattern = onPrefix && find.value.endsWith("*") && !find.value.startsWith("/");
-    // Who types a bare pattern knows it from Redis.
+    // A pattern without a bucket is a Redis habit, so it defaults to database 0.
     const found = fromField(find.value, types, within ?? (isPattern && FIRST_DATABASE));
-    find.setCustomValidity(found ? "" : "Write bucket/key, or type/bucket/key");
+    find.setCustomValidity(found ? "" : "Enter bucket/key or type/bucket/key");
     if (!find.reportValidity()) return;
     if (isPattern) onPrefix(found, found.key.slice(0, -1));
     else if (name && shortPath(name) === shortPath(found)) onSame();
@@ -130,7 +134,7 @@ export function keyField(view, name, action, onSame, { within = name, onPrefix }
   );
 }
 
-/** The properties of an element in which keys choose one of `count` things. */
+/** The properties that make an element a keyboard-operated slider over `count` items. */
 export function slider(name, { at, count, text, choose, wraps = false }) {
   const onkeydown = (event) => {
     const steps = {

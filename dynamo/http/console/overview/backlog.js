@@ -1,4 +1,4 @@
-// Work that is left: hints to deliver, replicas to repair, tombstones to collect.
+// Pending background work: hints to deliver, replicas to repair, tombstones to collect.
 
 import { answer, topology } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
@@ -7,11 +7,11 @@ import { card, facts, isolated, meter, prose, without } from "../lib/widgets.js"
 
 const ROWS_MAX = 6;
 
-const SETTLING = "Until older messages have expired";
+const SETTLING = "Waiting for older messages to expire";
 
 export function backlog(health, silent) {
   const heard = health.nodes.filter((one) => one.vitals);
-  // A move has many epochs, and to compare all replicas in each would slow it down.
+  // A rebalance spans many epochs, and comparing all replicas in each one would slow it down.
   const stamp = health.moving.partitions ? "moving" : topology(health);
   return h(
     "div.thirds",
@@ -30,8 +30,11 @@ function hints(nodes) {
   const all = nodes.flatMap((one) => one.vitals.hints).filter((kept) => kept.hints);
   if (!all.length) {
     return [
-      h("h2", "No hints are held"),
-      h("p.note", "While a node is down, others keep its writes as hints, and deliver them later."),
+      h("h2", "No pending hints"),
+      h(
+        "p.note",
+        "While a node is down, other nodes store its writes as hints and deliver them when it returns.",
+      ),
     ];
   }
   const keepers = nodes
@@ -40,13 +43,10 @@ function hints(nodes) {
     .sort((a, b) => b[1] - a[1]);
   const agesS = all.map((kept) => kept.oldest_age_s);
   const oldest = agesS.includes(null)
-    ? "of unknown age"
-    : `${duration(1000 * Math.max(...agesS))} old`;
+    ? "The age of the oldest hint is unknown."
+    : `The oldest hint is ${duration(1000 * Math.max(...agesS))} old.`;
   return [
-    h(
-      "h2",
-      `${many(count(all), "hint waits", "hints wait")} for ${listed(all.map((kept) => kept.for))}`,
-    ),
+    h("h2", `${many(count(all), "hint")} pending for ${listed(all.map((kept) => kept.for))}`),
     h(
       "div.keepers",
       keepers
@@ -59,21 +59,21 @@ function hints(nodes) {
     ),
     h(
       "p.note",
-      `A hint is a write that is kept for a node until it is back. `,
-      `${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}, the oldest ${oldest}.`,
+      "A hint is a write that is stored for an unreachable node until it returns. ",
+      `Hints use ${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}. ${oldest}`,
     ),
   ];
 }
 
 function repair({ equal, incomplete, different, at_ms }, nodes) {
-  const agreed = incomplete ? "No replicas were found to differ" : "All replicas are equal";
+  const agreed = incomplete ? "No differences found between replicas" : "All replicas are in sync";
   return [
     h("h2", different ? `Replicas differ in ${many(different, "partition")}` : agreed),
     facts([
-      ["Partitions equal on all replicas", number(equal)],
-      ["Not compared with all replicas", number(incomplete)],
-      ["Different", number(different)],
-      ["Keys repaired since the start", number(sum(nodes, (one) => one.vitals.keys_repaired))],
+      ["Partitions in sync", number(equal)],
+      ["Not fully compared", number(incomplete)],
+      ["Out of sync", number(different)],
+      ["Keys repaired since startup", number(sum(nodes, (one) => one.vitals.keys_repaired))],
     ]),
     h("p.note", `Compared at ${clock(at_ms)} UTC.`),
   ];
@@ -94,19 +94,15 @@ function tombstones(each, nowMs, silent) {
   const oldestMs = Math.min(...reports.map((report) => report.oldest_ms ?? Infinity));
   if (oldestMs < Infinity) rows.push(["Oldest", duration(nowMs - oldestMs)]);
   const expiredKeys = reports.map((report) => report.expired).filter((one) => one.keys);
-  const others = expiredKeys.length ? "Expired keys wait" : "No tombstone waits";
-  const uncounted = held ? "Some tombstones wait" : others;
+  const others = expiredKeys.length ? "Expired keys" : "No tombstones";
+  const uncounted = held ? "Some tombstones" : others;
   return [
-    h(
-      "h2",
-      owned ? many(owned, "tombstone waits", "tombstones wait") : uncounted,
-      " to be collected",
-    ),
+    h("h2", owned ? many(owned, "tombstone") : uncounted, " awaiting collection"),
     owned > 0 && facts(rows),
     expired(expiredKeys),
     h(
       "p.note",
-      "A delete leaves a tombstone until every node has confirmed that it holds no older value.",
+      "A delete leaves a tombstone, which is kept until every node confirms that it has no older value.",
     ),
     without(
       Object.keys(each).filter((node) => !each[node]),
@@ -118,10 +114,10 @@ function tombstones(each, nowMs, silent) {
 function expired(ofNodes) {
   const copies = many(
     sum(ofNodes, (one) => one.keys),
-    "replica of an expired key waits",
-    "replicas of expired keys wait",
+    "replica of an expired key is",
+    "replicas of expired keys are",
   );
   const obstacle = ofNodes.find((one) => one.obstacle)?.obstacle;
-  const said = `${copies} (${size(sum(ofNodes, (one) => one.bytes))})`;
-  return ofNodes.length > 0 && h("p", obstacle ? prose(`${said}: ${obstacle}.`) : `${said}.`);
+  const text = `${copies} awaiting collection (${size(sum(ofNodes, (one) => one.bytes))})`;
+  return ofNodes.length > 0 && h("p", obstacle ? prose(`${text}: ${obstacle}.`) : `${text}.`);
 }

@@ -1,4 +1,4 @@
-// The curves of the last half hour. Lines are SVG that stretches; words are HTML that does not.
+// Charts of the last half hour. The lines are SVG, which stretches; the labels are plain HTML.
 
 import { answer, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
@@ -34,7 +34,7 @@ const CHARTS = [
   latencies("Write latency", "put"),
 ];
 
-/** The step that all charts show; null for the newest. */
+/** The time of the interval selected in all charts, or null for the most recent one. */
 let chosenMs = null;
 
 function choose(step) {
@@ -52,7 +52,7 @@ export function charts(health, silent) {
   ];
 }
 
-/** What the dashed lines of all charts stand for. */
+/** The legend for the dashed event markers in the charts. */
 function eventList(events) {
   const earlier = events.length - EVENTS_MAX;
   return (
@@ -70,7 +70,7 @@ function eventList(events) {
 
 function chart({ title, unit, note, format, lines }, history) {
   const { steps, until_ms: untilMs, step_ms: stepMs } = history;
-  if (!steps.length) return [heading(title), h("p.note", "Nothing is recorded yet.")];
+  if (!steps.length) return [heading(title), h("p.note", "No data yet.")];
   const spanMs = Math.max(untilMs - steps[0].at_ms, SPAN_MS_MIN);
   const x = (atMs) => 1 - (untilMs - atMs) / spanMs;
   const middle = (step) => x((step.at_ms + Math.min(step.at_ms + stepMs, untilMs)) / 2);
@@ -85,8 +85,8 @@ function chart({ title, unit, note, format, lines }, history) {
   const readings = lines.map(([name, field]) => `${name} ${format(shown[field])}`);
   const when = chosen ? `${clock(chosen.at_ms)} UTC` : "now";
 
-  // A step without requests has no latency, and one that nobody recorded has nothing: both are gaps.
-  // A faint line bridges them, so that the curve stays one.
+  // Intervals that no node recorded are gaps, as are the latencies of intervals without requests.
+  // A faint line bridges the gaps to keep the curve continuous.
   const curve = (field, atGap) =>
     steps
       .filter((step) => step[field] || !unit)

@@ -10,10 +10,10 @@ const TITLE = "Hidden writes";
 export function hiddenWritesCard(health) {
   if (!health.nodes.some((one) => one.vitals?.hidden_writes)) return null;
   return card(TITLE, answer("/admin/hidden-writes", { everyS: 5 }), ({ buckets, to_do }) => [
-    heading(TITLE, "These writes were stored, but a concurrent one hides each of them."),
+    heading(TITLE, "These writes were stored, but are hidden by concurrent writes."),
     h(
       "table",
-      columns(["Bucket", "Example key", "Last (UTC)"], ["Writes"]),
+      columns(["Bucket", "Example key", "Most recent (UTC)"], ["Writes"]),
       h("tbody", buckets.map(row)),
     ),
     h("p.note", prose(to_do)),
@@ -25,7 +25,10 @@ function row(one) {
   return h(
     "tr",
     h("th", { scope: "row" }, h("bdi", bucket)),
-    h("td", one.key == null ? h("span.muted", "needs riak_kv.list_keys") : keyLink(one, one.key)),
+    h(
+      "td",
+      one.key == null ? h("span.muted", "requires riak_kv.list_keys") : keyLink(one, one.key),
+    ),
     h("td", moment(one.last_at_ms)),
     h("td.num", number(one.writes)),
   );

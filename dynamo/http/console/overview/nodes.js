@@ -1,4 +1,4 @@
-// The table of nodes, those in trouble first. Nodes that share a machine stand below its row.
+// The node table, with unhealthy nodes first. Nodes that share a machine are grouped under its row.
 
 import { h, redraw } from "../lib/dom.js";
 import { clock, duration, latency, many, number, rate, size, sum } from "../lib/format.js";
@@ -19,12 +19,12 @@ const FIGURES = [
   "Hints",
 ];
 
-/** Receivers are not in trouble, and may be folded away: when one node leaves, all others receive. */
+/** Receiving nodes are healthy and may be collapsed: when one node leaves, all others receive. */
 const RANKS = { silent: 0, trouble: 1, receiving: 2, member: 3, gateway: 3 };
 
 let showsAll = false;
 
-/** The nodes and machines that were opened or closed by a click. */
+/** The nodes and machines that the user has expanded or collapsed. */
 const toggled = new Set();
 
 function rank({ node, state, vitals }, verdict) {
@@ -49,12 +49,12 @@ export function nodeTable(health) {
   return h(
     "section",
     heading(title(nodes.length - verdict.away.length, nodes.length), [
-      health.level && `Cluster level ${health.level}. `,
-      "Figures of the last minute",
+      health.level && `Feature level ${health.level}. `,
+      "Metrics cover the last minute.",
     ]),
     h(
       "table.stacking",
-      columns([hasMachines ? "Machine, node" : "Node", "Version", "State"], FIGURES),
+      columns([hasMachines ? "Machine / node" : "Node", "Version", "State"], FIGURES),
       h(
         "tbody",
         shown.flatMap((group) =>
@@ -70,7 +70,9 @@ export function nodeTable(health) {
     health.can_upgrade &&
       h(
         "p.note",
-        prose("All nodes know a higher level: `dynamo cluster upgrade` switches new features on."),
+        prose(
+          "All nodes support a higher feature level. Run `dynamo cluster upgrade` to enable the new features.",
+        ),
       ),
     folds &&
       h(
@@ -88,7 +90,7 @@ export function nodeTable(health) {
 
 function title(up, all) {
   if (up < all) return `${up} of ${all} nodes ${up === 1 ? "is" : "are"} up`;
-  return all === 1 ? "1 node, up" : `All ${all} nodes are up`;
+  return all === 1 ? "1 node is up" : `All ${all} nodes are up`;
 }
 
 function opener(id, text, isOpen) {
@@ -103,7 +105,7 @@ function opener(id, text, isOpen) {
   );
 }
 
-/** A closed machine still shows its nodes in trouble, unless it is down as a whole. */
+/** A collapsed machine still shows its unhealthy nodes, unless the whole machine is down. */
 function machineRows({ machine, nodes }, health) {
   const id = `@${machine}`;
   const isFew = health.nodes.length <= ROWS_MAX;
@@ -169,7 +171,7 @@ function details({ http, zone, machine, version, vitals }) {
   );
 }
 
-/** Of one node, or those of a machine together. They may share a disk, so free space is not added. */
+/** The metrics of a node or machine. Nodes may share a disk, so free space is not summed. */
 function figures(nodes, health) {
   const all = nodes.map((one) => one.vitals).filter(Boolean);
   if (!all.length) return h("td.whole", { colspan: FIGURES.length }, absence(nodes, health));
@@ -179,7 +181,7 @@ function figures(nodes, health) {
     const ms = Math.max(...all.map((vitals) => vitals.latencies[field]));
     return ms ? latency(ms) : "–";
   };
-  // Versions before 0.3.0 tell neither CPU nor memory.
+  // Versions before 0.3.0 do not report CPU or memory usage.
   const total = (field, show) =>
     all.some((vitals) => vitals[field] == null) ? "–" : show(sum(all, (vitals) => vitals[field]));
   return [
@@ -201,15 +203,15 @@ function figures(nodes, health) {
 }
 
 function absence(nodes, health) {
-  if (nodes.some((one) => one.away_since_ms == null)) return "No report came in time.";
+  if (nodes.some((one) => one.away_since_ms == null)) return "Timed out waiting for a report.";
   const sinceMs = Math.max(...nodes.map((one) => one.away_since_ms));
   const others = health.nodes.filter((one) => one.vitals && one.node !== health.node);
   const agreeing = others.filter(({ vitals }) =>
     nodes.every(({ node }) => vitals.unreached.includes(node)),
   );
   return [
-    `for ${duration(health.at_ms - sinceMs)}, since ${clock(sinceMs)} UTC`,
+    `unreachable for ${duration(health.at_ms - sinceMs)} (since ${clock(sinceMs)} UTC)`,
     others.length > 0 &&
-      `; ${agreeing.length} of ${many(others.length, "other node agrees", "other nodes agree")}`,
+      `, confirmed by ${agreeing.length} of ${many(others.length, "other node")}`,
   ];
 }

@@ -1,4 +1,4 @@
-// Other regions: how far each is behind, and what is shared with them.
+// The replication lag of each linked region, and the replicated buckets.
 
 import { answer } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
@@ -6,7 +6,7 @@ import { duration, listed, many, number, size } from "../lib/format.js";
 import { card, facts, prose, sign } from "../lib/widgets.js";
 
 export function regionsCard(health) {
-  // A restored cluster has no name, but refuses writes to what its original shared.
+  // A restored cluster has no region name, but rejects requests for previously replicated buckets.
   const isRegion = health.nodes.some(
     ({ vitals }) => vitals?.regions?.name || vitals?.regions?.fenced?.length,
   );
@@ -16,9 +16,9 @@ export function regionsCard(health) {
 function regions({ name, regions, shares, fenced }) {
   const others = regions.filter((one) => one.state !== "removed");
   const refusals = fenced.map((reason) => h("p", sign("bad", prose(reason))));
-  if (!name) return [h("h2", "This cluster was a region"), refusals];
+  if (!name) return [h("h2", "This cluster is no longer a region"), refusals];
   return [
-    h("h2", `This is ${name}, beside ${many(others.length, "other region")}`),
+    h("h2", `Region ${name}, linked to ${many(others.length, "other region")}`),
     refusals,
     facts(
       [
@@ -27,7 +27,10 @@ function regions({ name, regions, shares, fenced }) {
       ],
       "sentences",
     ),
-    h("p.note", `Writes within the lag would be lost if ${name} were lost for good.`),
+    h(
+      "p.note",
+      `If ${name} fails permanently, writes that have not been replicated yet will be lost.`,
+    ),
   ];
 }
 
@@ -46,21 +49,21 @@ const notes = (texts) => texts.filter(Boolean).map((text) => h("div.muted", pros
 const ofRegion = ({ problem, waits_for, slow_key: slow, clock_ahead_ms: ahead }) => [
   problem,
   waits_for,
-  slow && `a key of ${size(slow.size_bytes)} in ${slow.bucket}: ${slow.problem || "on its way"}`,
-  Math.abs(ahead) > 1000 &&
-    `its clock is ${lag(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`,
+  slow &&
+    `slow key (${size(slow.size_bytes)}) in ${slow.bucket}: ${slow.problem || "transfer in progress"}`,
+  Math.abs(ahead) > 1000 && `clock is ${lag(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`,
 ];
 
 const ofShare = ({ problem, deletes, other_deletes }) => [
   problem,
   other_deletes.length > 0
-    ? `deletes ${deletes} here, but not in ${listed(other_deletes)}`
+    ? `delete policy is "${deletes}" here, but differs in ${listed(other_deletes)}`
     : deletes === "win" && "deletes win",
 ];
 
 const shareName = ({ bucket_type, bucket, among }) =>
-  `${[bucket_type, bucket].filter(Boolean).join("/")} among ${listed(among)}`;
+  `${[bucket_type, bucket].filter(Boolean).join("/")} (${listed(among)})`;
 
 const progress = ({ stage, problem, keys_received, dead_keys }) =>
-  `${problem ? "not agreed" : stage}, ${many(keys_received, "key")} received, ` +
-  `${many(dead_keys, "deleted or expired key")} to be collected`;
+  `${problem ? "configuration mismatch" : stage}, ${many(keys_received, "key")} received, ` +
+  `${many(dead_keys, "deleted or expired key")} awaiting collection`;

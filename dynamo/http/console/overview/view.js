@@ -1,4 +1,4 @@
-// Overview: the node's verdict first, then what it follows from.
+// The overview: the health status, followed by the data on which it is based.
 
 import { answer, askAgain, topology } from "../lib/answers.js";
 import { confirmChange } from "../lib/confirm.js";
@@ -17,12 +17,12 @@ export function overviewView(page) {
   const { health } = page;
   const stamp = topology(health);
   const moving = health.moving.partitions > 0 && answer("/admin/moves", { everyS: 4, stamp });
-  // The verdict says that the figures of these nodes are not known, so no card repeats it.
+  // The health status already lists the nodes that sent no report, so the cards omit them.
   const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
   return [
-    isolated("Verdict", () => verdictCard(page)),
+    isolated("Health status", () => verdictCard(page)),
     hiddenWritesCard(health),
-    moving && card("Moves", moving, moveCard),
+    moving && card("Rebalancing", moving, moveCard),
     isolated("Nodes", () => nodeTable(health)),
     regionsCard(health),
     charts(health, silent),
@@ -48,19 +48,20 @@ function verdictCard({ health, isOld, mayWrite }) {
     h(
       "dl.questions",
       question(
-        "Do clients notice?",
+        "Are clients affected?",
         prose(verdict.clients),
         " ",
         h("span.muted", prose(verdict.unknown)),
       ),
-      verdict.next_failure && question("And after the next failure?", prose(verdict.next_failure)),
+      verdict.next_failure &&
+        question("What if there is another failure?", prose(verdict.next_failure)),
       !isIdle && [
         question("Can it wait?", prose(verdict.can_wait)),
         question(
           "What to do",
           prose(verdict.to_do),
           gone && [
-            ` If ${gone.node} is gone for good, `,
+            ` If ${gone.node} is permanently lost, `,
             h("button.link", { onclick: () => remove(gone) }, `remove ${gone.node}`),
             ".",
           ],
@@ -71,13 +72,13 @@ function verdictCard({ health, isOld, mayWrite }) {
     exposed.length > 0 &&
       h(
         "p.note",
-        `Other machines reach ${listed(exposed)} without a login or certificate; `,
+        `Other machines can connect to ${listed(exposed)} without credentials or a certificate; `,
         "see docs/operate/security.md.",
       ),
   );
 }
 
-/** The cause is large, and the figures after its colon are not. */
+/** Show the cause in large type, and the details after the colon in small type. */
 function headline(sentence) {
   const [, cause, figures] = /^([^`]*?): (.*)$/.exec(sentence) ?? [null, sentence];
   return h("h1", prose(cause), figures && [h("span.unseen", ": "), h("small", prose(figures))]);
@@ -107,7 +108,7 @@ function replicaBar(live) {
         h(
           "li",
           h(look),
-          `${many(count, "partition")} with ${replicas} of ${many(n, "replica")} live`,
+          `${many(count, "partition")} with ${replicas} of ${many(n, "replica")} available`,
         ),
       ),
     ),
@@ -116,12 +117,12 @@ function replicaBar(live) {
 
 function remove({ node, partitions }) {
   confirmChange({
-    title: `Remove ${node} for good?`,
+    title: `Permanently remove ${node}?`,
     explanation: h(
       "p",
-      `Others take over its ${many(partitions, "partition")} and copy them from the replicas left. `,
-      `Writes that only ${node} has are lost, and its name can never be used again. `,
-      "If the node may come back, cancel and start it.",
+      `Other nodes will take over its ${many(partitions, "partition")} and copy the data from the remaining replicas. `,
+      `Writes stored only on ${node} will be lost, and its name can never be reused. `,
+      "If the node can be recovered, cancel and restart it instead.",
     ),
     requests: [{ method: "DELETE", path: `/admin/members/${encode(node)}` }],
     action: `Remove ${node}`,
@@ -129,7 +130,7 @@ function remove({ node, partitions }) {
     word: node,
     onDone() {
       askAgain("/admin/health");
-      return `${node} is removed.`;
+      return `Removed ${node}.`;
     },
   });
 }

@@ -1,12 +1,12 @@
-// The ring, unrolled: a row for each node, with a mark for each partition that it holds. Only trouble
-// has a colour. All marks of one look are one path, however many partitions there are.
+// The ring, unrolled into one row per node, with a mark for each partition that the node stores.
+// Only problems are coloured. All marks of one style share an SVG path, to keep large rings fast.
 
 import { h } from "../lib/dom.js";
 import { number, percent, sum } from "../lib/format.js";
 import { byMachine } from "../lib/machines.js";
 import { columns, nodeState, slider } from "../lib/widgets.js";
 
-/** Up to this many nodes have high rows. */
+/** Clusters with up to this many nodes get taller rows. */
 const FEW = 8;
 
 export function drawing(ring, point) {
@@ -16,11 +16,11 @@ export function drawing(ring, point) {
     [...live.keys()].filter((partition) => live[partition] < n_val),
     (partition) => Math.min(live[partition], 2),
   );
-  const stops = focus?.stops.map(({ node }) => (up.has(node) ? node : `${node}, no answer`));
+  const stops = focus?.stops.map(({ node }) => (up.has(node) ? node : `${node}, unreachable`));
   const controls = slider("Partition", {
     at: focus?.partition ?? 0,
     count: replicas.length,
-    text: focus ? `partition ${focus.partition}: ${stops.join("; ")}` : "no partition chosen",
+    text: focus ? `partition ${focus.partition}: ${stops.join("; ")}` : "no partition selected",
     choose: point,
     wraps: true,
   });
@@ -71,7 +71,7 @@ function row(one, ring, point) {
   );
 }
 
-/** `marks` are pairs of a look and its partitions. `stop` is the node's role in the chosen one. */
+/** `marks` lists `[style, partitions]` pairs. `stop` is the node's role for the selection. */
 function strip({ replicas: { length: count }, focus, up }, point, marks, controls, stop) {
   const aim = (event) => {
     const box = event.currentTarget.getBoundingClientRect();
@@ -96,11 +96,11 @@ function strip({ replicas: { length: count }, focus, up }, point, marks, control
 
 function legend({ n_val, up, nodes, moves }, short) {
   const item = (look, text) => h("li", h(`i.swatch.${look}`), text);
-  const words = ["no live replica", "1 live replica", `fewer than ${n_val} live replicas`];
+  const words = ["no live replicas", "1 live replica", `fewer than ${n_val} live replicas`];
   return h(
     "ul.legend",
     item("held", "replica"),
-    up.size < nodes.length && item("unreached", "replica on a node that does not answer"),
+    up.size < nodes.length && item("unreached", "replica on an unreachable node"),
     moves.length > 0 && item("coming", "replica to be copied"),
     [...short].map(([live, some]) => item(`short-${live}`, `${words[live]} (${some.length})`)),
   );

@@ -1,13 +1,13 @@
-// How far the current move is, and what it waits for.
+// The progress of the current rebalance, and anything that blocks it.
 
 import { h } from "../lib/dom.js";
 import { duration, listed, many, number, size } from "../lib/format.js";
 import { meter, prose, sign } from "../lib/widgets.js";
 
 const VERBS = {
-  joining: ["joins", "join"],
-  leaving: ["leaves", "leave"],
-  dead: ["is replaced", "are replaced"],
+  joining: ["is joining", "are joining"],
+  leaving: ["is leaving", "are leaving"],
+  dead: ["is being replaced", "are being replaced"],
 };
 
 export function moveCard({
@@ -30,23 +30,27 @@ export function moveCard({
     h(
       "h2",
       changes.join(", ") ||
-        (gaining.length ? `Data moves to ${listed(gaining)}` : "Partitions move"),
+        (gaining.length ? `Transferring data to ${listed(gaining)}` : "Rebalancing"),
       `: ${number(copies_done)} of ${many(all, "replica")} copied`,
     ),
     h("div.progress", meter(all ? copies_done / all : 1)),
     h(
       "p.note",
       bytes_left > 0 &&
-        `About ${size(bytes_left)}${left_s ? ` and ${duration(1000 * left_s)}` : ""} to go. `,
-      "Until a partition has moved, its old replicas keep it.",
+        `About ${size(bytes_left)}${left_s ? ` and ${duration(1000 * left_s)}` : ""} remaining. `,
+      "Each partition stays on its old replicas until its transfer is complete.",
     ),
     waits.map(({ node, partitions, reason }) =>
-      warning(`${waiting(partitions)} for ${node}: it ${reason}.`),
+      warning(`${waiting(partitions)} for ${node}, which ${reason}.`),
     ),
     majority.reached < majority.needed &&
-      warning(`The next step needs ${majority.needed} members, and has ${majority.reached}.`),
+      warning(
+        `The next step requires ${majority.needed} members, but only ${majority.reached} can be reached.`,
+      ),
   ];
 }
 
 const waiting = (partitions) =>
-  partitions ? many(partitions, "partition waits", "partitions wait") : "The change waits";
+  partitions
+    ? many(partitions, "partition is waiting", "partitions are waiting")
+    : "The change is waiting";

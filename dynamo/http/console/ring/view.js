@@ -1,4 +1,4 @@
-// Ring: the nodes of each partition, and those of a key.
+// The ring view: which nodes store each partition, and where a given key is stored.
 
 import { answer, askAgain, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
@@ -8,7 +8,7 @@ import { card, caveat, heading, isolated, keyField, keyLink } from "../lib/widge
 import { drawing } from "./drawing.js";
 import { moveCard } from "./moves.js";
 
-/** The partition that is pointed at; null for that of the key. */
+/** The partition under the pointer, or null to show the key's partition. */
 let pointed = null;
 
 function point(partition) {
@@ -36,13 +36,13 @@ export function ringView({ health, name }) {
     card("Partitions", table, ({ replicas }) => [
       heading(
         `${many(replicas.length, "partition")}, each on ${many(replicas[0].length, "node")}`,
-        "Point at a partition to see its nodes",
+        "Hover over a partition to see its nodes",
       ),
       drawing(ring(), point),
     ]),
     h(
       "div.column",
-      moving && card("Moves", moving, moveCard),
+      moving && card("Rebalancing", moving, moveCard),
       h(
         "section",
         keyField("ring", name, "Locate", again),
@@ -57,10 +57,10 @@ export function ringView({ health, name }) {
   );
 }
 
-/** All that is drawn. `focus.stops` are the nodes of the chosen partition, in order. */
+/** The data to draw. `focus.stops` is the preference list of the selected partition. */
 function ringOf(table, health, moves, key) {
   const up = new Set(health.nodes.filter((one) => one.opinion === "up").map((one) => one.node));
-  // A removed node keeps its places until others have copied them.
+  // A removed node stays in the ring until other nodes have copied its partitions.
   const removed = [...new Set(table.replicas.flat())]
     .filter((node) => !health.nodes.some((one) => one.node === node))
     .map((node) => ({ node, state: "removed" }));
@@ -88,7 +88,7 @@ function ofPartition({ replicas, stand_ins }, partition, moves) {
   };
 }
 
-/** A stand-in has the number of the primary before it. */
+/** Number the primaries. A stand-in shares the number of the primary that it replaces. */
 function numbered(stops) {
   let place = 0;
   return stops.map((stop) => ({
@@ -101,8 +101,8 @@ function lookup(ring, name) {
   if (!ring.focus) {
     return h(
       "p.note",
-      "A key is hashed to a number, the number names a partition, and the partition names the nodes. ",
-      "Type a key to see which nodes hold it.",
+      "A key's hash determines its partition, and each partition is assigned to a list of nodes. ",
+      "Enter a key to see which nodes store it.",
     );
   }
   const { partition, hash, stops } = ring.focus;
@@ -115,30 +115,30 @@ function lookup(ring, name) {
       h(
         "li",
         h("bdi", label(name)),
-        " is hashed: ",
+        " hashes to ",
         h("code", h("b", hash.slice(0, digits)), hash.slice(digits)),
       ),
-    h("li", hash ? `The first ${bits} bits are partition ${place}` : `Partition ${place}`),
+    h("li", hash ? `The first ${bits} bits select partition ${place}` : `Partition ${place}`),
     h(
       "li",
-      "Its preference list:",
+      "Preference list:",
       h(
         "ul.stops",
         stops.map((stop) => stopLine(stop, ring)),
       ),
-      hash && keyLink(name, "See what each of them holds"),
+      hash && keyLink(name, "View each node's replica"),
     ),
   );
 }
 
 function stopLine({ node, role, stands_in_for, queued, mark }, { up }) {
   const does = {
-    "stand-in": ` stands in, and hands over when ${stands_in_for} is back`,
+    "stand-in": ` stands in for ${stands_in_for}, and will hand off its writes when ${stands_in_for} returns`,
     newcomer: queued ? " will copy the partition" : " is copying the partition",
   };
   return h(
     "li",
     h(`span.stop.${role}`, { class: !up.has(node) && "away" }, mark),
-    h("span", h("b", node), up.has(node) ? does[role] : " does not answer"),
+    h("span", h("b", node), up.has(node) ? does[role] : " is unreachable"),
   );
 }

@@ -1,4 +1,4 @@
-// The receipt of one request: when each replica was asked, and when it answered.
+// A request trace: when each replica was contacted, and when it replied.
 
 import { h } from "../lib/dom.js";
 import { latency, percent } from "../lib/format.js";
@@ -36,23 +36,24 @@ export function receipt(request) {
   };
   return h(
     "div.receipt",
-    h("p", isMet ? cause(last, request.took_ms) : `It failed: ${request.error}`),
-    forwarded_by && h("p", `${forwarded_by} passed it on to ${coordinator}.`),
+    h("p", isMet ? cause(last, request.took_ms) : `The request failed: ${request.error}`),
+    forwarded_by && h("p", `${forwarded_by} forwarded the request to ${coordinator}.`),
     replicas.length > 0 && h("div.lanes", replicas.map(lane)),
     replicas.map((one) => one.reason && h("p.note", `${one.node}: ${one.reason}`)),
     h(
       "p.note",
-      `The request to ${request.node} ended after ${latency(request.took_ms)}. `,
-      keyLink(request, "Look at the key"),
+      `The request to ${request.node} took ${latency(request.took_ms)}. `,
+      keyLink(request, "View key"),
     ),
   );
 }
 
 function cause(last, tookMs) {
-  if (!last) return "It waited for its coordinator, which lists it too if a replica was slow.";
+  if (!last)
+    return "The request waited for its coordinator. If a replica was slow, the coordinator has a separate entry in this list.";
   if (last.ms < tookMs / 2)
-    return "Most of the time passed after these answers, or before the replicas were asked.";
+    return "Most of the time was spent before the replicas were contacted or after they replied.";
   if (last.stands_in_for)
-    return `It waited for ${last.node}, which stood in for ${last.stands_in_for}.`;
-  return `It waited for ${last.node}, whose answer completed the quorum.`;
+    return `The request waited for ${last.node}, which stood in for ${last.stands_in_for}.`;
+  return `The request waited for ${last.node}, whose reply completed the quorum.`;
 }

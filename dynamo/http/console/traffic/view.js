@@ -7,7 +7,7 @@ import { label, shortPath } from "../lib/names.js";
 import { card, columns, heading, keyLink, meter, sign, without } from "../lib/widgets.js";
 import { receipt } from "./receipt.js";
 
-/** The list as it was when a receipt was opened, so that it stands still while it is read. */
+/** A snapshot of the list, taken when a trace is expanded so that it does not move while read. */
 let held = null;
 
 addEventListener("hashchange", () => (held = null));
@@ -39,12 +39,12 @@ function hotKeys({ hot, requests_s }) {
   return [
     heading(
       hot.length
-        ? [h("bdi", label(hot[0])), ` takes about ${share(hot[0])} % of all requests`]
-        : "No key stands out",
+        ? [h("bdi", label(hot[0])), ` receives about ${share(hot[0])}% of all requests`]
+        : "No hot keys",
     ),
     hot.length > 0 &&
       h("table.hot", columns(["Key"], ["Reads", "Writes"]), h("tbody", hot.map(row))),
-    h("p.note", "Hot keys of the last minute, estimated from a sample of the requests."),
+    h("p.note", "Estimated from a sample of the requests in the last minute."),
   ];
 }
 
@@ -71,13 +71,13 @@ function requests({ notable }) {
     shown.length
       ? heading(
           "Slow and failed requests",
-          held ? "Paused while one is open" : "Open one for its receipt",
+          held ? "Updates are paused while a trace is open" : "Select a request to see its trace",
         )
-      : heading("No slow or failed request"),
+      : heading("No slow or failed requests"),
     shown.map(item),
     h(
       "p.note",
-      "The last requests that took 50 ms or more, and the last that failed, stay for an hour.",
+      "The most recent requests that failed or took at least 50 ms are kept for an hour.",
     ),
   ];
 }
