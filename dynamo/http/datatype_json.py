@@ -57,11 +57,11 @@ def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
     try:
         operations = parser.operations(kind, (), document)
     except RecursionError:  # raised while quoting invalid JSON for an error message
-        raise BadRequest("Couldn't decode JSON: it is nested too deeply") from None
+        raise BadRequest("Couldn't decode JSON: the document is nested too deeply") from None
     if kind is Kind.MAP and sum(map(_path_bytes, operations)) > PATHS_BYTES_MAX:
         raise BadRequest(
-            f"the paths of all changes have at most {PATHS_BYTES_MAX} bytes together;"
-            " change fewer fields at once, or give the maps around them shorter names"
+            f"the field paths in one request must not exceed {PATHS_BYTES_MAX} bytes in total;"
+            " update fewer fields per request, or use shorter names for the enclosing maps"
         )
     return Update(tuple(operations), context)
 
@@ -153,7 +153,7 @@ class _UpdateParser:
         if not isinstance(json_value, dict) or json_value.keys() - {"update", "remove"}:
             raise ValueError
         if len(path) >= DEPTH_MAX:
-            raise BadRequest(f"maps are nested at most {DEPTH_MAX} deep")
+            raise BadRequest(f"maps cannot be nested more than {DEPTH_MAX} levels deep")
         updates, removed = json_value.get("update", {}), json_value.get("remove", [])
         if not isinstance(updates, dict):
             raise ValueError
@@ -176,7 +176,7 @@ class _UpdateParser:
         self._changes += changes
         # + 1, because the update of the key itself is counted too.
         if self._changes > CHANGES_MAX + 1:
-            raise BadRequest(f"a request names at most {CHANGES_MAX} members and fields")
+            raise BadRequest(f"a request cannot change more than {CHANGES_MAX} members and fields")
 
 
 def _parse_amount(json_value: object) -> int:
@@ -223,14 +223,14 @@ def _parse_context(json_value: object) -> dict[Actor, int] | None:
     try:
         return decode_context(binascii.a2b_base64(_string_bytes(json_value), strict_mode=True))
     except (ValueError, CodecError) as error:
-        raise BadRequest('"context" is not a context that was read here') from error
+        raise BadRequest('"context" must be a value returned by an earlier read') from error
 
 
 def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
     """Build a JSON object. Duplicate names are refused, since only one would take effect."""
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise ValueError("an object has the same name twice")
+        raise ValueError("duplicate name in JSON object")
     return found
 
 

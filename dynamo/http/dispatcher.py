@@ -75,37 +75,45 @@ class Dispatcher:
         return (
             Gauge(
                 "http_requests_in_flight",
-                "requests in flight now",
+                "HTTP requests currently in flight",
                 lambda: self.admission.in_flight,
             ),
             Gauge(
                 "http_requests_in_flight_limit",
-                "most requests in flight; more are refused",
+                "limit on HTTP requests in flight, above which requests are rejected",
                 lambda: self.admission.limit,
             ),
-            CounterMetric("http_requests", "requests of clients", lambda: self._requests),
             CounterMetric(
-                "http_refused", "requests refused, most for overload", lambda: self._refused_count
+                "http_requests", "HTTP requests received from clients", lambda: self._requests
             ),
             CounterMetric(
-                "http_shed", "requests refused for too many in flight", lambda: self._shed_count
+                "http_refused",
+                "HTTP requests rejected because the node was overloaded or not ready",
+                lambda: self._refused_count,
             ),
             CounterMetric(
-                "node_get_fsm_rejected", "reads refused for overload", lambda: self._shed_reads
+                "http_shed",
+                "HTTP requests rejected because too many were in flight",
+                lambda: self._shed_count,
+            ),
+            CounterMetric(
+                "node_get_fsm_rejected",
+                "reads rejected because of overload",
+                lambda: self._shed_reads,
             ),
             CounterMetric(
                 "node_put_fsm_rejected",
-                "writes refused for overload",
+                "writes rejected because of overload",
                 lambda: self._shed_count - self._shed_reads,
             ),
             CounterMetric(
                 "http_failures",
-                "requests that failed by a fault of the store",
+                "HTTP requests that failed with an internal error",
                 lambda: self._failures,
             ),
             Gauge(
                 "http_large_answers_bytes",
-                "bytes of large answers that clients have not read yet",
+                "bytes of large responses that clients have not read yet",
                 lambda: self.large_answers.reserved_bytes,
             ),
         )
@@ -221,7 +229,9 @@ class Dispatcher:
     def error_reply(self, error: Exception, method: str) -> HttpReply:
         """The answer to a request that ended with `error`, which is counted and logged."""
         if not isinstance(error, DynamoError):
-            log.error("a handler failed", exc_info=error, extra={"method": method})
+            log.error(
+                "unexpected exception in HTTP handler", exc_info=error, extra={"method": method}
+            )
             self._failures += 1
             return with_retry_headers(method, text_reply(500, "internal error\n"), None)
         if isinstance(error, QuorumError):
@@ -230,9 +240,13 @@ class Dispatcher:
         if isinstance(error, NotReady | Overloaded):
             self._refused_count += 1
         elif isinstance(error, CodecError):
-            log.error("stored data cannot be decoded", extra={"reason": str(error)})
+            log.error("could not decode stored data", extra={"reason": str(error)})
         elif reply.status == 500:
-            log.error("a request failed", exc_info=error, extra={"method": method})
+            log.error(
+                "HTTP request failed with an internal error",
+                exc_info=error,
+                extra={"method": method},
+            )
             self._failures += 1
         return reply
 
@@ -302,9 +316,10 @@ class Dispatcher:
 
     def _overload_refusal(self, method: str) -> HttpReply:
         if self.admission.is_at_fixed_limit:
-            reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
+            reason = f"too many requests in flight (limit: {self.admission.in_flight_max})\n"
         else:
-            reason = f"requests would wait longer than {self._api.config.queue_s_max:g} s here\n"
+            queue_s_max = self._api.config.queue_s_max
+            reason = f"node is overloaded: the request would be queued for over {queue_s_max:g} s\n"
         return with_retry_headers(method, text_reply(503, reason), None)
 
 

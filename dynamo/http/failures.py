@@ -71,7 +71,7 @@ Reads get no such header.
 _CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Riak"\r\n'
 
 _DW_REMEDY: Final = (
-    "the higher of w and dw applies: to write with fewer nodes, lower both, as in w=1&dw=1\n"
+    "the higher of w and dw applies; to require fewer nodes, lower both (for example, w=1&dw=1)\n"
 )
 
 _NEEDS_TLS: Final = (
@@ -163,5 +163,6 @@ def with_retry_headers(method: str, reply: HttpReply, error: DynamoError | None)
 
 def _unknown_outcome_text(acks: int) -> bytes:
     """The text about a failed write that may still take effect."""
-    nodes = {0: "no node that is known of", 1: "1 node"}.get(acks, f"{acks} nodes")
+    nodes = {0: "an unknown number of nodes", 1: "1 node"}.get(acks, f"{acks} nodes")
+    # Clients recognize this line by its first two words.
     return f"stored by {nodes}; it may still take effect\n".encode()

@@ -49,7 +49,9 @@ _VARYING: Final = sorted(
     name for name in map(bytes.decode, VARYING) if name.startswith(_CHECKED_HEADERS)
 )
 _EXPECTED_DATE: Final = "must be an HTTP date, such as Tue, 02 Oct 2007 07:00:00 GMT"
-_HEADER_ADVICE: Final = {"x-dynamo-ttl": "set an expiry with the query parameter ttl_s of a write"}
+_HEADER_ADVICE: Final = {
+    "x-dynamo-ttl": "to set an expiry, use the ttl_s query parameter on a write"
+}
 
 
 class Findings(NamedTuple):

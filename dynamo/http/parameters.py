@@ -75,7 +75,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
             BadRequest: one of them was given.
         """
         if self.asked.ttl_s is not None or self.asked.ttl_jitter is not None:
-            raise BadRequest("ttl_s and ttl_jitter are for writes, and for POST .../touch")
+            raise BadRequest("ttl_s and ttl_jitter are supported only on writes and POST .../touch")
 
     def request_timeout_s(self, otherwise_s: float) -> float:
         """The timeout of the whole request in seconds.
@@ -207,7 +207,7 @@ def _parse_flag(name: str, given: Mapping[str, str], wrong: list[str]) -> bool |
 def _parse_lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, float]:
     """The parameters `ttl_s` and `ttl_jitter`, if given."""
     if "ttl" in given:  # ignoring it would store forever a value that is meant to expire
-        wrong.append("there is no query parameter ttl: use ttl_s, in seconds")
+        wrong.append("unsupported query parameter ttl: use ttl_s (in seconds) instead")
     numbers = {
         name: float(given[name]) if _NUMBER.fullmatch(given[name]) else math.nan
         for name in ALLOWED

@@ -57,7 +57,9 @@ def context_of(headers: Headers, name: str = VCLOCK) -> Context | None:
     try:
         return decode_context(a2b_base64(text, strict_mode=True))
     except (ValueError, CodecError) as error:
-        raise BadRequest(f"{name} is not a context that was read here: {error}") from error
+        raise BadRequest(
+            f"{name} must be a context returned by an earlier read: {error}"
+        ) from error
 
 
 # -- values --------------------------------------------------------------------------------------
@@ -157,8 +159,8 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
         raise BadRequest("\n".join(wrong))
     if sum([len(field) for field, _ in entries]) > FIELDS_CHARS_MAX:
         raise BadRequest(
-            f"index fields have at most {FIELDS_CHARS_MAX} characters together, counted once for"
-            " each term; give them shorter names"
+            f"index names must not exceed {FIELDS_CHARS_MAX} characters in total (each name is"
+            " counted once per term); use shorter names"
         )
     return tuple(entries)
 

@@ -63,9 +63,10 @@ class BodyReader:
             async with asyncio.timeout(body_s_max):
                 return await self._collect(request)
         except TimeoutError:
-            return text_reply(408, f"no whole body within {body_s_max:g} s\n")._replace(close=True)
+            message = f"timed out after {body_s_max:g} s waiting for the request body\n"
+            return text_reply(408, message)._replace(close=True)
         except ConnectionError:
-            return text_reply(400, "the body ended early\n")._replace(close=True)
+            return text_reply(400, "incomplete request body\n")._replace(close=True)
 
     async def _collect(self, request: HttpRequest) -> bytes | HttpReply:
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
@@ -84,12 +85,12 @@ class BodyReader:
         return body.getvalue()
 
     def _too_large(self, size: int) -> HttpReply:
-        sentence = f"a body has at most {self._body_bytes_max} bytes, got {size}\n"
+        sentence = f"request body must not exceed {self._body_bytes_max} bytes, got {size}\n"
         return text_reply(413, sentence)._replace(close=True)
 
     def _overload_error(self) -> Overloaded:
         return Overloaded(
-            f"arriving bodies take more than {self._reading_bytes_max} bytes of memory"
+            f"incoming request bodies exceed the memory limit of {self._reading_bytes_max} bytes"
         )
 
 

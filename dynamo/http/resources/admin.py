@@ -140,6 +140,6 @@ def _wait_s(query: str) -> float:
         wait_s = math.nan
     if not 0 <= wait_s <= HINTS_WAIT_S_MAX:
         raise BadRequest(
-            f"timeout_s is {timeout_text!r:.80}, but must be from 0 to {HINTS_WAIT_S_MAX:g}"
+            f"timeout_s must be between 0 and {HINTS_WAIT_S_MAX:g}, got {timeout_text!r:.80}"
         )
     return wait_s

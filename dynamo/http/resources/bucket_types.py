@@ -20,7 +20,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import report_reply
 from dynamo.http.resources.buckets import name_as_text
 
-_BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...}}\n'
+_BAD_BODY = 'request body must be a JSON object of the form {"props":{...}}\n'
 
 
 class BucketTypeHandlers:

@@ -41,6 +41,8 @@ LIST_BYTES_MAX = 64 * 2**20
 ALL_LISTS_BYTES_MAX = 4 * LIST_BYTES_MAX
 """The most bytes of all buffered listings together."""
 
+_STREAM_ADVICE = "request a streamed response instead"
+
 _BAD_BODY = """PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
@@ -67,10 +69,10 @@ class ListingBuffer:
                 size += len(part) + 1
                 self._bytes += len(part) + 1
                 if size > LIST_BYTES_MAX:
-                    raise BadRequest(f"longer than {LIST_BYTES_MAX} bytes: stream it")
+                    raise BadRequest(f"listing exceeds {LIST_BYTES_MAX} bytes; {_STREAM_ADVICE}")
                 if self._bytes > ALL_LISTS_BYTES_MAX:
-                    reason = f"lists under way take more than {ALL_LISTS_BYTES_MAX} bytes"
-                    raise Overloaded(f"{reason}: stream it")
+                    reason = f"listings in progress exceed {ALL_LISTS_BYTES_MAX} bytes in total"
+                    raise Overloaded(f"{reason}; {_STREAM_ADVICE}")
         finally:
             self._bytes -= size
         return b",".join(parts)
@@ -141,7 +143,7 @@ class BucketHandlers:
         # Refuse parameters such as `prefix`: the client would expect other keys to survive.
         if parse_query(query).keys() - {"", "timeout"}:
             raise BadRequest(
-                "a flush removes all keys of the bucket, and nothing selects among them"
+                "a flush deletes all keys in the bucket, and accepts no parameters except timeout"
             )
         if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_PATH
@@ -151,7 +153,9 @@ class BucketHandlers:
     async def count(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the number of keys in a bucket."""
         if "prefix" in parse_query(query):
-            raise BadRequest("only a whole bucket is counted: list the keys with that prefix")
+            raise BadRequest(
+                "counting does not support prefix; list the keys with that prefix instead"
+            )
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):

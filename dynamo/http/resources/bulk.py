@@ -54,7 +54,7 @@ from dynamo.http.resources.objects import warn_if_n_val_is_ignored
 from dynamo.http.value_headers import SESSION, VCLOCK
 
 _ONLY_FOR_ONE_KEY: Final = text_reply(
-    400, "X-Riak-Vclock, sessions, trace, returnbody and vtag need a single key\n"
+    400, "X-Riak-Vclock, sessions, trace, returnbody and vtag are not supported in bulk requests\n"
 )
 
 _WRITES: Final = ObjectPut, ObjectDelete
@@ -199,9 +199,11 @@ def _parse_items(body: bytes, kind: _BulkKind[_Item, _Argument, _Done]) -> list[
         items = from_json(body, kind.decoder).keys
     except ValueError as error:
         one = '{"key":"a","value":"text"}' if kind.method == "PUT" else '"a"'
-        raise BadRequest(f'the body must be JSON like {{"keys":[{one}]}}: {error!s:.300}') from None
+        raise BadRequest(
+            f'request body must be JSON of the form {{"keys":[{one}]}}: {error!s:.300}'
+        ) from None
     if len(items) > KEYS_MAX:
-        raise BadRequest(f"a request has at most {KEYS_MAX} keys, got {len(items)}")
+        raise BadRequest(f"a bulk request can contain at most {KEYS_MAX} keys, got {len(items)}")
     return items
 
 
@@ -223,7 +225,7 @@ def _context_of(item: PutItem | DeleteItem) -> Context | None:
     try:
         return None if item.context is None else decode_context(item.context)
     except CodecError as error:
-        raise BadRequest(f"context is not one that was read here: {error}") from None
+        raise BadRequest(f"context must be a value returned by an earlier read: {error}") from None
 
 
 def _render_found(result: BulkResult, view: ObjectView) -> None:

@@ -66,7 +66,9 @@ def decode_json_body(body: bytes, wanted: type[_T]) -> _T:
     try:
         return msgspec.json.decode(body, type=wanted)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-        raise BadRequest(f"the body is not as /openapi.json says: {error!s:.200}") from error
+        raise BadRequest(
+            f"request body does not match the schema in /openapi.json: {error!s:.200}"
+        ) from error
 
 
 def _reply(report: msgspec.Struct) -> HttpReply:

@@ -47,10 +47,10 @@ OPERATIONS_BYTES_MAX: Final = 4 * 2**20
 """The size limit of a body with operations, since it is parsed on the event loop."""
 
 _KINDS: Final = {name: Kind(name) for name in DATATYPES}
-_NOT_JSON: Final = text_reply(406, "an operation needs Content-Type: application/json\n")
+_NOT_JSON: Final = text_reply(406, "data type operations require Content-Type: application/json\n")
 _NO_SIBLINGS: Final = text_reply(409, "Counters require bucket property 'allow_mult=true'")
 _NO_AMOUNT: Final = text_reply(
-    400, "the body is the amount: a whole number of 64 bits, such as 1 or -5\n"
+    400, "request body must be the amount to add, as a 64-bit integer such as 1 or -5\n"
 )
 
 

@@ -54,8 +54,8 @@ async def _restore(api: Api, given: RestorePageRequest) -> object:
     if "conflict" in outcomes:
         key = decode_key(given.keys[outcomes.index("conflict")]).key
         raise BadRequest(
-            f"the key {key!r:.100} has another value, which cannot be merged and stays: run the"
-            " command again with the same release as the nodes"
+            f"could not restore key {key!r:.100}: its existing value cannot be merged and was"
+            " kept; run the command again using the same release as the nodes"
         )
     return dict(Counter(outcomes))
 

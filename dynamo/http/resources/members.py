@@ -25,7 +25,7 @@ def parse_member_query(query: str) -> MemberQuery:
     is_paged = "max_results" in given or "continuation" in given
     if "member" in given:
         if is_paged:
-            raise BadRequest("give either member, or max_results and continuation")
+            raise BadRequest("member cannot be combined with max_results or continuation")
         entries = (entry.partition("=") for entry in re.split(r"[&;]", query))
         return ByName(
             None,
@@ -37,9 +37,9 @@ def parse_member_query(query: str) -> MemberQuery:
         return EVERY_MEMBER
     cursor, count = given.get("continuation", "0"), given.get("max_results", str(PAGE_MEMBERS_MAX))
     if not _WHOLE.fullmatch(cursor) or int(cursor) >= 2**64:
-        raise BadRequest("continuation must be that of the page before")
+        raise BadRequest("continuation must be the token returned with the previous page")
     if not _WHOLE.fullmatch(count) or not int(count):
-        raise BadRequest("max_results must be a whole number from 1")
+        raise BadRequest("max_results must be a positive integer")
     return FromCursor(None, int(cursor), min(int(count), PAGE_MEMBERS_MAX))
 
 
@@ -47,8 +47,8 @@ def require_member_limit(found: DatatypeView) -> None:
     """Raise `BadRequest` if a read selected more members than one answer may hold."""
     if found.selected is not None and found.selected.is_too_large:
         raise BadRequest(
-            f"the key has {found.selected.size} members, and {TOO_MANY}; read it in pages with"
-            " max_results and continuation, or name each member"
+            f"the key has {found.selected.size} members, but {TOO_MANY}; paginate with"
+            " max_results and continuation, or request individual members with member"
         )
 
 

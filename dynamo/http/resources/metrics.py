@@ -106,7 +106,7 @@ class _NodeCollector(Collector):
         self._node_id = node_id
 
     def collect(self) -> Iterator[MetricFamily]:
-        yield InfoMetricFamily(PREFIX + "node", "which node this is", {"node": self._node_id})
+        yield InfoMetricFamily(PREFIX + "node", "the ID of this node", {"node": self._node_id})
         for metric in self._metrics:
             yield _metric_family(metric)
         yield from _cluster_metrics(self.health)
@@ -115,16 +115,20 @@ class _NodeCollector(Collector):
 def _cluster_metrics(health: Health | None) -> Iterator[MetricFamily]:
     yield GaugeMetricFamily(
         PREFIX + "verdict",
-        "the verdict of `dynamo status`: 0 ok, 1 warn, 2 bad, 3 this node has none",
+        "health status reported by `dynamo status`: 0 ok, 1 warn, 2 bad, 3 unknown on this node",
         value=_NO_VERDICT if health is None else _VERDICTS[health.verdict.tone],
     )
     if health is None:
         return
     for name, description, value in (
-        ("cannot_wait", "1 if the verdict says that it cannot wait", health.verdict.presses),
-        ("members", "nodes of the cluster", len(health.nodes)),
-        ("members_down", "members that no node that answers reaches", len(health.verdict.away)),
-        ("upgrade_available", "1 if `dynamo cluster upgrade` is due", health.can_upgrade),
+        ("cannot_wait", "1 if the health status requires urgent action", health.verdict.presses),
+        ("members", "number of nodes in the cluster", len(health.nodes)),
+        ("members_down", "members that no responding node can reach", len(health.verdict.away)),
+        (
+            "upgrade_available",
+            "1 if `dynamo cluster upgrade` can raise the feature level",
+            health.can_upgrade,
+        ),
     ):
         yield GaugeMetricFamily(PREFIX + name, description, value=value)
     versions = InfoMetricFamily(PREFIX + "member", "the version that each member runs")

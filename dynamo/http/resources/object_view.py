@@ -59,7 +59,9 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     if form == "application/json":
         if sum(value_bytes(value) for _, value in view.values) > BYTES_MAX:
             return text_reply(
-                406, f"JSON holds {BYTES_MAX} bytes of siblings: accept multipart/mixed\n"
+                406,
+                f"siblings exceed the limit of {BYTES_MAX} bytes for JSON responses;"
+                " use Accept: multipart/mixed\n",
             )
         values = [bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values]
         return HttpReply(300, JSON + lines, to_json({"values": values, "context": view.context}))

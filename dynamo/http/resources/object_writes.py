@@ -62,8 +62,8 @@ _DELETE_WITH_BODY = (
     " contains a slash, encode the slash as %2F\n"
 )
 _TOUCH_WITH_CONTEXT = (
-    "in a consistent bucket a context is a condition, and a touch takes none:"
-    " leave it out, or PUT the value with the context and a ttl_s\n"
+    "in a consistent bucket, a context acts as a precondition, which touch does not support:"
+    " omit the context, or PUT the value with the context and ttl_s\n"
 )
 
 

@@ -49,7 +49,9 @@ def warn_if_n_val_is_ignored(
     if api.buckets.is_type_active(bucket):
         n_val = api.buckets.properties(*bucket).n_val
         if wanted.asked.n_val > n_val:
-            request.warnings += (ignored_parameter("n_val", f"above the bucket's {n_val}"),)
+            request.warnings += (
+                ignored_parameter("n_val", f"above the bucket's n_val of {n_val}"),
+            )
 
 
 class ObjectHandlers:

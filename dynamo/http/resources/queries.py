@@ -102,7 +102,7 @@ class QueryHandlers:
         with_terms = with_terms and asked.field != KEYS  # there, each key is its own term
         if with_terms and not target.last:
             with_terms = False
-            request.warnings += (ignored_parameter("return_terms", "except on a range of terms"),)
+            request.warnings += (ignored_parameter("return_terms", "except in range queries"),)
         results = _ResultRenderer(asked, wanted, with_terms=with_terms)
         if given.get("stream") == "true":
             return StreamedReply(_MULTIPART + VARY, _stream_pages(pages, results))

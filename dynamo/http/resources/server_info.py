@@ -89,7 +89,7 @@ class ServerInfoHandlers:
         """
         front_end = parse_query(query).get("quorum")
         if front_end not in (None, *FrontEnd):
-            raise BadRequest(f"quorum is {front_end!r:.80}, but must be {' or '.join(FrontEnd)}")
+            raise BadRequest(f"quorum must be {' or '.join(FrontEnd)}, got {front_end!r:.80}")
         await self._readiness.require_ready(FrontEnd(front_end) if front_end else None)
         return _OK
 

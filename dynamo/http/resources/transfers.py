@@ -104,7 +104,7 @@ class ImportExportHandlers:
             return body
         now_ms, page = api.cluster_ms(), decode(body, RedisWriteBatch).writes
         if len(page) > 1 and len(body) > PAGE_BYTES_MAX:
-            raise BadRequest(f"a page of several keys has at most {PAGE_BYTES_MAX} bytes")
+            raise BadRequest(f"a page with multiple keys must not exceed {PAGE_BYTES_MAX} bytes")
         keys = [Key(target.bucket_type, target.bucket, check_key(name)) for name, _ in page]
         writes = [decode(bytes(write), RedisWrite) for _, write in page]
 
@@ -142,13 +142,13 @@ class ImportExportHandlers:
         try:
             operation = msgspec.json.decode(body, type=RedisEdit).operation()
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-            raise BadRequest(f"not a change of a key: {error!s:.200}") from error
+            raise BadRequest(f"invalid edit operation: {error!s:.200}") from error
         update = Update((operation,))
         [result] = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
         if result.refusal is not None:
             raise BadRequest(result.reason)
         if not result.number and isinstance(operation, Remove | RemoveElements | SetText):
-            raise NotPresent("there is no such key, field, member or element")
+            raise NotPresent("the key, field, member or element does not exist")
         return CHANGED
 
     def _parse_query(
@@ -158,7 +158,9 @@ class ImportExportHandlers:
         wanted.reject_ttl_parameters()
         warn_if_n_val_is_ignored(self._api, request, target, wanted)
         if not self._is_database(target):
-            raise BadRequest("Redis clients use only the buckets 0 to 15 of the type redis")
+            raise BadRequest(
+                "not a Redis database: expected bucket type redis and a bucket from 0 to 15"
+            )
         return wanted, wanted.request_timeout_s(self._api.config.request_timeout_s)
 
     def _is_database(self, target: PathNames) -> bool:

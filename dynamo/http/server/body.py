@@ -60,7 +60,7 @@ class ArrivingBody(msgspec.Struct, eq=False):
     async def readany(self) -> bytes:
         while not self.unread_bytes and not self._is_whole:
             if self._is_broken:
-                raise ConnectionAbortedError("the rest of the body cannot be parsed")
+                raise ConnectionAbortedError("could not parse the rest of the request body")
             waiter = self._waiter = asyncio.get_running_loop().create_future()
             self.on_wanted()
             await waiter

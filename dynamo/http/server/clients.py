@@ -61,7 +61,7 @@ class ClientConnections:
         if now_s - self._full_logged_s >= FULL_LOG_PAUSE_S:
             self._full_logged_s = now_s
             log.warning(
-                "too many client connections: new ones are closed",
+                "client connection limit reached; closing new connections",
                 extra={"limit": self._connections_max, "closed": self.rejected_count},
             )
         return False

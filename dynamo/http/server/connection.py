@@ -221,7 +221,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             self._sender.send(request.method, reply, self._open_answer(request, reply.close))
         except Exception:
-            log.exception("an answer failed", extra={"method": request.method})
+            log.exception("could not send HTTP response", extra={"method": request.method})
             self._is_ending = True
         self._finish(request)
         self.advance()
@@ -253,7 +253,7 @@ class HttpConnection(asyncio.Protocol):
                 if sender.resumed is not None:
                     await sender.drain()
             except Exception:
-                log.exception("an answer failed", extra={"method": request.method})
+                log.exception("could not send HTTP response", extra={"method": request.method})
                 self._is_ending = True
             except asyncio.CancelledError:
                 self._is_ending = True

@@ -57,7 +57,7 @@ class UnknownMethod(UnreadableRequest):
     """The request's method is not an HTTP method."""
 
     def __init__(self) -> None:
-        super().__init__("not a request: no such method", 501)
+        super().__init__("invalid request: unknown method", 501)
 
 
 class PartialRequestHead(NamedTuple):
@@ -131,7 +131,7 @@ def _steady_fields(lines: tuple[Line, ...]) -> HeaderFields:
         status = 501 if codings.endswith("chunked") else 400  # RFC 9112, 6.1 and 6.3
         raise UnreadableRequest("the only supported Transfer-Encoding is chunked", status)
     if not _HOST.fullmatch(headers.get("Host", "")):
-        raise UnreadableRequest("not a request: its Host is no host name or address")
+        raise UnreadableRequest("invalid request: Host is not a valid hostname or address")
     return HeaderFields(
         headers,
         HeaderCache(headers),
@@ -153,7 +153,7 @@ def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict
         if name not in headers:
             headers[name] = value
         elif name.lower() in _UNIQUE_HEADERS:
-            raise UnreadableRequest(f"not a request: it has {name} twice")
+            raise UnreadableRequest(f"invalid request: duplicate {name} header")
         else:
             headers[name] += f", {value}"
     return headers
@@ -167,9 +167,11 @@ def check_head_size(target: bytes, lines: list[Line], size_bytes: int) -> None:
     """
     if size_bytes > HEAD_BYTES_MAX:
         check_target_length(target)
-        raise UnreadableRequest(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
+        raise UnreadableRequest(
+            f"request line and headers must not exceed {HEAD_BYTES_MAX} bytes", 431
+        )
     if len(lines) > HEADERS_MAX:
-        raise UnreadableRequest(f"a head has at most {HEADERS_MAX} header lines")
+        raise UnreadableRequest(f"request must not have more than {HEADERS_MAX} headers")
 
 
 def check_target_length(target: bytes) -> None:
@@ -180,7 +182,7 @@ def check_target_length(target: bytes) -> None:
     """
     if len(target) > HEADER_LINE_BYTES_MAX:
         raise UnreadableRequest(
-            f"a path with its query has at most {HEADER_LINE_BYTES_MAX} bytes", 414
+            f"path and query string must not exceed {HEADER_LINE_BYTES_MAX} bytes", 414
         )
 
 
@@ -193,7 +195,7 @@ def check_header_line_sizes(lines: list[Line]) -> None:
     for name, value in lines:
         if (size_bytes := len(name) + len(value)) > HEADER_LINE_BYTES_MAX:
             raise UnreadableRequest(
-                f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}"
+                f"header line must not exceed {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}"
             )
 
 
@@ -209,7 +211,7 @@ def require_http_1_0_body_length(method: bytes, fields: HeaderFields) -> None:
     has_content = method in (b"PUT", b"POST") and "Content-Type" in fields.headers
     if has_content and fields.content_length is None and not fields.has_body:
         raise UnreadableRequest(
-            "a PUT or POST of HTTP/1.0 needs Content-Length, also for no content", 411
+            "an HTTP/1.0 PUT or POST requires Content-Length, even if the body is empty", 411
         )
 
 
@@ -224,7 +226,7 @@ def with_host_from_url(target: str, lines: list[Line]) -> tuple[Line, ...]:
     try:
         host = urlsplit(target).netloc.encode()
     except ValueError:
-        raise UnreadableRequest("not a request: its target is no URL") from None
+        raise UnreadableRequest("invalid request: target is not a valid URL") from None
     return tuple((name, host if host and name.lower() == b"host" else old) for name, old in lines)
 
 
@@ -245,7 +247,9 @@ class LargeHeadBudget:
             Overloaded: the limit would be exceeded; nothing was reserved.
         """
         if self.held_bytes + size_bytes > HEADS_BYTES_MAX:
-            raise Overloaded(f"request heads take more than {HEADS_BYTES_MAX} bytes of memory")
+            raise Overloaded(
+                f"pending request headers exceed the memory limit of {HEADS_BYTES_MAX} bytes"
+            )
         self.held_bytes += size_bytes
 
     def release(self, size_bytes: int) -> None:

@@ -213,7 +213,7 @@ class RequestReader:
         may_be_old = fields.names_connection or not keeps_alive
         is_http_1_0 = may_be_old and parser.get_http_version() < "1.1"
         if not fields.has_host and not is_http_1_0:
-            raise UnreadableRequest("not a request: it has no Host")
+            raise UnreadableRequest("invalid request: missing Host header")
         if is_http_1_0:
             require_http_1_0_body_length(parser.get_method(), fields)
         body = NO_BODY
@@ -279,4 +279,4 @@ def _error_reason(error: BaseException) -> RequestError:
         return error.with_traceback(None)  # the traceback would keep the input in memory
     if isinstance(error, httptools.HttpParserInvalidMethodError):
         return UnknownMethod()
-    return UnreadableRequest(f"not a request: {error}")
+    return UnreadableRequest(f"invalid request: {error}")

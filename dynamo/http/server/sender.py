@@ -52,7 +52,7 @@ class ReplySender:
                 await self.resumed.wait()
         except TimeoutError:
             peer = self._transport.get_extra_info("peername")
-            log.info("client reads too slowly", extra={"peer": peer and peer[0]})
+            log.info("client is reading the response too slowly", extra={"peer": peer and peer[0]})
             self._transport.abort()
 
     def send_continue(self) -> None:

@@ -42,17 +42,17 @@ class HttpServer:
         return (
             Gauge(
                 "http_connections",
-                "client connections",
+                "open HTTP client connections",
                 lambda: len(self.connections.open),
             ),
             Gauge(
                 "http_connections_limit",
-                "most client connections; more are closed at once",
+                "limit on client connections, above which new ones are closed immediately",
                 lambda: self._clients.connections_max,
             ),
             CounterMetric(
                 "http_connections_turned_away",
-                "client connections closed at once, as there were too many",
+                "client connections closed because the connection limit was reached",
                 lambda: self.connections.rejected_count,
             ),
         )

@@ -20,7 +20,7 @@ JSON = {"Content-Type": "application/json"}
         ("timeout_s=5", "mean timeout?"),
         ("w=1&w=all", "only one value of w"),
         ("n_val=0", "n_val should be a positive integer"),
-        ("n_val=2", "n_val has no effect above the bucket's 1"),
+        ("n_val=2", "n_val has no effect above the bucket's n_val of 1"),
         ("r=1", "r has no effect on an unconditional write"),
         ("_=1700000000", ": _ "),
         ("a%0D%0Ab%FF", "a%0D%0Ab"),
