@@ -25,7 +25,7 @@ _KINDS: Final = {
     facts.BACKUP: "a backup was restored",
     facts.GENERATION: "a bucket was flushed",
     facts.PLACEMENT: "the ring changed",
-    facts.REGIONS: "the state of the regions changed",
+    facts.REGIONS: "the region configuration changed",
     facts.USER: "a user changed",  # no name, since readers of this report may not list users
 }
 
@@ -89,7 +89,7 @@ def describe_change(fact: facts.Fact) -> str:
             record = decode_member(fact)
             return f"{record.node_id} {_STATES[record.state]} (incarnation {record.incarnation})"
         case facts.LEVEL:
-            return f"the cluster is at level {decode_level(fact)}"
+            return f"the cluster is at feature level {decode_level(fact)}"
         case facts.TYPE:
             state = "activated or updated" if decode_type(fact).active else "created"
             return f"bucket type {fact.name[1:].decode(errors='replace')} was {state}"
@@ -98,4 +98,4 @@ def describe_change(fact: facts.Fact) -> str:
                 DEFAULT_BUCKET_TYPE + b"/"
             )
             return f"the properties of bucket {name.decode(errors='replace')} changed"
-    return _KINDS.get(kind, "a change that only a newer release understands")
+    return _KINDS.get(kind, "an unrecognized change from a newer release")

@@ -23,8 +23,8 @@ _NAMED_MAX: Final = 3
 _NAME_CHARS_MAX: Final = 60
 
 _REMEDIES: Final = (
-    "To keep concurrent writes as siblings, set `allow_mult=true`. To refuse the later one, write"
-    ' with `If-Match`, or use a bucket type with `{"consistent": true}`. If the newest is meant to'
+    "To keep concurrent writes as siblings, set `allow_mult=true`. To reject conflicting writes,"
+    ' send `If-Match` or use a bucket type with `{"consistent": true}`. If the newest write should'
     " win, set `last_write_wins=true`."
 )
 
@@ -125,7 +125,7 @@ def describe_hidden_writes(
 
 def _describe_bucket(one: BucketHiddenWrites) -> str:
     of_type = "" if one.bucket_type == "default" else f" of type {_quote(one.bucket_type)}"
-    example = "" if one.key is None else f", such as one of key {_quote(one.key)}"
+    example = "" if one.key is None else f" (for example, key {_quote(one.key)})"
     return f"{one.writes:,} in bucket {_quote(one.bucket)}{of_type}{example}"
 
 

@@ -218,10 +218,10 @@ def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
     if outlook.now:
         yield Finding(
             Severity.BAD,
-            "Requests fail",
-            f"Too few nodes can serve: {outlook.now} fail.",
-            "No. Clients get 503.",
-            "Bring back or add nodes, or lower the quorums (r, w, dw, pr, pw) of the buckets.",
+            "Requests are failing",
+            f"Too few nodes are available: {outlook.now} fail.",
+            "No. Clients receive 503 errors.",
+            "Restore or add nodes, or lower the buckets' quorums (r, w, dw, pr, pw).",
         )
 
 
