@@ -255,7 +255,7 @@ def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
     verdict = health.verdict
     yield f"{verdict.meaning}. {verdict.sentence}"
     if verdict.tone is not Severity.OK:
-        yield f"  Do clients notice? {verdict.clients} {verdict.unknown}".rstrip()
+        yield f"  Are clients affected? {verdict.clients} {verdict.unknown}".rstrip()
     if verdict.next_failure:
         yield f"  {verdict.next_failure}"
     if verdict.tone is not Severity.OK:

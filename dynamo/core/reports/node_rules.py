@@ -17,7 +17,8 @@ CERTIFICATE_DAYS_MIN: Final = 30
 _CERTIFICATE_DAYS_URGENT: Final = 7
 
 _RENEW: Final = (
-    "Renew it with `dynamo cert create`, or replace `http_cert`. The node's log says which."
+    "Renew it with `dynamo cert create`, or replace `http_cert`. The node's log identifies the"
+    " certificate."
 )
 
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
@@ -47,10 +48,10 @@ def worst_problem(one: NodeHealth) -> str | None:
 def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report disks that are full, refuse writes, stall, or return damaged records."""
     more_space = (
-        "Add a node, delete keys, or set eviction for a cache. Or raise map_bytes_max if that is"
-        " the limit, and otherwise enlarge the disk."
+        "Add a node, delete keys, enable eviction for cached data, or enlarge the disk (raise"
+        " map_bytes_max instead if that is the limit)."
     )
-    fewer = "No. New writes get fewer replicas, or fail."
+    fewer = "No. New writes fail or are stored on fewer replicas."
     if full := seen.full:
         message = f"{subject_and_verb(full, 'has', 'have')} no free space left."
         yield Finding(Severity.BAD, "A disk is full", message, fewer, more_space)
@@ -60,32 +61,33 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
         yield Finding(
             Severity.BAD,
-            "Writes were not stored",
+            "Disk writes are failing",
             f"{list_nodes(failing)} could not store {writes} {LATELY}.",
             "No. These writes have fewer replicas until they are repaired.",
-            f"Read the log of {list_nodes(failing)}, and check the disk. Is the store full?"
-            f" {more_space}",
+            f"Check the log and disk on {list_nodes(failing)}. The store may be full. {more_space}",
         )
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
-        message = f"{subject_and_verb(stalled, 'stores', 'store')} nothing, although writes wait."
-        yield Finding(Severity.BAD, "A disk stands still", message, fewer, "Check the disk.")
+        message = f"{subject_and_verb(stalled, 'is', 'are')} not completing pending disk writes."
+        yield Finding(Severity.BAD, "A disk is stalled", message, fewer, "Check the disk.")
     if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
         message = (
-            f"{subject_and_verb(filling, 'has', 'have')} used over 90 % of the space for data."
+            f"{subject_and_verb(filling, 'has', 'have')} used over 90% of the available space."
         )
-        wait = "No. A full disk refuses writes."
+        wait = "No. Writes are rejected once the disk is full."
         yield Finding(Severity.WARN, "A disk is nearly full", message, wait, more_space)
     if damaged := seen.nodes_where(_SIGNS["damaged"]):
-        message = f"{list_nodes(damaged)} found damaged records {LATELY}."
-        wait = "No. They are replaced from other replicas, but the disk may be failing."
-        yield Finding(Severity.WARN, "Records were damaged", message, wait, "Check the disk.")
+        message = f"{list_nodes(damaged)} detected corrupted records {LATELY}."
+        wait = "No. The records are repaired from other replicas, but the disk may be failing."
+        yield Finding(
+            Severity.WARN, "Corrupted records were detected", message, wait, "Check the disk."
+        )
     if crowded := seen.nodes_where(lambda vitals: vitals.current_counts.hints_refused):
         yield Finding(
             Severity.WARN,
-            "Hints were refused",
+            "Hints were rejected",
             f"{list_nodes(crowded)} had no space for hints {LATELY}.",
             "No. Writes that need a stand-in may fail.",
-            "Bring back the nodes that are away, or raise `hints_bytes_max`.",
+            "Bring the unreachable nodes back online, or raise `hints_bytes_max`.",
         )
 
 
@@ -97,11 +99,11 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
         expired = seen.vitals[min(stuck)].expired
         yield Finding(
             Severity.WARN,
-            "Expired keys fill a disk",
+            "Expired keys are filling a disk",
             f"{min(stuck)} cannot collect {pluralize(expired.keys, 'expired key')}:"
             f" {expired.obstacle}.",
-            f"No. On {list_nodes(stuck)} they take over a quarter as much space as is free.",
-            "Bring back the nodes that are away, or remove those that will not return.",
+            f"No. On {list_nodes(stuck)}, their size exceeds 25% of the remaining free space.",
+            "Bring the unreachable nodes back online, or remove them if they are permanently lost.",
         )
 
 
@@ -110,10 +112,10 @@ def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     if twice := [one.node for one in seen.situation.nodes if one.duplicate]:
         yield Finding(
             Severity.BAD,
-            "Two processes have one name",
-            f"{subject_and_verb(twice, 'runs', 'run')} twice.",
-            "No. Each of the two gets only a part of the writes.",
-            "Stop one of them; `dynamo status` says where they run.",
+            "Duplicate node ID",
+            f"{subject_and_verb(twice, 'is', 'are')} running twice.",
+            "No. Each process receives only some of the writes.",
+            "Stop one of the processes. `dynamo status` shows their addresses.",
         )
 
 
@@ -126,28 +128,29 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
     if rivals := seen.nodes_named_in_reports(lambda vitals: vitals.rivals):
         yield Finding(
             Severity.BAD,
-            "Nodes were removed on both sides of a split",
-            f"{list_nodes(rivals)} went on apart, and may have writes that this cluster lacks.",
-            "No. The smaller side stops, and its writes are only on its disks.",
-            'Keep those disks, and read "Removed on both sides" in docs/operate/members.md.',
+            "Nodes were removed on both sides of a network partition",
+            f"{list_nodes(rivals)} continued as a separate cluster, and may have writes that are"
+            " missing from this one.",
+            "No. The smaller side shuts down, and its writes exist only on its own disks.",
+            'Keep those disks, and see "Removed on both sides" in docs/operate/members.md.',
         )
     if strangers := seen.nodes_named_in_reports(lambda vitals: vitals.strangers):
         yield Finding(
             Severity.WARN,
-            "A node of another cluster is in the way",
-            f"A node of another cluster answers at the address of {list_nodes(strangers)}.",
+            "Address conflict with another cluster",
+            f"A node from another cluster is responding at the address of {list_nodes(strangers)}.",
             "No. Clients that use this address reach the wrong cluster.",
-            f"Stop that node, and give {list_nodes(strangers)} the address back.",
+            f"Stop that node so that {list_nodes(strangers)} can use the address again.",
         )
     if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
         awaited = list_nodes({node for one in waiting for node in seen.vitals[one].awaited})
         yield Finding(
             Severity.WARN,
-            "A node with a new disk waits",
-            f"{subject_and_verb(waiting, 'is', 'are')} not refilled and cannot vote without"
-            f" {awaited}.",
-            "At a cost. Replicas are missing meanwhile.",
-            f"Check the network, and whether {awaited} stopped. Declare dead what will not return.",
+            "A rebuild is blocked",
+            f"{list_nodes(waiting)} cannot be rebuilt or vote without {awaited}.",
+            "Yes, but some replicas are missing in the meantime.",
+            f"Check the network, and check whether {awaited} stopped. Declare any permanently lost"
+            " nodes dead.",
         )
 
 
@@ -158,12 +161,12 @@ def link_findings(seen: HealthSummary) -> Iterator[Finding]:
     if broken := sum(map(len, cut.values())):
         worst = max(cut, key=lambda node: len(cut[node]))
         others = broken - len(cut[worst])
-        end = f"; {pluralize(others, 'more link is', 'more links are')} broken." if others else "."
+        end = f"; {pluralize(others, 'more link is', 'more links are')} down." if others else "."
         yield Finding(
             Severity.WARN,
-            "The network is partly broken",
+            "Partial network failure",
             f"{worst} cannot reach {list_nodes(cut[worst])}{end}",
-            "At a cost. Some writes miss replicas, and reads may miss these writes.",
+            "Yes, but some writes do not reach all replicas, so reads may be stale.",
             "Check the network between these nodes.",
         )
 
@@ -173,18 +176,18 @@ def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     if lagging := [one.node for one in seen.situation.nodes if one.is_lagging]:
         yield Finding(
             Severity.WARN,
-            "A node lags",
-            f"{subject_and_verb(lagging, 'lags', 'lag')}, so other nodes coordinate the writes.",
-            f"At a cost. Requests that need {pronoun_for(lagging)} take longer, or fail.",
-            f"Check disk and network of {list_nodes(lagging)}.",
+            "A node is lagging",
+            f"{subject_and_verb(lagging, 'is', 'are')} lagging, so other nodes coordinate writes.",
+            f"Yes, but requests that need {pronoun_for(lagging)} are slower or fail.",
+            f"Check the disk and network on {list_nodes(lagging)}.",
         )
     if slow := [one.node for one in seen.situation.nodes if is_slow(one) and not one.is_lagging]:
         yield Finding(
             Severity.WARN,
-            "Answers are slow",
-            f"{subject_and_verb(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
-            f"At a cost. Requests that need {pronoun_for(slow)} take longer.",
-            f"Check processor, disk and network of {list_nodes(slow)}.",
+            "Responses are slow",
+            f"{subject_and_verb(slow, 'is', 'are')} slow: responses take more than {SLOW_MS} ms.",
+            f"Yes, but requests that need {pronoun_for(slow)} are slower.",
+            f"Check the CPU, disk and network on {list_nodes(slow)}.",
         )
 
 
@@ -204,10 +207,10 @@ def silent_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     if silent := [n.node for n in nodes if n.opinion == "up" and not n.vitals and not is_slow(n)]:
         yield Finding(
             Severity.WARN,
-            "Not all is known",
-            f"{list_nodes(silent)} can be reached, but gave no report.",
-            "That is not known.",
-            f"If this lasts, read the log of {list_nodes(silent)}.",
+            "The status is incomplete",
+            f"{list_nodes(silent)} can be reached, but did not send a health report.",
+            "Unknown.",
+            f"If this persists, check the log on {list_nodes(silent)}.",
         )
 
 
@@ -216,10 +219,10 @@ def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
     if idle := seen.nodes_where(_SIGNS["not serving"]):
         yield Finding(
             Severity.WARN,
-            "Not all nodes serve",
+            "Some nodes are not serving requests",
             f"{subject_and_verb(idle, 'is', 'are')} starting or stopping.",
             "Yes, if clients can use other nodes.",
-            f"If this lasts, read the log of {list_nodes(idle)}.",
+            f"If this persists, check the log on {list_nodes(idle)}.",
         )
 
 
@@ -232,9 +235,9 @@ def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
         yield Finding(
             Severity.WARN,
             "The cluster is being set up",
-            f"{list_nodes(founders)} is about to switch all features on.",
-            "Yes. It takes a second or two.",
-            "If this lasts, `dynamo cluster upgrade` says why.",
+            f"{list_nodes(founders)} is about to enable all features.",
+            "Yes. This takes only a second or two.",
+            "If this persists, run `dynamo cluster upgrade` to see the reason.",
         )
 
 
@@ -244,10 +247,10 @@ def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
         error_s = max(seen.vitals[node].clock_error_s for node in wrong)
         yield Finding(
             Severity.WARN,
-            "A clock is wrong",
-            f"The clock of {list_nodes(wrong)} is off by up to {error_s:,.1f} s.",
-            "At a cost. Where the last write wins, an earlier one may win instead.",
-            f"Check the time service (NTP) of {list_nodes(wrong)}.",
+            "Clock skew detected",
+            f"The clock on {list_nodes(wrong)} is off by up to {error_s:,.1f} s.",
+            "Yes, but where the last write wins, an older write may override a newer one.",
+            f"Check time synchronization (NTP) on {list_nodes(wrong)}.",
         )
 
 
@@ -262,29 +265,29 @@ def expired_certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
         yield Finding(
             Severity.BAD,
             "A certificate has expired",
-            f"The certificate of {list_nodes(expired)} has expired.",
-            "No. New connections with TLS fail.",
+            f"The certificate on {list_nodes(expired)} has expired.",
+            "No. New TLS connections fail.",
             _RENEW,
         )
 
 
 def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Certificates that expire soon, and new ones that cannot be used."""
-    wait = "No. With an expired certificate a node gets no new connections."
+    wait = "No. A node cannot accept new connections once its certificate expires."
     days = {
         node: vitals.certificate_left_s // 86_400
         for node, vitals in seen.vitals.items()
         if vitals.certificate_left_s is not None
     }
     if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
-        left = pluralize(min(due.values()), "whole day is", "whole days are")
-        message = f"{subject_and_verb(due, 'needs', 'need')} a new certificate: {left} left."
-        can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for some days."
-        yield Finding(Severity.WARN, "A certificate expires", message, can_wait, _RENEW)
+        left = pluralize(min(due.values()), "full day remains", "full days remain")
+        message = f"{subject_and_verb(due, 'needs', 'need')} a new certificate: {left}."
+        can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for a few days."
+        yield Finding(Severity.WARN, "A certificate expires soon", message, can_wait, _RENEW)
     if refusing := seen.nodes_where(lambda vitals: vitals.certificate_is_refused):
-        message = f"{list_nodes(refusing)} cannot use the new certificate files, only the old ones."
-        to_do = f"Read in the log of {list_nodes(refusing)} what is wrong with the files."
-        yield Finding(Severity.WARN, "A certificate is refused", message, wait, to_do)
+        message = f"{list_nodes(refusing)} could not load the new certificate and kept the old one."
+        to_do = f"Check the log on {list_nodes(refusing)} for the reason."
+        yield Finding(Severity.WARN, "A new certificate was rejected", message, wait, to_do)
 
 
 def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -302,19 +305,27 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
         > 0
     ):
         message = (
-            f"{pluralize(shed, 'request was', 'requests were')} refused for overload {LATELY}."
+            f"{pluralize(shed, 'request was', 'requests were')} rejected due to overload {LATELY}."
         )
-        to_do = "Send fewer requests, or add nodes."
+        to_do = "Reduce the request rate, or add nodes."
     else:
-        message = f"{pluralize(failed - shed, 'request')} ended without a quorum {LATELY}."
-        to_do = "See under Traffic in the console why they failed."
+        message = f"{pluralize(failed - shed, 'request')} failed to reach a quorum {LATELY}."
+        to_do = "See Traffic in the console for the cause."
     if seen.failing_fraction > ALARMING_FRACTION:
         yield Finding(
-            Severity.BAD, "Requests failed", message, "No. Many clients get errors.", to_do
+            Severity.BAD,
+            "Requests failed",
+            message,
+            "No. Many clients are receiving errors.",
+            to_do,
         )
     else:
         yield Finding(
-            Severity.WARN, "Requests failed", message, "At a cost. Some get errors.", to_do
+            Severity.WARN,
+            "Requests failed",
+            message,
+            "Yes, but some clients are receiving errors.",
+            to_do,
         )
 
 
@@ -339,11 +350,11 @@ def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
         writes = pluralize(sum(seen.vitals[node].recent.commits_failed for node in nodes), "write")
         yield Finding(
             Severity.OK,
-            "Writes were not stored earlier",
+            "Disk writes failed earlier",
             f"{list_nodes(nodes)} could not store {writes} {LATELY}, but the failures have"
             " stopped.",
-            "Yes. Replicas that have missed writes are repaired.",
-            f"If you do not know the cause, read the log of {list_nodes(nodes)}.",
+            "Yes. Replicas that missed writes are repaired automatically.",
+            f"If you do not know the cause, check the log on {list_nodes(nodes)}.",
         )
 
 
@@ -353,9 +364,9 @@ def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
         count = seen.sum_over_nodes(lambda vitals: vitals.recent.refused_commands)
         yield Finding(
             Severity.WARN,
-            "Clients send commands that are refused",
-            f"{list_nodes(nodes)} refused {pluralize(count, 'Redis command')} {LATELY}, as"
-            " unsupported or not granted; the log says which.",
-            "At a cost. A program may hide the error, and leave its work undone.",
-            f'Search the log of {list_nodes(nodes)} for "Redis command rejected".',
+            "Redis commands are being rejected",
+            f"{list_nodes(nodes)} rejected {pluralize(count, 'Redis command')} {LATELY} as"
+            " unsupported or not permitted; see the log for details.",
+            "Yes, but an application may ignore the error and silently skip work.",
+            f'Search the log on {list_nodes(nodes)} for "Redis command rejected".',
         )

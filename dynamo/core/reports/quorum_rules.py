@@ -221,7 +221,7 @@ def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
             "Requests are failing",
             f"Too few nodes are available: {outlook.now} fail.",
             "No. Clients receive 503 errors.",
-            "Restore or add nodes, or lower the buckets' quorums (r, w, dw, pr, pw).",
+            "Bring nodes back online, add nodes, or lower the buckets' quorums (r, w, dw, pr, pw).",
         )
 
 

@@ -116,7 +116,7 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         clients=_effect_on_clients(seen, outlook),
         next_failure=quorum_rules.describe_next_failure(seen, outlook),
         also=also,
-        unknown=f"Requests, hints and disk of {list_nodes(silent)} are not known."
+        unknown=f"Request, hint and disk statistics are unavailable for {list_nodes(silent)}."
         if silent
         else "",
         live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
@@ -133,21 +133,21 @@ def _effect_on_clients(seen: HealthSummary, outlook: QuorumOutlook) -> str:
     failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
     counted = f"{failed:,} of {pluralize(requests, 'request')} failed {node_rules.LATELY}."
     if expired := node_rules.nodes_with_expired_certificate(seen):
-        return f"Yes: {list_nodes(expired)} cannot be reached with TLS."
-    missed = 'stand-in answers "not found" for a key that exists'
+        return f"Yes: {list_nodes(expired)} cannot be reached over TLS."
+    missed = 'stand-ins may return "not found" for keys that exist'
     if outlook.now and outlook.working:
-        message = f"Some do: {outlook.working} work, but {outlook.now} fail."
-        return message if seen.fewest_replicas else f"{message} Also, a {missed}."
+        message = f"Partly: {outlook.working} succeed, but {outlook.now} fail."
+        return message if seen.fewest_replicas else f"{message} In addition, {missed}."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
     if seen.failing_fraction > node_rules.NOTICED_FRACTION:
         return f"Yes: {counted}"
     if not seen.fewest_replicas:
-        return f"They may: a {missed}. {counted}"
+        return f"Possibly: {missed}. {counted}"
     if not requests:
-        return f"Requests can meet their quorums; none was counted {node_rules.LATELY}."
+        return f"Quorums can be met, but there were no requests {node_rules.LATELY}."
     if any(map(node_rules.is_slow, seen.situation.nodes)):
-        return f"Some wait longer; {counted}"
+        return f"Some requests are slower; {counted}"
     if failed:
-        return f"Hardly: {counted}" if seen.failing_fraction else f"Not now, but {counted}"
-    return f"Not at the other nodes: {counted}" if seen.away else f"No: {counted}"
+        return f"Minimally: {counted}" if seen.failing_fraction else f"Not any more, but {counted}"
+    return f"Not on the other nodes: {counted}" if seen.away else f"No: {counted}"

@@ -32,7 +32,7 @@ def test_clock_skew_over_one_second_is_reported(skew_ms, delay_s):
         )
         is_reported = abs(skew_ms) > 1000
         assert (metric_s > 1) == is_reported
-        assert ("clocks of us" in (await verdict(globe)).sentence) == is_reported
+        assert ("Clocks in us" in (await verdict(globe)).sentence) == is_reported
 
     on_globe(story, CALM)
 
@@ -73,6 +73,6 @@ def test_renewed_ca_updates_region_card_and_expiring_ca_warns(monkeypatch):
                 within_s=5,
             )
             await asyncio.sleep(3)
-            assert ("authority" in (await verdict(globe)).sentence) == is_warned
+            assert ("CA certificate" in (await verdict(globe)).sentence) == is_warned
 
     on_globe(story, CALM)

@@ -89,7 +89,7 @@ def test_cut_link_reports_lag_with_overflow_and_rejects_tokens():
         assert us.lag_ms >= 10_000
         assert us.queued_keys <= 4
         health = await globe.worlds["eu"].call("eu1", lambda node: node.reports.health())
-        assert health.verdict.sentence == "The region us cannot be reached."
+        assert health.verdict.sentence == "Region us cannot be reached."
         globe.heal("eu", "us")
         await globe.wait("eu", "us")
         assert all(globe.holders(cart(f"k{number}"), ["us"]) for number in range(10))

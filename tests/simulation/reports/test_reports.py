@@ -114,7 +114,7 @@ def test_node_is_not_ready_until_refilled():
         await asyncio.sleep(15)
         admin = Api(world.node("n3")).admin
         assert (world.node("n3").is_serving, "rebuilt" in admin.why_not_ready()) == (True, True)
-        assert any("n3 is not refilled" in one.sentence for one in (await verdict(world)).also)
+        assert any("n3 cannot be rebuilt" in one.sentence for one in (await verdict(world)).also)
         await world.start("n2")
         await until(lambda: not admin.why_not_ready(), within_s=60)
 

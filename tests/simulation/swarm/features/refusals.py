@@ -20,7 +20,7 @@ from tests.simulation.support.copies import holders
 from tests.simulation.swarm.features.clients import FeatureClients
 
 BODY = bytes(range(256))
-PAST = {"Requests failed", "Writes were not stored", "Hints were refused"}
+PAST = {"Requests failed", "Disk writes are failing", "Hints were rejected"}
 
 
 class RefusalClients(FeatureClients):

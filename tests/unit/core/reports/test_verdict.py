@@ -38,7 +38,7 @@ CASES = {
     "link cut": (situation(down=["n3"], n2={"unreached": []}), "warn", ["n1 cannot reach n3"]),
     "disk lost": (situation(n2={"refills": True}), "warn", ["n2", "192 of"]),
     "disk full": (situation(n2={"room_bytes": 0}), "bad", ["n2", "space"]),
-    "disk filling": (situation(n2={"room_bytes": 10**8}), "warn", ["n2", "90 %"]),
+    "disk filling": (situation(n2={"room_bytes": 10**8}), "warn", ["n2", "90%"]),
     "disk stalled": (situation(n2={"stalled_s": 4}), "bad", ["n2"]),
     "commits": (situation(n2={"recent": EventCounts(commits_failed=7)}), "bad", ["n2", "7 writes"]),
     "damage": (situation(n2={"recent": EventCounts(corrupted_records=1)}), "warn", ["n2"]),
@@ -57,7 +57,7 @@ CASES = {
     "leaver waits": (
         situation(moving=MoveSummary(waits={"n2": "is full"})),
         "warn",
-        ["waits for n2"],
+        ["waiting for n2"],
     ),
     "rivals": (situation(n2={"rivals": ["n7", "n8"]}), "bad", ["n7 and n8"]),
     "stranger": (situation(n2={"strangers": ["n3"]}), "warn", ["another cluster", "n3"]),
@@ -67,9 +67,9 @@ CASES = {
     "fresh certificate": (situation(n2={"certificate_left_s": 30 * 86_400}), "ok", ["3 live"]),
     "bad certificate": (situation(n2={"certificate_is_refused": True}), "warn", ["n2"]),
     "twice": (with_n4(duplicate="b:1"), "bad", ["n4", "twice"]),
-    "waiting": (with_n4(state="waiting"), "ok", ["n4 waits"]),
+    "waiting": (with_n4(state="waiting"), "ok", ["n4 is waiting"]),
     "joins": (joins(), "ok", ["n5", "40"]),
-    "move waits": (joins(waits={"n2": "no room"}), "warn", ["waits for n2"]),
+    "move waits": (joins(waits={"n2": "no room"}), "warn", ["waiting for n2"]),
     "no majority": (joins(lacks_majority=True), "warn", ["majority"]),
 }
 
