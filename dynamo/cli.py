@@ -133,7 +133,7 @@ class LazyCommandGroup(click.Group):
             error_lines = [str(error), *getattr(error, "__notes__", ())]
             if is_error_about_env_url(ctx, error_lines[0]):
                 error_lines.append(
-                    f"The address is from {NODES_VARIABLE}; change that, or give --node."
+                    f"The address was set by {NODES_VARIABLE}; change the variable, or pass --node."
                 )
             else:
                 error_lines += connection_advice(error_lines[0])
@@ -334,7 +334,7 @@ def up(
             )
         )
     if delay_ms:
-        raise click.UsageError("--delay-ms needs --regions")
+        raise click.UsageError("--delay-ms requires --regions")
     one = cluster(data_dir, nodes=nodes, base_port=base_port)
     raise SystemExit(asyncio.run(run_up(one, _console(fitted=True))))
 
@@ -380,7 +380,7 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
     core.
     """
     if process is not None and process > (processes or 0):
-        raise click.UsageError("the option is called --processes")
+        raise click.UsageError("--process is for internal use; did you mean --processes?")
     if processes is not None and process is None:
         from dynamo.local.supervisor import supervise
 

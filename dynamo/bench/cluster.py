@@ -53,18 +53,18 @@ async def set_n_val(plan: BenchPlan, n_val: int) -> None:
     """
     body = json.dumps({"props": {"n_val": n_val}})
     headers = {"Content-Type": "application/json"}
-    message = "no node answered in time"
+    message = "no node responded in time"
     with suppress(TimeoutError):
         async with asyncio.timeout(ANSWERS_S):
             message = await _set_properties(plan, body, headers)
             if not message:
                 return
-    raise ConfigError(f"n_val of bucket {plan.bucket!r} cannot be set; {message}")
+    raise ConfigError(f"cannot set n_val of bucket {plan.bucket!r}: {message}")
 
 
 async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -> str:
     """PUT the properties to each node in turn. Returns "" on success, else the last failure."""
-    message = "no node given"
+    message = "no nodes specified"
     async with _session(plan) as session:
         for node in plan.nodes:
             url = f"{node.url}{plan.bucket_path}/props"
@@ -74,9 +74,12 @@ async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -
                 ) as response:
                     if response.status == 204:
                         return ""
-                    message = f"{node} answered {response.status}: {(await response.text())[:200]}"
+                    message = (
+                        f"{node} responded with status {response.status}:"
+                        f" {(await response.text())[:200]}"
+                    )
             except (aiohttp.ClientError, TimeoutError) as error:
-                message = f"{node} did not answer: {error}"
+                message = f"{node} did not respond: {error}"
     return message
 
 
@@ -101,7 +104,8 @@ async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddres
         shares.setdefault(primary, []).append(key)
     if plan.connections < len(shares):
         raise ConfigError(
-            f"--direct needs a connection for each of {len(shares)} nodes, got {plan.connections}"
+            f"--direct requires at least one connection for each of the {len(shares)} nodes, got"
+            f" {plan.connections}"
         )
     return shares
 
@@ -112,7 +116,7 @@ async def _fetch_placement(plan: BenchPlan) -> RoutingTable:
             for node in plan.nodes:
                 with suppress(aiohttp.ClientConnectorError, CodecError):
                     return decode_routing_table(await _get(session, node, "/admin/placement"))
-    raise ConfigError("--direct needs /admin/placement, and no node answers that")
+    raise ConfigError("--direct requires /admin/placement, but no node returned it")
 
 
 async def find_node_processes(plan: BenchPlan) -> NodeProcesses:
@@ -125,27 +129,29 @@ async def find_node_processes(plan: BenchPlan) -> NodeProcesses:
         async with asyncio.timeout(ANSWERS_S):
             return await _ask_all(plan)
     except TimeoutError:
-        return NodeProcesses(unknown=f"not all nodes answered within {ANSWERS_S:g} s")
+        return NodeProcesses(unknown=f"not all nodes responded within {ANSWERS_S:g} s")
 
 
 async def _ask_all(plan: BenchPlan) -> NodeProcesses:
     async with _session(plan) as session:
         nodes = await _fetch_members(session, plan)
         if not nodes:
-            return NodeProcesses(unknown="no node reports the members")
+            return NodeProcesses(unknown="no node returned the member list")
         pids = set()
         for node in nodes:
             if not _is_local(node):
                 return NodeProcesses(unknown=f"node {node} is on another machine")
             if plan.credentials.headers and node not in plan.nodes:
-                return NodeProcesses(unknown=f"the login is not sent to {node}; add it to --node")
+                return NodeProcesses(
+                    unknown=f"credentials are not sent to {node} unless you add it to --node"
+                )
             try:
                 stats = await _get(session, node, "/stats")
             except aiohttp.ClientConnectorError:
                 continue  # a node that is down uses no CPU
             pid = stats.get("os_pid") if isinstance(stats, dict) else None
             if not isinstance(pid, int) or cpu_s([pid]) is None:
-                return NodeProcesses(unknown=f"node {node} does not report its process id")
+                return NodeProcesses(unknown=f"node {node} does not report its process ID")
             pids.add(pid)
     return NodeProcesses(pids=tuple(sorted(pids)))
 
@@ -182,11 +188,11 @@ def parse_members(document: object) -> list[NodeAddress]:
     """
     members = document.get("members") if isinstance(document, dict) else None
     if not isinstance(members, list):
-        raise ValueError(f"no list of members: {document!r:.200}")
+        raise ValueError(f"expected a list of members, got {document!r:.200}")
     nodes = []
     for member in members:
         if not isinstance(member, dict) or "http" not in member:
-            raise ValueError(f"no member with an address: {member!r:.200}")
+            raise ValueError(f"expected a member with an address, got {member!r:.200}")
         if member.get("state") != "removed":
             nodes.append(NodeAddress.parse(f"http://{member['http']}"))
     return nodes

@@ -36,12 +36,12 @@ _OWN_FILES = 64  # file descriptors needed besides the connections, with a safet
 _REDRAW_S = 0.5  # redraw the progress bar rarely: it uses CPU that the nodes may need
 
 _QUORUMS = {
-    "r": "Number of replicas that must answer a read: a number, or one, quorum, all, default.",
-    "pr": "Number of primaries that must answer a read.",
-    "w": "Number of replicas that must have stored a write.",
-    "pw": "Number of primaries that must have stored a write.",
-    "dw": "Number of replicas that must have a write on disk.",
-    "node_confirms": "Number of distinct machines that must answer, for reads and writes.",
+    "r": "Number of replicas that must respond to a read: a number, one, quorum, all or default.",
+    "pr": "Number of primaries that must respond to a read.",
+    "w": "Number of replicas that must store a write.",
+    "pw": "Number of primaries that must store a write.",
+    "dw": "Number of replicas that must write the value to disk.",
+    "node_confirms": "Number of distinct machines that must respond to a read or write.",
 }
 """The quorum options and their help."""
 
@@ -57,9 +57,9 @@ def _parse_pids(context: click.Context, option: click.Parameter, text: str) -> t
     try:
         pids = tuple(int(pid) for pid in text.split(",")) if text else ()
     except ValueError as error:
-        raise click.BadParameter(f"not process ids: {text!r}") from error
+        raise click.BadParameter(f"expected comma-separated process IDs, got {text!r}") from error
     if any(pid < 1 for pid in pids):
-        raise click.BadParameter(f"not process ids: {text!r}")
+        raise click.BadParameter(f"expected comma-separated process IDs, got {text!r}")
     return pids
 
 
@@ -80,8 +80,8 @@ def _quorum_options(command: _F) -> _F:
 @click.option(
     "--direct",
     is_flag=True,
-    help="Send each request to a primary of its key. The connections are distributed over all"
-    " members, at the addresses that they advertise when the run begins.",
+    help="Send each request to one of its key's primaries. Connections are distributed across all"
+    " members, using the addresses that they advertise at the start of the run.",
 )
 @click.option("--type", "bucket_type", default="default", show_default=True, help="Bucket type.")
 @click.option("--bucket", default="bench", show_default=True, help="Bucket to use.")
@@ -90,86 +90,96 @@ def _quorum_options(command: _F) -> _F:
     type=click.IntRange(1, 10_000),
     default=32,
     show_default=True,
-    help="Number of connections; each has one request at a time.",
+    help="Number of connections, each with one request in flight at a time.",
 )
 @click.option(
     "--rate",
     type=FiniteRange(min=0, min_open=True),
-    help="Requests per second, sent at fixed instants from which latency counts (open loop)."
-    " Without it, each connection sends the next request when it has its answer (closed loop).",
+    help="Send this many requests per second on a fixed schedule, and measure latency from the"
+    " scheduled time (open loop). By default, each connection sends its next request as soon as it"
+    " receives a response (closed loop).",
 )
 @click.option(
     "--read-fraction",
     type=FiniteRange(0, 1),
     default=0.5,
     show_default=True,
-    help="Fraction of GETs; the others are PUTs.",
+    help="Fraction of requests that are GETs. The rest are PUTs.",
 )
 @click.option(
     "--keys",
     type=click.IntRange(1, 10_000_000),
     default=10_000,
     show_default=True,
-    help="Number of keys; each request uses a random one.",
+    help="Number of keys. Each request picks one at random.",
 )
 @click.option(
     "--value-bytes",
     type=click.IntRange(0, 2**26),
     default=1024,
     show_default=True,
-    help="Size of each value.",
+    help="Size of each value, in bytes.",
 )
 @click.option(
     "--contexts/--blind",
     default=False,
     show_default="blind",
-    help="Read the key before each write and send its context. Blind writes create siblings in a"
-    " bucket with allow_mult=true.",
+    help="With --contexts, read the key before each write and send its causal context. Blind"
+    " writes create siblings in buckets with allow_mult=true.",
 )
-@click.option("--n", "n_val", type=click.IntRange(min=1), help="Set the bucket's n_val first.")
+@click.option(
+    "--n", "n_val", type=click.IntRange(min=1), help="Set the bucket's n_val before the run."
+)
 @_quorum_options
 @click.option(
     "--duration-s",
     type=FiniteRange(min=0, min_open=True),
     default=10.0,
     show_default=True,
-    help="Measured time.",
+    help="Duration of the measurement, in seconds.",
 )
 @click.option(
     "--warmup-s",
     type=FiniteRange(min=0),
     default=2.0,
     show_default=True,
-    help="Load before the measured time.",
+    help="Duration of the warm-up before the measurement, in seconds.",
 )
 @click.option(
     "--timeout-s",
     type=FiniteRange(min=0, min_open=True),
     default=10.0,
     show_default=True,
-    help="Requests without an answer after this time count as failed.",
+    help="Count a request as failed if there is no response within this many seconds.",
 )
 @click.option(
     "--deadline-s",
     type=FiniteRange(min=0, min_open=True),
-    help="Answers after this time count as late, not as successes (goodput instead of throughput).",
+    help="Count responses that take longer than this many seconds as late rather than successful,"
+    " to measure goodput instead of throughput.",
 )
 @click.option(
-    "--preload/--no-preload", default=True, show_default=True, help="Write every key once first."
+    "--preload/--no-preload",
+    default=True,
+    show_default=True,
+    help="Write every key once before the run.",
 )
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed for keys and values.")
+@click.option(
+    "--seed", type=int, default=1, show_default=True, help="Random seed for keys and values."
+)
 @click.option(
     "--cpu-of",
     "pids",
     metavar="PID,PID",
     default="",
     callback=_parse_pids,
-    help="Process ids of the nodes, to measure their CPU time; by default, the nodes are asked.",
+    help="Process IDs of the nodes, for measuring their CPU time. By default, they are requested"
+    " from the nodes.",
 )
 @click.option(
     "--per-second",
     is_flag=True,
-    help="Also print the latency percentiles of each second. The JSON result always includes them.",
+    help="Also print latency percentiles for each second. The JSON result always includes them.",
 )
 @click.option(
     "--json",
@@ -177,7 +187,7 @@ def _quorum_options(command: _F) -> _F:
     # `_result_file` refuses a directory itself, so that the exit status is 1.
     type=OutputPath(dir_okay=True),
     metavar="FILE",
-    help="Write the parameters and the result to this file, or to standard output (-).",
+    help="Write the parameters and results as JSON to this file, or to standard output (-).",
 )
 def bench(
     *,
@@ -205,8 +215,8 @@ def bench(
 ) -> None:
     """Measure throughput, latency and CPU time per operation.
 
-    Works with any server that has Riak's HTTP API. The CPU time of the nodes is measured only if
-    they run on this machine.
+    Works with any server that implements Riak's HTTP API. Node CPU time is measured only if the
+    nodes run on this machine.
     """
     plan = BenchPlan(
         nodes=_parse_nodes(urls),
@@ -231,8 +241,8 @@ def bench(
     )
     if (files := raise_open_file_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:
         raise click.ClickException(
-            f"{connections} connections need {connections + _OWN_FILES} open files,"
-            f" and the system allows {files} (ulimit -n)"
+            f"{connections} connections require {connections + _OWN_FILES} open files, but the"
+            f" limit is {files}; raise it with ulimit -n"
         )
     with _result_file(json_path) as file:
         try:

@@ -30,11 +30,13 @@ class NodeAddress:
             ValueError: not such a URL.
         """
         if "@" in url:  # the URL is not repeated, as it may have a password
-            raise ValueError("not a node: give user and password separately, not in the URL")
+            raise ValueError(
+                "invalid node URL: pass the username and password separately, not in the URL"
+            )
         parts = urlsplit(url)
         is_http = parts.scheme in ("http", "https")
         if not is_http or not parts.hostname or not parts.port or parts.path.strip("/"):
-            raise ValueError(f"not a node: {url!r} (should look like http://127.0.0.1:8098)")
+            raise ValueError(f"invalid node URL {url!r} (should look like http://127.0.0.1:8098)")
         return cls(host=parts.hostname, port=parts.port, scheme=parts.scheme)
 
     @property

@@ -90,16 +90,18 @@ def _summary_lines(summary: BenchSummary) -> list[str]:
     ]
     for name, operation in summary.operations.items():
         if operation.late:
-            lines.append(f"{name}, answered after the deadline: {operation.late:,}")
+            lines.append(f"{name}, responses after the deadline: {operation.late:,}")
         bad = {status: count for status, count in operation.statuses.items() if status >= 300}
         if bad:
-            lines.append(f"{name}, answers other than 2xx: {_format_counts(bad)}")
+            lines.append(f"{name}, non-2xx responses: {_format_counts(bad)}")
         if operation.failures:
-            lines.append(f"{name}, no answer: {_format_counts(operation.failures)}")
+            lines.append(f"{name}, no response: {_format_counts(operation.failures)}")
     if summary.dials_failed:
         lines.append(f"failed connections (nothing sent): {_format_counts(summary.dials_failed)}")
     if summary.never_sent:
-        lines.append(f"due but not sent, because no connection was free: {summary.never_sent:,}")
+        lines.append(
+            f"scheduled but not sent, because no connection was free: {summary.never_sent:,}"
+        )
     nodes_us = summary.cpu.nodes_us
     nodes = (
         f"unknown ({summary.cpu.unknown})"
@@ -111,8 +113,8 @@ def _summary_lines(summary: BenchSummary) -> list[str]:
     )
     if summary.rss_bytes_max:
         held = ", ".join(f"{rss / 2**20:.0f}" for rss in summary.rss_bytes_max.values())
-        lines.append(f"peak memory of the nodes: {held} MiB")
-    lines.append(f"interpreter of this command: {describe_interpreter()}")
+        lines.append(f"peak memory per node: {held} MiB")
+    lines.append(f"load generator interpreter: {describe_interpreter()}")
     return lines
 
 

@@ -99,11 +99,11 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
             env.progress("preload", tally.ok / plan.keys, tally.ok)
         carrying.cancel()
     if refusal := max(phase.refusal for phase in phases):
-        raise BenchFailed(f"preload: the server rejects the writes: {refusal}")
+        raise BenchFailed(f"preload failed: the server rejected the writes: {refusal}")
     if tally.ok < plan.keys:
         raise BenchFailed(
-            f"preload: {tally.ok} of {plan.keys} keys written, then no success for"
-            f" {plan.timeout_s:g} s ({tally.describe_failures() or 'no answer'})"
+            f"preload failed: wrote {tally.ok} of {plan.keys} keys, then no write succeeded for"
+            f" {plan.timeout_s:g} s ({tally.describe_failures() or 'no response'})"
         )
 
 

@@ -114,8 +114,9 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
     if asked.is_old_release:
         verdict = msgspec.structs.replace(
             health.verdict,
-            clients=f"Unknown: {health.node} runs version 0.1.0, whose verdict ignores R and W.",
-            can_wait="Unknown. Ask a node that is upgraded.",
+            clients=f"Unknown: {health.node} runs version 0.1.0, whose health status ignores R and"
+            " W.",
+            can_wait="Unknown. Connect to an upgraded node.",
         )
         health = msgspec.structs.replace(health, verdict=verdict)
     return _StatusReports(
@@ -134,7 +135,9 @@ async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
         return parse_report(await client.hidden_writes(), HiddenWrites)
     except DynamoError as error:
         message = pluralize(count, "concurrent write is", "concurrent writes are")
-        return HiddenWrites(sentence=f"{message} hidden, but the buckets are not known: {error}")
+        return HiddenWrites(
+            sentence=f"{message} hidden, but the affected buckets could not be determined: {error}"
+        )
 
 
 def _print_json(seen: _StatusReports) -> None:
@@ -207,7 +210,9 @@ def _print(seen: _StatusReports) -> None:
     if hidden.to_do:
         console.print(escape_unprintable(f"  What to do: {hidden.to_do}"))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
-        message = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
+        message = (
+            f"Other machines can reach {list_nodes(exposed)} without a password or certificate"
+        )
         console.print(escape_unprintable(f"{message}; see docs/operate/security.md."))
 
 
@@ -218,7 +223,7 @@ def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) ->
     if one.node in verdict.away:
         return "down"
     if one.opinion != "up":
-        return f"cut off from {seen.members.node}"
+        return f"unreachable from {seen.members.node}"
     usual = "up" if one.state == "member" else one.state
     return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
 
@@ -229,28 +234,33 @@ def _usage_cells(vitals: LocalHealthReport | None, usage: HintUsage | None) -> t
         return _UNKNOWN, _UNKNOWN, _UNKNOWN
     hints = [f"{sum(kept.hints for kept in vitals.hints):,}"]
     if usage and (percent := 100 * usage.hints_bytes // max(usage.hints_bytes_max, 1)):
-        hints.append(f"{percent} % full")
+        hints.append(f"{percent}% full")
     if usage and usage.hints_refused_total:
-        hints.append(f"{usage.hints_refused_total:,} refused")
+        hints.append(f"{usage.hints_refused_total:,} rejected")
     return decimal(vitals.held_bytes), decimal(vitals.room_bytes), ", ".join(hints)
 
 
 def _notes(seen: _StatusReports) -> Iterator[str]:
     for member in seen.members.present_members:
         if addresses := _duplicate_address(member, seen):
-            message = f"{member.node} runs twice, at {' and '.join(addresses)}: stop one of the two"
-            yield f"{message}, and give it a node_id of its own"
+            message = (
+                f"{member.node} is running twice, at {' and '.join(addresses)}; stop one of them"
+            )
+            yield f"{message} and give it a unique node_id"
     if stuck := {node: one.expired for node, one in seen.vitals.items() if one.expired.obstacle}:
         most = max(stuck.values(), key=lambda expired: expired.size_bytes)
         keys = f"{pluralize(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
-        yield f"up to {keys} wait on {list_nodes(stuck)}: {most.obstacle}"
+        yield f"up to {keys} awaiting collection on {list_nodes(stuck)}: {most.obstacle}"
     if seen.health is not None and seen.health.can_upgrade:
-        yield "all nodes know a higher level: `dynamo cluster upgrade` switches new features on"
+        yield "all nodes support a higher feature level; run `dynamo cluster upgrade` to enable it"
 
 
 def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
     if health is None:
-        yield f"{node} cannot tell whether data is safe: it is starting, stopping or overloaded."
+        yield (
+            f"{node} cannot determine whether data is safe, because it is starting, stopping or"
+            " overloaded."
+        )
         return
     verdict = health.verdict
     yield f"{verdict.meaning}. {verdict.sentence}"

@@ -48,7 +48,7 @@ async def test_dead_node_is_down_even_if_its_address_is_reused(node):
     done = await run("status", node.url)
     first, _, n1, _, n3, *_ = map(" ".join, words(done))
     assert first.startswith("cluster c, 3 nodes, 2 answer, level 2")
-    assert n1.startswith("n1 up 256 1.0 GB 10.0 GB 0, 99 % full, 141 refused 0.2.0")
+    assert n1.startswith("n1 up 256 1.0 GB 10.0 GB 0, 99% full, 141 rejected 0.2.0")
     assert n3.startswith("n3 down 256 ? ? ? ?")
     assert (done.exit_code, "all reads and writes" in done.stdout) == (0, True)
 
@@ -110,7 +110,7 @@ async def test_pending_upgrade_is_reported_without_failing_check(node, is_due):
 async def test_unprotected_port_is_reported_without_failing_check(node):
     is_in(node, situation(3, n2={"is_unprotected": True}))
     done = await run("status --check", node.url)
-    assert (done.exit_code, "reach n2 without a login" in done.stdout) == (0, True)
+    assert (done.exit_code, "reach n2 without a password" in done.stdout) == (0, True)
 
 
 async def test_duplicate_node_is_reported_with_both_addresses(node):
