@@ -138,7 +138,9 @@ class Trace:
         try:
             theirs = decode_receipt(receipt)
         except CodecError as invalid:
-            log.error("a receipt makes no sense", extra={"peer": node, "reason": str(invalid)})
+            log.error(
+                "invalid request trace received", extra={"peer": node, "reason": str(invalid)}
+            )
             return
 
         def shift(ms: float | None) -> float | None:
@@ -233,7 +235,7 @@ class _TracedCall:
 
     def set_failure(self, reply: Reply | DynamoError) -> None:
         self.outcome = Outcome.NO_ANSWER if isinstance(reply, PeerLost) else Outcome.FAILED
-        self.reason = str(reply) if isinstance(reply, DynamoError) else "its answer makes no sense"
+        self.reason = str(reply) if isinstance(reply, DynamoError) else "unexpected reply type"
         self.is_undelivered = isinstance(reply, PeerUnreachable)
 
     def set_write_result(self, reply: Reply | DynamoError) -> None:

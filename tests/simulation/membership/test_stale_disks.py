@@ -236,7 +236,7 @@ def test_outdated_backup_can_be_replaced_with_current_one():
         put_back(world, {"n3": monday["n3"]})
         await world.start_all()
 
-    in_world(1, THREE, scenario, excused=["a task failed"])
+    in_world(1, THREE, scenario)
 
 
 @pytest.mark.parametrize("trouble", ["a full disk", "an earlier release"])

@@ -166,7 +166,7 @@ def test_older_release_cannot_join_upgraded_cluster():
         assert f"level {LEVEL_MAX}" in old.gave_up
         assert old.name not in world.node("n1").view.peers()
 
-    in_world(1, THREE, scenario, excused=["a task failed"])
+    in_world(1, THREE, scenario)
 
 
 def test_upgrade_fails_if_a_peer_knows_an_unprepared_member():
@@ -206,7 +206,7 @@ def test_isolated_wiped_founder_does_not_raise_level(settings):
         await asyncio.sleep(15)
         assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
 
-    in_world(1, THREE, scenario, excused=["a task failed", "a fact was refused"])
+    in_world(1, THREE, scenario, excused=["a fact was refused"])
 
 
 def test_wiped_only_seed_does_not_upgrade_its_former_cluster():

@@ -445,7 +445,7 @@ def test_write_error_from_peer_is_sanitized() -> None:
         assert "Set-Cookie" not in failure.receipt
         assert (account.forwarded_by, account.replicas) == (node, ())
 
-    in_world(1, FIVE, scenario, excused=["a receipt makes no sense"])
+    in_world(1, FIVE, scenario, excused=["invalid request trace received"])
 
 
 def test_stored_write_reports_unknown_outcome_on_malformed_sibling() -> None:

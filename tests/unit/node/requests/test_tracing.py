@@ -201,7 +201,7 @@ async def test_invalid_forwarded_receipt_is_ignored(caplog: pytest.LogCaptureFix
     traced.trace.record_forward(N2, N1)
     with caplog.at_level(logging.ERROR):
         traced.trace.add_forwarded_receipt(N2, N1, "[", 0.5)
-    assert [record.getMessage() for record in caplog.records] == ["a receipt makes no sense"]
+    assert [record.getMessage() for record in caplog.records] == ["invalid request trace received"]
     assert traced.write_account() == QuorumTrace(coordinator=N2, forwarded_by=N1)
 
 
