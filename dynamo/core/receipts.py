@@ -11,7 +11,7 @@ one forwards a request to another, so the decoder accepts any text.
 import enum
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar, cast
 
 import mmh3
@@ -21,6 +21,9 @@ from dynamo.errors import CodecError
 
 RECEIPT_CHARS_MAX = 64 * 1024
 """Enough for the highest N with a reason for each replica; most receipts are below 1 KiB."""
+
+UNABRIDGED_CHARS_MAX = 8000
+"""A longer receipt loses its details, because many HTTP clients reject a header line of 8 KiB."""
 
 REASON_CHARS_MAX = 120
 
@@ -172,6 +175,8 @@ class Receipt:
         forwards: The attempts to forward the request to a coordinator, up to the last eight.
         earlier_reads: The reads that preceded `read`, up to the last two.
         earlier_writes: The writes that preceded `write`, up to the last two.
+        is_abridged: Whether the receipt was too long for a header, so that it may omit `forwards`,
+            the earlier attempts, and each phase's `primaries`, `skipped`, `fetches` and `relays`.
     """
 
     read: QuorumTrace | None = None
@@ -180,6 +185,7 @@ class Receipt:
     forwards: tuple[Forward, ...] = ()
     earlier_reads: tuple[QuorumTrace, ...] = ()
     earlier_writes: tuple[QuorumTrace, ...] = ()
+    is_abridged: bool = False
 
     @property
     def is_empty(self) -> bool:
@@ -199,7 +205,20 @@ def version_tag(clock: bytes) -> str:
 
 
 def encode_receipt(receipt: Receipt) -> str:
-    """A receipt as one line of ASCII JSON, without empty fields."""
+    """A receipt as one line of ASCII JSON, without empty fields, and abridged if it is long."""
+    text = _encode(receipt)
+    return text if len(text) <= UNABRIDGED_CHARS_MAX else _encode(_abridge(receipt))
+
+
+def _abridge(receipt: Receipt) -> Receipt:
+    read, write = (
+        phase and replace(phase, primaries=(), skipped=(), fetches=(), relays=())
+        for phase in (receipt.read, receipt.write)
+    )
+    return Receipt(read=read, write=write, stragglers=receipt.stragglers, is_abridged=True)
+
+
+def _encode(receipt: Receipt) -> str:
     shown: dict[str, object] = {
         name: _trace_json(account)
         for name, account in (("read", receipt.read), ("write", receipt.write))
@@ -212,6 +231,8 @@ def encode_receipt(receipt: Receipt) -> str:
         "earlier_writes": [*map(_trace_json, receipt.earlier_writes)],
     }
     shown |= {name: entries for name, entries in lists.items() if entries}
+    if receipt.is_abridged:
+        shown["abridged"] = True
     return json.dumps(shown, separators=(",", ":"))
 
 
@@ -288,6 +309,7 @@ def decode_receipt(text: str) -> Receipt:
         forwards=_parse_list(document, "forwards", _parse_forward),
         earlier_reads=_parse_list(document, "earlier_reads", _parse_trace),
         earlier_writes=_parse_list(document, "earlier_writes", _parse_trace),
+        is_abridged=document.get("abridged") is True,
     )
 
 

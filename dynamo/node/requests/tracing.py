@@ -58,6 +58,7 @@ class Trace:
         self._forwards = deque[Forward](maxlen=_FORWARDS_MAX)
         self._unreported_write: QuorumTrace | None = None  # forwarded, but without a receipt
         self._is_next_read_hedge = False
+        self._is_abridged = False
         self._asked_s: dict[NodeId, list[float]] = {}  # outstanding requests only
         self._changed = asyncio.Event()
 
@@ -150,6 +151,7 @@ class Trace:
             return replace(account, forwarded_by=me, began_ms=shift(account.began_ms))
 
         self.stragglers.update(theirs.stragglers)
+        self._is_abridged |= theirs.is_abridged
         self._forwards.extend(
             replace(one, asked_ms=shift(one.asked_ms) or 0.0, took_ms=shift(one.took_ms))
             for one in theirs.forwards
@@ -196,6 +198,7 @@ class Trace:
             forwards=tuple(self._forwards),
             earlier_reads=tuple(reads[:-1]),
             earlier_writes=tuple(writes[:-1]),
+            is_abridged=self._is_abridged,
         )
 
     def attach_to(self, error: DynamoError) -> None:

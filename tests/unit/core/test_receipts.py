@@ -6,7 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.receipts import (
+    REASON_CHARS_MAX,
     RECEIPT_CHARS_MAX,
     Forward,
     ForwardOutcome,
@@ -169,3 +171,45 @@ _JSON = st.recursive(
 def test_arbitrary_json_raises_only_codec_error(document: object) -> None:
     with contextlib.suppress(CodecError):
         decode_receipt(json.dumps(document))
+
+
+def retried_receipt(n_val: int) -> Receipt:
+    """The trace of a conditional write that succeeded on its third attempt, with long names."""
+    nodes = tuple(NodeId(f"dynamo-{number}.dynamo.production.svc") for number in range(n_val))
+
+    def attempt(outcome: Outcome, reason: str = "") -> QuorumTrace:
+        replicas = tuple(
+            ReplicaAnswer(node=node, outcome=outcome, reason=reason, asked_ms=0.125, took_ms=12.375)
+            for node in nodes
+        )
+        return QuorumTrace(coordinator=nodes[0], primaries=nodes, needed=2, replicas=replicas)
+
+    failed = attempt(Outcome.FAILED, "x" * REASON_CHARS_MAX)
+    return Receipt(
+        read=attempt(Outcome.FOUND),
+        write=attempt(Outcome.STORED),
+        forwards=(Forward(sender=N1, node=nodes[0], outcome=ForwardOutcome.DONE),),
+        earlier_reads=(failed, failed),
+        earlier_writes=(failed, failed),
+    )
+
+
+@pytest.mark.parametrize("n_val", [3, 7, 20, 35])
+def test_retried_request_fits_in_default_header_limit(n_val: int) -> None:
+    receipt = retried_receipt(n_val)
+    text = encode_receipt(receipt)
+    assert len(f"X-Dynamo-Replicas: {text}\r\n") <= 8190  # aiohttp's default
+    decoded = decode_receipt(text)
+    assert decoded.is_abridged == (decoded != receipt) == (n_val > 3)
+    assert decoded.read
+    assert receipt.read
+    assert decoded.read.replicas == receipt.read.replicas
+    assert decoded.write
+    assert decoded.write.acks == n_val
+    assert encode_receipt(decoded) == text
+
+
+def test_retried_request_with_largest_n_val_keeps_every_reply() -> None:
+    decoded = decode_receipt(encode_receipt(retried_receipt(N_MAX)))
+    assert decoded.write
+    assert decoded.write.acks == N_MAX

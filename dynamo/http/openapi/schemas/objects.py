@@ -121,6 +121,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         earlier_writes=described_schema(
             "The last two writes before `write`.", array_schema(_ACCOUNT)
         ),
+        abridged=described_schema("True if details were omitted to shorten the header.", FLAG),
     ),
     "PreferenceList": object_schema(
         "The nodes that currently serve a key.",
