@@ -121,19 +121,19 @@ class Fork(Generic[T]):
             try:
                 server.wait(0)
             except Exception as cause:
-                raise ClusterError(f"the simulated nodes have failed: {cause!r}") from cause
+                raise ClusterError(f"the simulated nodes failed: {cause!r}") from cause
         if not self._has_ended_within(0):
             self._signal(_HANG_SIGNAL)
             if not self._has_ended_within(_TEARDOWN_S_MAX):
                 self._is_busy = False
-                raise Hang(f"the test has not ended after {timeout_s:.0f} s of real time")
+                raise Hang(f"the test did not finish within {timeout_s:.0f} s of real time")
         self._is_busy = False
         try:
             if not is_readable(self.results, 0):
                 raise EOFError
             result, error = self.results.recv()
         except (EOFError, OSError):
-            raise Crash(f"the process of the test {self._describe_exit()}") from None
+            raise Crash(f"the test process {self._describe_exit()}") from None
         if error is not None:
             raise error
         return result  # type: ignore[no-any-return]
@@ -163,7 +163,7 @@ class Fork(Generic[T]):
         code = self._kill_and_reap()  # it may only have closed its files
         if code >= 0:
             return f"exited with status {code}"
-        return f"died of signal {-code} ({signal.strsignal(-code)})"
+        return f"was killed by signal {-code} ({signal.strsignal(-code)})"
 
     def _live_as_child(
         self, work: Callable[[], T], sender: Connection, lifeline: int, pool_workers: Iterable[Any]
@@ -180,7 +180,7 @@ class Fork(Generic[T]):
                 result = work()
             except BaseException as raised:
                 raised.add_note(
-                    "".join(["In its own process:\n", *traceback.format_exception(raised)])
+                    "".join(["In the forked process:\n", *traceback.format_exception(raised)])
                 )
                 error = make_picklable_error(raised)
             if me == os.getpid():  # not a process that the application forked
@@ -204,7 +204,7 @@ def _is_pool_worker(thread: threading.Thread) -> bool:
 
 def _raise_hang(*_: object) -> NoReturn:
     __tracebackhide__ = True
-    raise Hang("the test still waits here when its real time is up")
+    raise Hang("the test was still waiting here when its real-time limit expired")
 
 
 def _flush_output() -> None:

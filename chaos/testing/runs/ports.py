@@ -112,8 +112,8 @@ def _explain_port_error(port: int) -> Iterator[None]:
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno else error
         raise SettingError(
-            f"the simulated nodes cannot listen on port {port}: {reason}; stop what uses it, such"
-            " as a cluster of `dynamo up`, or choose another base port"
+            f"the simulated nodes cannot listen on port {port}: {reason}; stop the program that"
+            " is using it, such as `dynamo up`, or choose another base port"
         ) from None
 
 
@@ -125,7 +125,10 @@ def _wait_for_turn(port: int, until: ExitStack) -> None:
         except OSError as error:
             raise SettingError(f"cannot create the lock for port {port}: {error}") from error
         time.sleep(_TURN_POLL_S)
-    raise SettingError(f"another search has held port {port} for an hour; choose another base port")
+    raise SettingError(
+        f"timed out after an hour waiting for another fault search to release port {port};"
+        " choose another base port"
+    )
 
 
 def exempt_from_proxies(nodes: Sequence[str]) -> None:
