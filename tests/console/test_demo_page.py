@@ -384,7 +384,7 @@ async def test_a_put_to_a_consistent_bucket_needs_the_last_get(tab):
     await tab.do("Put")
     await tab.page.get_by_label("Value").fill("Bob")
     await tab.do("Put")
-    await tab.shows("Rejected: the key has changed since the last Get", ".terminal")
+    await tab.shows("Rejected: the key already exists", ".terminal")
     await tab.do("Get", "Put")
     await expect(tab.page.locator(".sibling bdi")).to_have_text(["Bob"] * 3)
     await mode.select_option("sloppy")

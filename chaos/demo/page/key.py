@@ -102,7 +102,8 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
     try:
         result = await _send(asked.open_bucket(client, receipts.append), asked)
     except ConditionFailed:
-        cause = "already exists" if asked.if_absent else "has changed since the last Get"
+        is_create = asked.if_absent or not asked.context
+        cause = "already exists" if is_create else "has changed since the last Get"
         message = f"Rejected: the key {cause}."
         result = CommandResult(asked.command, message, failed=True, condition_failed=True)
     except DynamoError as error:

@@ -77,6 +77,9 @@ def build_diagram(
             steps = _Phase(phase, versions, is_write=is_write).steps()
             timed += [((phase.began_ms or 0.0) + at_ms, step) for at_ms, step in steps]
     timed.sort(key=lambda entry: entry[0])
+    if receipt.is_abridged:
+        text = "The trace was too long, so some messages are not shown."
+        timed.append((math.inf, Step("note", [], text, text)))
     text = f"{node} responds to the client: {result}"
     last = Step("error" if failed else "reply", [node, CLIENT], result.removesuffix("."), text)
 
@@ -137,9 +140,10 @@ class _Phase:
         """Yield the steps. Of two simultaneous steps, the cause comes first."""
         trace, me = self._trace, self._me
         if trace.skipped:
-            is_hedged_read = not self._is_write and any(one.is_hedge for one in trace.replicas)
-            why = "unresponsive" if is_hedged_read else "unreachable"
-            text = f"{me} does not contact {' and '.join(trace.skipped)}, which it considers {why}."
+            action, why = "does not contact", "unreachable"
+            if not self._is_write and any(one.is_hedge for one in trace.replicas):
+                action, why = "repeats the read without", "unresponsive"
+            text = f"{me} {action} {' and '.join(trace.skipped)}, which it considers {why}."
             yield 0.0, Step("skipped", trace.skipped, why, text)
         requests = [
             *((one, self._replica_request(one)) for one in trace.replicas),
@@ -152,7 +156,7 @@ class _Phase:
         yield from (self._reply(one, "value") for one in trace.fetches)
         yield from self._verdict()
         for one in trace.hints:
-            text = f"{me} keeps a hint for {one.stands_in_for}, since no stand-in is available."
+            text = f"{me} keeps a hint for {one.stands_in_for}, to deliver the write later."
             label = f"keep hint for {one.stands_in_for}"
             yield one.asked_ms or 0.0, Step("hint", [me, me], label, text)
             yield self._reply(one, "hint kept", kind="hint")

@@ -10,7 +10,7 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.receipts import decode_receipt, encode_receipt
+from dynamo.core.receipts import Receipt, decode_receipt, encode_receipt
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.requests.tracing import Trace
@@ -34,8 +34,8 @@ async def start(world):
     return owners, [name for name in world.names if name not in owners]
 
 
-async def diagram_rows(world, at, quorum, timeout_s=5):
-    """Send a traced read or write, and return (kind, *path) for each step of its diagram."""
+async def diagram_steps(world, at, quorum, timeout_s=5):
+    """Send a traced read or write, and return the steps of its diagram."""
 
     async def send(node):
         trace, failed = Trace(node.stopwatch_s, node.stragglers), False
@@ -52,7 +52,11 @@ async def diagram_rows(world, at, quorum, timeout_s=5):
         receipt = decode_receipt(encode_receipt(trace.receipt()))
         return build_diagram("request", at, receipt, "", failed=failed)
 
-    return [(step.kind, *step.path) for step in (await world.call(at, send)).steps]
+    return (await world.call(at, send)).steps
+
+
+async def diagram_rows(world, at, quorum, timeout_s=5):
+    return [(step.kind, *step.path) for step in await diagram_steps(world, at, quorum, timeout_s)]
 
 
 def assert_in_order(rows, *expected):
@@ -145,6 +149,36 @@ def test_diagram_shows_a_forwarded_write_that_is_rejected_before_sending():
         ]
 
     in_world(1, OPTIONS, scenario)
+
+
+def test_hedged_read_does_not_deny_its_earlier_requests():
+    async def scenario(world):
+        (first, *paused), _ = await start(world)
+        for name in paused:
+            world.pause(name)
+        steps = await diagram_steps(world, first, READ)
+        (skipped,) = (step for step in steps if step.kind == "skipped")
+        assert "repeats the read without" in skipped.text
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_hint_of_a_strict_write_does_not_blame_the_stand_ins():
+    async def scenario(world):
+        (first, _, third), _ = await start(world)
+        world.crash(third)
+        await asyncio.sleep(3)
+        steps = await diagram_steps(world, first, replace(WRITE, sloppy=False))
+        hint = next(step for step in steps if step.kind == "hint")
+        assert f"keeps a hint for {third}" in hint.text
+        assert "stand-in" not in hint.text
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_diagram_notes_that_a_trace_is_abridged():
+    diagram = build_diagram("get", "n1", Receipt(is_abridged=True), "jam", failed=False)
+    assert [step.kind for step in diagram.steps] == ["request", "note", "reply"]
 
 
 def test_diagram_shows_no_response_without_a_trace():
