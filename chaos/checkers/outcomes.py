@@ -112,7 +112,7 @@ class Rule(NamedTuple):
         found = tuple(breaches)
         reasons = tuple(filter(None, [unknown] if isinstance(unknown, str) else unknown))
         if self.needs_cases and not checked and not reasons:
-            reasons = (f"there was no {self.subject}",)
+            reasons = (f"no {self.subject} was available to check",)
         verdict = Verdict.FAIL if found or not holds else Verdict.PASS
         if reasons and not (verdict is Verdict.FAIL and self.is_safety):
             verdict = Verdict.INVALID

@@ -72,7 +72,7 @@ class Cluster(ABC):
         """
         fault = fault.resolve_nodes(self.nodes, self.clients)
         if reason := self.why_impossible(fault):
-            raise SettingError(f"`{fault}` is not possible here: {reason}")
+            raise SettingError(f"`{fault}` is not supported by this cluster: {reason}")
         self.faults.begin(key, fault, self.nodes, self.clients)
 
     async def inject(self, fault: Fault, key: object = None) -> TimeBounds:
@@ -205,7 +205,7 @@ class Cluster(ABC):
                 up = await self._ask_peers_up(node)
                 for other in (one for one in state.nodes if region_of(one) == region_of(node)):
                     if state.expects_up(node, other) not in (None, other in up):
-                        return f"{node} believes that {other} is {'up' if other in up else 'down'}"
+                        return f"{node} still reports {other} as {'up' if other in up else 'down'}"
             return ""
 
         await self._wait_until_clear(why_unnoticed)
@@ -229,7 +229,7 @@ class Cluster(ABC):
         await self._wait_until_clear(self._why_replicas_differ)
 
     async def _wait_until_clear(self, why_not_yet: Callable[[], Awaitable[str]]) -> None:
-        reason = "the nodes do not answer"
+        reason = "the nodes are not responding"
 
         async def is_clear() -> bool:
             nonlocal reason
@@ -240,7 +240,10 @@ class Cluster(ABC):
             return not reason
 
         if not await wait_until(is_clear, within_s=self.wait_s_max):
-            raise ClusterError(f"the change is made, but after {self.wait_s_max:g} s {reason}")
+            raise ClusterError(
+                "the change was applied, but the cluster did not settle within"
+                f" {self.wait_s_max:g} s: {reason}"
+            )
 
     # -- methods that differ between real and simulated nodes --------------------------------------
 

@@ -149,23 +149,28 @@ class ClusterState(Struct, frozen=True, kw_only=True):
                 unsteady=(),
                 bad_disks=(),
             )
-            risks = ["Such slow links may act like cut ones."] if self.unsteady else []
+            risks = ["Links this slow may behave as if they were cut."] if self.unsteady else []
             if self.bad_disks:
-                risks.append("A node with such a disk may be of no use.")
-            return f"{' '.join(risks)} At worst: {worst.describe_reachable_quorums(primaries)}"
+                risks.append("A node with a faulty disk may be unable to serve requests.")
+            return f"{' '.join(risks)} Worst case: {worst.describe_reachable_quorums(primaries)}"
         sloppy = [
             node for node in self.serving_nodes if self._percent(node, primaries, sloppy=True)
         ]
         if not sloppy:
-            return "No node reaches a quorum."
+            return "No node can reach a quorum."
         strict = _grouped((self._percent(node, primaries, sloppy=False), node) for node in sloppy)
         if list(strict) == [100]:
-            sentence = f"Sloppy and strict quorums work for all keys at {','.join(sloppy)}"
+            sentence = f"Sloppy and strict quorums are available for all keys at {','.join(sloppy)}"
         else:
-            shares = (f"{percent} % at {','.join(nodes)}" for percent, nodes in strict.items())
-            sentence = f"Sloppy quorums work for all keys, strict ones for {' and '.join(shares)}"
+            shares = (f"{percent}% at {','.join(nodes)}" for percent, nodes in strict.items())
+            sentence = (
+                "Sloppy quorums are available for all keys, and strict quorums for"
+                f" {' and '.join(shares)}"
+            )
         alone = [node for node in self.serving_nodes if node not in sloppy]
-        return f"{sentence}; no quorum works at {','.join(alone)}." if alone else f"{sentence}."
+        return (
+            f"{sentence}; no quorum is available at {','.join(alone)}." if alone else f"{sentence}."
+        )
 
     def _percent(self, node: str, primaries: Sequence[Sequence[str]], *, sloppy: bool) -> int:
         def has_quorum(replicas: Sequence[str]) -> bool:

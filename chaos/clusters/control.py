@@ -138,7 +138,7 @@ class ClusterControl:
     def _address(self, client: str, name: str) -> str:
         node, *more = self._named(name)
         if more:
-            raise SettingError(f"an address is that of one node, not of {name}")
+            raise SettingError(f"expected a single node, got {name}")
         if self._for_tests:
             return str(self._mesh.address_of(Link(client, node.name)))
         return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
@@ -154,12 +154,12 @@ class ClusterControl:
         refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
         state = structs.replace(
             state,
-            others=[*state.others, *(f"{node} is being refilled" for node in refilling)],
+            others=[*state.others, *(f"{node} is being rebuilt" for node in refilling)],
             bad_disks=[*state.bad_disks, *refilling],
         )
-        faults = "; ".join(state.describe_faults()) or "All nodes reach each other"
+        faults = "; ".join(state.describe_faults()) or "All nodes can reach each other"
         if not state.serving_nodes:
-            return f"{faults}. No node serves."
+            return f"{faults}. No node is serving requests."
         primaries = await self.observer.read_partition_primaries(state.serving_nodes[0])
         return f"{faults}. {state.describe_reachable_quorums(primaries)}"
 
@@ -174,7 +174,9 @@ class ClusterControl:
                 if self.nodes[node].pid is None
             ]
             if fault.kind == "pause" and down:
-                raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
+                raise SettingError(
+                    f"cannot pause {down[0]} because it is not running; start it first"
+                )
             await self._poll_delivered_hints()  # the fault may stop a node
             await self._cluster.inject(fault, key)
             ON_CHANGE_APPLIED.get()()
@@ -224,8 +226,8 @@ class ClusterControl:
             conflicts = await describe_conflicts(self.observer.client(next(iter(self.nodes))))
             return self._record(
                 "recover",
-                f"{description} All replicas are equal, after {pluralize(by_trees, 'repair')} by"
-                f" anti-entropy and {by_reads} by reads. {conflicts}",
+                f"{description} All replicas have converged after {pluralize(by_trees, 'repair')}"
+                f" by anti-entropy and {by_reads} by read repair. {conflicts}",
             )
 
     async def reset(self) -> str:
@@ -246,7 +248,7 @@ class ClusterControl:
             self._require_no_faults()
             if self._added == ADDED_NODES_MAX:
                 raise SettingError(
-                    f"{ADDED_NODES_MAX} nodes can join in one run; restart to add more"
+                    f"at most {ADDED_NODES_MAX} nodes can be added in one run; restart to add more"
                 )
             before = len(self.nodes)
             try:
@@ -258,7 +260,7 @@ class ClusterControl:
             share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
             url = self.url(node.name)
             description = (
-                f"{node.name} has joined at {url}, and is a primary of {share} partitions."
+                f"{node.name} has joined at {url} and is a primary for {share} partitions."
             )
             return self._record("add", description)
 
@@ -282,8 +284,8 @@ class ClusterControl:
     def _require_no_faults(self) -> None:
         if faults := self.current_state().describe_faults():
             raise SettingError(
-                f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
-                " run heal and start first"
+                f"cannot rebalance while faults are active ({'; '.join(faults)}): run heal and"
+                " start first"
             )
 
     async def _wait_for_move(self) -> None:
@@ -291,7 +293,7 @@ class ClusterControl:
         try:
             await self._local.wait_until_settled()
         except StartupError as error:
-            raise ClusterError(f"the change has begun and goes on, but {error}") from error
+            raise ClusterError(f"the membership change is still in progress: {error}") from error
         await self._cluster.wait_until_faults_noticed()
 
     # -- helpers for all fault and repair methods ------------------------------------------------
@@ -309,7 +311,9 @@ class ClusterControl:
             async with asyncio.timeout(_LOCK_WAIT_S_MAX):
                 await self._lock.acquire()
         except TimeoutError:
-            raise SettingError("earlier verbs are still under way; try again after them") from None
+            raise SettingError(
+                "an earlier command is still running; try again when it has finished"
+            ) from None
         try:
             await self._require_proxies()
             if asks_nodes:  # `dynamo remove` may have changed the members meanwhile
@@ -348,14 +352,14 @@ class ClusterControl:
         state = self.current_state()
         delivered = await self._poll_delivered_hints()
         lines = [
-            await self.describe() if state.describe_faults() else "All nodes reach each other."
+            await self.describe() if state.describe_faults() else "All nodes can reach each other."
         ]
         lines.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
         held = [
             sum((await self.observer.count_hints(node)).values()) for node in state.serving_nodes
         ]
         if waiting := sum(held):
-            lines.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
+            lines.append(f"{pluralize(waiting, 'hint is', 'hints are')} still pending.")
         if reports_conflicts and len(state.split_sides) == 1:
             lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))
         return " ".join(lines)

@@ -121,7 +121,7 @@ class Observer:
         try:
             return decode_routing_table(await self.client(node).placement()).replicas
         except DynamoError as error:
-            raise ClusterError(f"{node} does not tell the placement: {error}") from error
+            raise ClusterError(f"cannot read the placement from {node}: {error}") from error
 
     async def locate_objects(
         self, places: Iterable[ObjectKey], *nodes: str
@@ -145,7 +145,7 @@ class Observer:
         try:
             return tuple(await _few_at_once(places, of))
         except DynamoError as error:
-            raise ClusterError(f"the cluster does not say where keys belong: {error}") from error
+            raise ClusterError(f"cannot look up the replicas of the keys: {error}") from error
 
     async def dump_replicas(
         self,
@@ -168,7 +168,7 @@ class Observer:
             async with asyncio.timeout(_DUMP_S_MAX):
                 found = await asyncio.gather(*map(of_node, nodes))
         except (DynamoError, TimeoutError) as error:
-            raise ClusterError(f"a node does not say what it holds: {error!r}") from error
+            raise ClusterError(f"cannot read a node's stored data: {error!r}") from error
         return tuple(state for states in found for state in states)
 
     async def count_divergent_objects(

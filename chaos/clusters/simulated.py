@@ -29,7 +29,7 @@ def why_impossible_in_simulation(fault: Fault) -> str:
     toxic = fault.make_toxic(Stream.UPSTREAM)
     if toxic is None or toxic.kind is ToxicKind.LATENCY or toxic == links.reset_peer(toxic.stream):
         return ""
-    return "the simulated network only cuts, delays and resets at once; use real nodes"
+    return "the simulated network supports only cuts, delays and immediate resets; use real nodes"
 
 
 class SimulatedCluster(Cluster):
@@ -64,7 +64,7 @@ class SimulatedCluster(Cluster):
         return ProcessState.SERVING if machine.is_serving else ProcessState.STARTING
 
     def describe_exit(self, node: str) -> str:
-        return f"{node} exited by itself: {self._machine(node).gave_up}"
+        return f"{node} exited unexpectedly: {self._machine(node).gave_up}"
 
     def why_impossible(self, fault: Fault) -> str:
         return why_impossible_in_simulation(fault)
@@ -106,7 +106,7 @@ class SimulatedCluster(Cluster):
             within_s = _JOIN_S_MAX if waits else 0
             await until(lambda: self.state_of(node) != ProcessState.STARTING, within_s=within_s)
         if self.state_of(node) is ProcessState.DIED:
-            raise NodeLost(f"a node did not come back: {self.describe_exit(node)}")
+            raise NodeLost(f"node failed to restart: {self.describe_exit(node)}")
 
     async def _kill(self, node: str, *, loses_power: bool) -> None:
         if self._machine(node).process is not None:
@@ -155,16 +155,18 @@ class SimulatedCluster(Cluster):
     async def _why_replicas_differ(self) -> str:
         world = self._world
         if world.describe_disagreements():
-            return "the nodes do not agree on the cluster"
+            return "the nodes disagree about the cluster state"
         if any(node.time.why_unsynchronised for node in world.running_nodes()):
-            return "the nodes do not agree on the time"
+            return "the nodes' clocks are not synchronized"
         if any(node.stores.refill.source_count_left for node in world.running_nodes()):
-            return "a wiped node is still being refilled"
+            return "a wiped node is still being rebuilt"
         report = await world.call(
             self.nodes[0],
             lambda node: node.divergence.report(keys_max=0, timeout_s=self.wait_s_max),
         )
-        return "" if report.equal else "replicas still differ; does a client go on writing?"
+        return (
+            "" if report.equal else "replicas still differ; check whether a client is still writing"
+        )
 
 
 def _cut(toxics: Sequence[Toxic]) -> Cut | None:

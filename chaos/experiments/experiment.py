@@ -61,7 +61,7 @@ class Experiment(ABC):
     hypothesis: ClassVar[str]
     faults: ClassVar[str]
     must_hold: ClassVar[str]
-    predicted: ClassVar[str] = "No figure is predicted; the rules decide."
+    predicted: ClassVar[str] = "None. The result depends only on the invariants."
     meets: ClassVar[Sequence[str]] = ()
     calm_trials: ClassVar[frozenset[str]] = frozenset()
     safety: ClassVar[Sequence[Callable[[Trial], RuleOutcome]]] = ()

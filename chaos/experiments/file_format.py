@@ -31,19 +31,19 @@ fault = "split n1,n2 n3,n4,n5"
 at_s = 0
 lasts_s = 6
 
-# `expect` limits the percentage of refused requests and stale reads during the faults, and of
+# `expect` limits the percentage of failed requests and stale reads during the faults, and of
 # lost writes: refused_max, stale_max, lost_max, and the same with _min.
 [[quorums]]
 r = 2
 w = 2
-sloppy = true           # stand-ins count
+sloppy = true           # stand-ins count towards the quorum
 conflicts = "siblings"  # or "lww": the last write wins
 expect = { refused_max = 5, lost_max = 0 }
 
 [[quorums]]
 r = 2
 w = 2
-pr = 2                  # so many of the answers must come from primaries
+pr = 2                  # number of replies that must come from primaries
 pw = 2
 expect = { stale_max = 0, lost_max = 0 }
 """
@@ -70,14 +70,14 @@ _CHOICES: Final[Mapping[str, Collection[str]]] = {
 }
 """The allowed values of these TOML keys."""
 
-_Count = Annotated[int, Meta(ge=1, le=12, description="a whole number from 1 to 12")]
-_PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="a whole number from 0 to 12")]
-_Percent = Annotated[float, Meta(ge=0, le=100, description="a number from 0 to 100, without %")]
-_Seconds = Annotated[float, Meta(ge=0, le=600, description="seconds from 0 to 600")]
+_Count = Annotated[int, Meta(ge=1, le=12, description="an integer between 1 and 12")]
+_PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="an integer between 0 and 12")]
+_Percent = Annotated[float, Meta(ge=0, le=100, description="a number between 0 and 100, without %")]
+_Seconds = Annotated[float, Meta(ge=0, le=600, description="a number of seconds between 0 and 600")]
 _Switch = Annotated[bool, Meta(description="true or false")]
-_Text = Annotated[str, Meta(max_length=1000, description="a text of up to 1000 letters")]
+_Text = Annotated[str, Meta(max_length=1000, description="a string of at most 1000 characters")]
 _Nodes = Annotated[tuple[str, ...], Meta(description='a list such as ["n1", "n2"]')]
-_Words = Annotated[tuple[str, ...], Meta(description="a list of words in quotes")]
+_Words = Annotated[tuple[str, ...], Meta(description="a list of strings")]
 _Table = TypeVar("_Table", bound=Struct)
 
 
@@ -85,12 +85,16 @@ class Load(Struct, frozen=True):
     """The table `[load]`, or a quorum's own `load`: the requests that are sent with a quorum."""
 
     workload: _Text = "registers"
-    rate_hz: Annotated[float, Meta(ge=1, le=1000, description="a number from 1 to 1000")] = 25
-    keys: Annotated[int, Meta(ge=1, le=1000, description="a whole number from 1 to 1000")] = 40
-    read_fraction: Annotated[float, Meta(ge=0, lt=1, description="from 0 to below 1")] = 0.5
+    rate_hz: Annotated[float, Meta(ge=1, le=1000, description="a number between 1 and 1000")] = 25
+    keys: Annotated[int, Meta(ge=1, le=1000, description="an integer between 1 and 1000")] = 40
+    read_fraction: Annotated[float, Meta(ge=0, lt=1, description="at least 0 and less than 1")] = (
+        0.5
+    )
     burst: _Count = 1
-    preloaded: Annotated[int, Meta(ge=0, le=1000, description="a whole number from 0 to 1000")] = 0
-    filler_bytes: Annotated[int, Meta(ge=0, le=10**6, description="from 0 to 1000000")] = 0
+    preloaded: Annotated[int, Meta(ge=0, le=1000, description="an integer between 0 and 1000")] = 0
+    filler_bytes: Annotated[
+        int, Meta(ge=0, le=10**6, description="an integer between 0 and 1000000")
+    ] = 0
 
     @property
     def options(self) -> dict[str, Any]:
@@ -102,7 +106,7 @@ class Load(Struct, frozen=True):
 class FaultTable(Struct, frozen=True):
     """A `[[faults]]` table: one fault. `at_s` counts from the end of the fault-free phase."""
 
-    fault: Annotated[str, Meta(description='a text such as "split n1,n2 n3,n4,n5"')]
+    fault: Annotated[str, Meta(description='a string such as "split n1,n2 n3,n4,n5"')]
     at_s: _Seconds = 0
     lasts_s: _Seconds = 6
     trigger: _Text = "any"
@@ -113,7 +117,9 @@ class NodeSettings(Struct, frozen=True, omit_defaults=True):
 
     read_repair: _Switch = True
     anti_entropy: _Switch = True
-    replica_timeout_s: Annotated[float, Meta(ge=0.1, le=1, description="from 0.1 to 1")] = 0.5
+    replica_timeout_s: Annotated[
+        float, Meta(ge=0.1, le=1, description="a number between 0.1 and 1")
+    ] = 0.5
 
 
 class MembersTable(Struct, frozen=True):
@@ -170,7 +176,7 @@ class ExperimentFile(Struct, frozen=True):
 
     faults: tuple[FaultTable, ...]
     quorums: tuple[Quorum, ...]
-    nodes: Annotated[int, Meta(ge=N, le=12, description=f"a whole number from {N} to 12")] = 5
+    nodes: Annotated[int, Meta(ge=N, le=12, description=f"an integer between {N} and 12")] = 5
     load: Load = Load()
     settings: NodeSettings = NodeSettings()
     members: MembersTable = MembersTable()
@@ -201,7 +207,7 @@ class ExperimentFile(Struct, frozen=True):
 
 
 _PLACES: Final[Mapping[type[Struct], str]] = {
-    ExperimentFile: "at the top, before the first table",
+    ExperimentFile: "at the top level, before the first table",
     Load: "in [load]",
     FaultTable: "in [[faults]]",
     Quorum: "in [[quorums]]",
@@ -220,18 +226,22 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
         except SettingError as error:
             raise SettingError(f"[[faults]] number {number}: {error}") from None
         if fault.has_no_effect:
-            raise SettingError(f"[[faults]] number {number}: `{fault}` breaks nothing")
+            raise SettingError(f"[[faults]] number {number}: `{fault}` has no effect")
         if timed.trigger != "any" and fault.kind != "kill":
-            raise SettingError(f"[[faults]] number {number}: only a kill has a trigger")
+            raise SettingError(f"[[faults]] number {number}: trigger is valid only for kill faults")
     try:
         parse_groups(file.clients, file.names)
     except SettingError as error:
         raise SettingError(f"clients: {error}") from None
     staying = {*file.member_names} ^ {*file.members.leaving}
     if not staying <= {*file.member_names}:
-        raise SettingError(f"[members]: only members can leave: {', '.join(file.member_names)}")
+        raise SettingError(
+            f"[members]: leaving nodes must be among the members: {', '.join(file.member_names)}"
+        )
     if len(staying) < N or file.members.through not in staying:
-        raise SettingError(f"[members]: {N} members must stay, and `through` must be one of them")
+        raise SettingError(
+            f"[members]: at least {N} members must remain, including the `through` node"
+        )
     for (first, a), (second, b) in combinations(enumerate(file.faults, start=1), 2):
         one, other = file.make_fault(a), file.make_fault(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
@@ -243,11 +253,13 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
         ):
             raise SettingError(
                 f"[[faults]] number {first} and {second}: both stop {shared[0]} at the same time;"
-                " give one a later at_s"
+                " increase at_s for one of them"
             )
     modes = [quorum.mode for quorum in file.quorums]
     for index, quorum in enumerate(file.quorums):
-        repeats = modes.index(quorum.mode) < index and f"{quorum.mode.name} is there twice"
+        repeats = (
+            modes.index(quorum.mode) < index and f"{quorum.mode.name} is listed more than once"
+        )
         if mistake := _mistake_in(quorum, file, len(staying)) or repeats:
             raise SettingError(f"[[quorums]] number {index + 1}: {mistake}")
     return file
@@ -258,35 +270,38 @@ def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
     if quorum.n > nodes:
         return f"n is {quorum.n}, but there are only {nodes} nodes"
     if quorum.conflicts != "siblings" and (quorum.n != N or quorum.token):
-        return f"{conflicts}, n must be {N}, and token false"
+        return f"{conflicts}, n must be {N} and token must be false"
     for name in ("r", "w", "pr", "pw"):
         if getattr(quorum, name) > quorum.n:
-            return f"{name} is {getattr(quorum, name)}, but a key has only n = {quorum.n} replicas"
+            return f"{name} must not exceed n ({quorum.n}), got {getattr(quorum, name)}"
     for name, (least, most) in quorum.expect.ranges().items():
         if least > most:
-            return f"{name}_min is above {name}_max"
+            return f"{name}_min must not exceed {name}_max"
         if name != "refused" and quorum.conflicts not in _VALUES:
-            return f"{conflicts}, only refusals are counted; the lab's rules check the rest"
+            return (
+                f"{conflicts}, only refused_min and refused_max can be set; the lab's invariants"
+                " check the rest"
+            )
         if name == "stale" and not any(load.read_fraction for load in loads):
-            return "no read can be stale, since read_fraction is 0"
+            return "stale reads cannot be measured when read_fraction is 0"
     if len({load.workload for load in loads}) < len(loads):
-        return "a workload is there twice"
+        return "a workload is listed more than once"
     return next(filter(None, (_mistake_in_load(load, quorum) for load in loads)), "")
 
 
 def _mistake_in_load(load: Load, quorum: Quorum) -> str:
     name, allowed = f'the workload "{load.workload}"', WORKLOADS[load.workload]
     if quorum.conflicts not in allowed:
-        return f"{name} needs conflicts = {_either(allowed)}"
+        return f"{name} requires conflicts = {_either(allowed)}"
     # These requests cannot specify a quorum, so they use their bucket type's.
     has_own_quorum = quorum.conflicts not in ("redis", "consistent")
     has_own_quorum &= not load.workload.endswith("lists")
     if not has_own_quorum and replace(quorum.mode, conflicts=Conflicts.SIBLINGS) != STRICT:
-        return f"{name} needs r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
+        return f"{name} requires r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
     if load.workload == "batches" and load.keys < _BATCH_KEYS:
-        return f"{name} needs at least {_BATCH_KEYS} keys"
+        return f"{name} requires at least {_BATCH_KEYS} keys"
     unused = replace(load, **Load(load.workload).options) != Load(load.workload, load.rate_hz)
-    return f"{name} takes only rate_hz, {', '.join(load.options)}" if unused else ""
+    return f"{name} accepts only rate_hz, {', '.join(load.options)}" if unused else ""
 
 
 def _either(words: Collection[str]) -> str:
@@ -299,9 +314,7 @@ def _converted(cls: type[_Table], table: object, where: str) -> _Table:
     fields = {field.name: field for field in msgspec.structs.fields(cls)}
     for key in table:
         if key not in fields:
-            raise SettingError(
-                f"{where}the key {key!r:.40} is unknown; {_unknown_key_hint(key, cls)}"
-            )
+            raise SettingError(f"{where}unknown key {key!r:.40}; {_unknown_key_hint(key, cls)}")
     values = {key: _value(fields[key].type, table[key], where, key) for key in table}
     for name, field in fields.items():
         if field.required and name not in table:
@@ -316,7 +329,7 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
     if inner in _PLACES:
         tables = value if isinstance(value, list) else [value]
         if not 1 <= len(tables) <= _TABLES_MAX:
-            raise SettingError(f"{where}write from 1 to {_TABLES_MAX} tables [[{key}]]")
+            raise SettingError(f"{where}expected between 1 and {_TABLES_MAX} [[{key}]] tables")
         numbered = enumerate(tables, start=1)
         return tuple(
             _converted(inner, one, f"{where}[[{key}]] number {at}: ") for at, one in numbered
@@ -329,8 +342,8 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
         wanted = _either(_CHOICES[key])
     except msgspec.ValidationError:
         wanted = meta.description
-    shown = f"the text {value!r}" if isinstance(value, str) else str(value).lower()
-    raise SettingError(f"{where}{key} is {shown:.50}, but must be {wanted}")
+    shown = f"the string {value!r}" if isinstance(value, str) else str(value).lower()
+    raise SettingError(f"{where}{key} must be {wanted}, got {shown:.50}")
 
 
 def _unknown_key_hint(key: str, cls: type[Struct]) -> str:
@@ -339,4 +352,4 @@ def _unknown_key_hint(key: str, cls: type[Struct]) -> str:
         if key in other.__struct_fields__ and not probably_meant_name(key, known):
             return f"it belongs {place}"
     meant = probably_meant_name(key[:40], known)
-    return f"did you mean {meant!r}?" if meant else f"the keys here are {', '.join(known)}"
+    return f"did you mean {meant!r}?" if meant else f"valid keys are {', '.join(known)}"

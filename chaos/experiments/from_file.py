@@ -58,7 +58,7 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
 BASELINE: Final = "no-faults"
 """The name of the trial that runs the same load without faults."""
 
-OLD_DISK: Final = Rule("a node does not run on an old disk")
+OLD_DISK: Final = Rule("a node refuses to run on a rolled-back disk")
 
 
 class FileExperiment(Experiment):
@@ -75,8 +75,8 @@ class FileExperiment(Experiment):
     """
 
     must_hold = (
-        "Buckets with siblings lose no acknowledged write, no deleted value comes back, and"
-        " replicas converge."
+        "Buckets with siblings do not lose acknowledged writes, no deleted value is resurrected,"
+        " and replicas converge."
     )
     file: ClassVar[ExperimentFile]
     path: ClassVar[str]

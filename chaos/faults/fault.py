@@ -61,9 +61,11 @@ class Fault:
             if not OPTIONS[name].allows(value):
                 raise SettingError(OPTIONS[name].rule)
         if self.jitter_ms > self.delay_ms:
-            raise SettingError(f"a delay of {self.delay_ms} ms cannot vary by {self.jitter_ms} ms")
+            raise SettingError(
+                f"jitter ({self.jitter_ms} ms) must not exceed the delay ({self.delay_ms} ms)"
+            )
         if self.only == TrafficKind.REPLIES and self.how == CutKind.REFUSE:
-            raise SettingError("replies alone cannot be refused, only dropped or stalled")
+            raise SettingError("replies cannot be refused on their own; drop or stall them instead")
 
     @classmethod
     def of(cls, kind: str, *groups: str | Sequence[str], **options: Any) -> Self:  # noqa: ANN401
@@ -189,9 +191,14 @@ class Fault:
         elif self.kind == "split" and (rest or len(self.groups) > 1):
             return replace(self, groups=(*self.groups, rest)) if rest else self
         elif self.kind == "split":
-            raise SettingError("a split needs two sides, such as: n1,n2 n3,n4,n5")
+            raise SettingError(
+                "split requires at least two groups of nodes, for example: n1,n2 n3,n4,n5"
+            )
         elif self.is_link_fault and self.kind != "lose-replies" and not (rest or self.groups[1:]):
-            raise SettingError(f"{','.join(self.nodes)} has no link to another node; add one first")
+            raise SettingError(
+                f"there are no other nodes for {','.join(self.nodes)} to connect to; add a node"
+                " first"
+            )
         return self
 
     def directions(
@@ -250,8 +257,8 @@ def find_kind(name: str) -> FaultKind:
     """The entry of `KINDS` with this name. Raises `SettingError` if there is none."""
     if name not in KINDS:
         meant = probably_meant_name(name[:40], KINDS)
-        hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(KINDS)}"
-        raise SettingError(f"there is no fault {name!r:.40}; {hint}")
+        hint = f"did you mean {meant!r}?" if meant else f"valid faults are {', '.join(KINDS)}"
+        raise SettingError(f"unknown fault {name!r:.40}; {hint}")
     return KINDS[name]
 
 
@@ -273,24 +280,30 @@ def _names_in(group: object) -> Group:
         return tuple(name.strip() for name in group.split(","))
     if isinstance(group, list | tuple) and group and all(isinstance(one, str) for one in group):
         return tuple(group)
-    raise SettingError(f'a group of nodes is one text, such as "n1,n2", not {group!r:.40}')
+    raise SettingError(
+        f'a group of nodes must be a single string such as "n1,n2", got {group!r:.40}'
+    )
 
 
 def _require_distinct(names: Sequence[str]) -> None:
     seen = set()
     for name in names:
         if not name:
-            raise SettingError("a name is empty; write a group of nodes without spaces, as n1,n2")
+            raise SettingError(
+                "empty node name; separate nodes with commas and no spaces, as in n1,n2"
+            )
         if name in seen:
-            raise SettingError(f"{name:.40} is named twice; name each node once")
+            raise SettingError(f"node {name:.40} is listed more than once")
         seen.add(name)
 
 
 def _require_known(names: Sequence[str], known: Collection[str]) -> None:
     for name in names:
         if name not in known:
-            raise SettingError(f"there is no node {name!r:.40}; the nodes are {','.join(known)}")
+            raise SettingError(f"unknown node {name!r:.40}; valid nodes are {','.join(known)}")
 
 
 def _usage_error(kind: str) -> SettingError:
-    return SettingError(f"write this fault as `{find_kind(kind).example}`, and a group as n1,n2")
+    return SettingError(
+        f"invalid fault syntax; expected `{find_kind(kind).example}`, with groups written as n1,n2"
+    )

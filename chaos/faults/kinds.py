@@ -35,27 +35,29 @@ class FaultOption(NamedTuple):
 
 
 def _whole_number(flag: str, noun: str, least: int, most: int, unit: str) -> FaultOption:
-    rule = f"{noun} is from {least} to {most} whole {unit}"
+    rule = f"{noun} must be an integer between {least} and {most} {unit}"
     return FaultOption(flag, int, lambda value: type(value) is int and least <= value <= most, rule)
 
 
 def _choice(flag: str, *choices: str) -> FaultOption:
-    return FaultOption(flag, str, ("", *choices).__contains__, f"{flag} is {' or '.join(choices)}")
+    return FaultOption(
+        flag, str, ("", *choices).__contains__, f"{flag} must be {' or '.join(choices)}"
+    )
 
 
 OPTIONS: Final = {
     "one_way": FaultOption("--one-way", bool, lambda _: True, ""),
     "only": _choice("--only", "requests", "replies"),
     "how": _choice("--how", *CutKind),
-    "delay_ms": _whole_number("--ms", "a delay", 0, DELAY_MS_MAX, "ms"),
-    "jitter_ms": _whole_number("--jitter-ms", "a jitter", 0, DELAY_MS_MAX, "ms"),
-    "kb_per_s": _whole_number("--kb-per-s", "a rate", 1, 10**6, "kB/s"),
-    "size_bytes": _whole_number("--bytes", "a size", 1, 10**9, "bytes"),
+    "delay_ms": _whole_number("--ms", "delay", 0, DELAY_MS_MAX, "ms"),
+    "jitter_ms": _whole_number("--jitter-ms", "jitter", 0, DELAY_MS_MAX, "ms"),
+    "kb_per_s": _whole_number("--kb-per-s", "rate", 1, 10**6, "kB/s"),
+    "size_bytes": _whole_number("--bytes", "size", 1, 10**9, "bytes"),
     "offset_s": FaultOption(
         "",
         float,
         lambda value: type(value) in (int, float) and abs(value) <= CLOCK_OFFSET_S_MAX,
-        f"a clock can be wrong by up to {CLOCK_OFFSET_S_MAX} s",
+        f"clock offset must be a number of at most {CLOCK_OFFSET_S_MAX} s in either direction",
     ),
 }
 
@@ -101,7 +103,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     "split": FaultKind(
         FaultScope.CUT,
         "split n1,n2 n3,n4,n5",
-        "Partition the network into sides.",
+        "Partition the network into groups of nodes.",
         "{separation}",
         recorded_as="cut",
         groups=_SIDES,
@@ -119,16 +121,16 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     "ring": FaultKind(
         FaultScope.CUT,
         "ring n1,n2,n3,n4,n5",
-        "Let each node reach only its neighbours, so that each has another majority.",
-        "{nodes} reach only their neighbours on a circle",
+        "Connect each node only to its neighbours, so each sees a different majority.",
+        "{nodes} can reach only their neighbours in a ring",
         recorded_as="cut",
         options={"how": ""},
     ),
     "delay": FaultKind(
         FaultScope.TRAFFIC,
         "delay n1 [n2] --ms 200",
-        "Slow the links between two groups, or all of one.",
-        "{messages} take {delay} ms longer",
+        "Add latency between two groups, or to all links of one group.",
+        "{messages} are delayed by {delay} ms",
         recorded_as="latency",
         groups=_SIDES,
         options={**_BOTH_WAYS, "delay_ms": DELAY_MS_DEFAULT, "jitter_ms": 0},
@@ -137,8 +139,8 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     "throttle": FaultKind(
         FaultScope.TRAFFIC,
         "throttle n1 [n2] --kb-per-s 50",
-        "Limit the rate of each connection on these links.",
-        "{messages} flow at {kb_per_s} kB/s",
+        "Limit the bandwidth of each connection on these links.",
+        "{messages} are limited to {kb_per_s} kB/s",
         recorded_as="bandwidth",
         groups=_SIDES,
         options={**_BOTH_WAYS, "kb_per_s": 50},
@@ -147,7 +149,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     "slice": FaultKind(
         FaultScope.TRAFFIC,
         "slice n1 [n2] --bytes 20",
-        "Deliver the bytes on these links in small pieces.",
+        "Fragment the data on these links into small pieces.",
         "{messages} arrive in slices of {size_bytes} bytes",
         recorded_as="torn",
         groups=_SIDES,
@@ -160,7 +162,7 @@ KINDS: Final[Mapping[str, FaultKind]] = {
         FaultScope.TRAFFIC,
         "tear n1 [n2] --bytes 500",
         "Close each connection on these links in the middle of a message.",
-        "{messages} are torn after {size_bytes} bytes of a connection",
+        "{messages} are truncated after {size_bytes} bytes per connection",
         recorded_as="torn",
         groups=_SIDES,
         options={**_BOTH_WAYS, "size_bytes": 500},
@@ -169,8 +171,8 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     "reset-links": FaultKind(
         FaultScope.TRAFFIC,
         "reset-links n1 [n2]",
-        "Reset each connection on these links at its next bytes.",
-        "{messages} end in a reset of their connection",
+        "Reset each connection on these links when it next carries data.",
+        "{messages} trigger a connection reset",
         recorded_as="reset",
         groups=_SIDES,
         options={**_BOTH_WAYS, "delay_ms": 0},
@@ -180,65 +182,65 @@ KINDS: Final[Mapping[str, FaultKind]] = {
     "lose-replies": FaultKind(
         FaultScope.TRAFFIC,
         "lose-replies n1",
-        "Let nodes carry out their clients' requests, and lose the replies.",
-        "{nodes_carry} out clients' requests, but the replies are lost",
+        "Let nodes execute client requests, but drop the replies.",
+        "{nodes_carry} out client requests, but the replies are lost",
         recorded_as="reset",
         toxic=links.reset_peer,
     ),
     "kill": FaultKind(
         FaultScope.PROCESS,
         "kill n1",
-        "Crash nodes with SIGKILL; their data stays.",
+        "Crash nodes with SIGKILL, keeping their data.",
         "{nodes_are} killed",
         recorded_as="kill",
     ),
     "pause": FaultKind(
         FaultScope.PROCESS,
         "pause n1",
-        "Freeze nodes, while their connections stay open.",
+        "Freeze nodes without closing their connections.",
         "{nodes_are} paused",
         recorded_as="pause",
     ),
     "power-cut": FaultKind(
         FaultScope.PROCESS,
         "power-cut n1",
-        "Crash nodes, and take from their disks what was not synced.",
+        "Crash nodes and discard any data that was not synced to disk.",
         "{nodes_are} without power",
         recorded_as="kill",
     ),
     "wipe": FaultKind(
         FaultScope.PROCESS,
         "wipe n1",
-        "Crash nodes, and empty their disks.",
+        "Crash nodes and erase their disks.",
         "{nodes_are} killed, and {their_disks_are} wiped",
         recorded_as="kill",
     ),
     "fill-disk": FaultKind(
         FaultScope.DISK,
         "fill-disk n1",
-        "Leave no free space on the disks of nodes.",
+        "Fill the nodes' disks so that no free space remains.",
         "{disks_are} full",
         recorded_as="full",
     ),
     "slow-disk": FaultKind(
         FaultScope.DISK,
         "slow-disk n1 --ms 200",
-        "Make each durable write of nodes take longer.",
-        "{disks_are} slower by {delay_ms} ms for each write",
+        "Add latency to every durable write on the nodes.",
+        "{disks_are} slowed by {delay_ms} ms per write",
         recorded_as="slow-disk",
         options={"delay_ms": DELAY_MS_DEFAULT},
     ),
     "old-disk": FaultKind(
         FaultScope.DISK,
         "old-disk n1",
-        "Take a snapshot of nodes' disks, and put it back when the fault ends.",
+        "Snapshot the nodes' disks, and restore the snapshots when the fault ends.",
         "{disks_are} rolled back to this moment when the fault ends",
         recorded_as="kill",
     ),
     "clock": FaultKind(
         FaultScope.CLOCK,
         "clock n1 +30",
-        "Restart nodes with a clock that is ahead or behind.",
+        "Restart nodes with their clocks set ahead or behind.",
         "{clocks_are} {offset}",
         recorded_as="clock",
         options={"offset_s": 0.0},

@@ -158,21 +158,28 @@ class Toxic:
 def latency(stream: Stream, latency_ms: int, jitter_ms: int = 0) -> Toxic:
     """A toxic that delays bytes by `latency_ms` ± `jitter_ms` (uniform), and keeps their order."""
     if not 0 <= jitter_ms <= latency_ms:
-        raise SettingError(f"a latency of {latency_ms} ms cannot vary by {jitter_ms} ms")
+        raise SettingError(
+            f"jitter must be between 0 and the latency ({latency_ms} ms), got {jitter_ms} ms"
+        )
     return _toxic(ToxicKind.LATENCY, stream, latency=latency_ms, jitter=jitter_ms)
 
 
 def bandwidth(stream: Stream, kb_per_s: int) -> Toxic:
     """A toxic that limits the stream to `kb_per_s` thousand bytes a second."""
     if kb_per_s < 1:
-        raise SettingError(f"a bandwidth of {kb_per_s} kB/s lets nothing through: cut the link")
+        raise SettingError(
+            f"bandwidth must be at least 1 kB/s, got {kb_per_s}; cut the link to block all traffic"
+        )
     return _toxic(ToxicKind.BANDWIDTH, stream, rate=kb_per_s)
 
 
 def slicer(stream: Stream, bytes_each: int, vary_bytes: int = 0, delay_us: int = 0) -> Toxic:
     """A toxic that delivers bytes in slices of about `bytes_each`, with a delay between them."""
     if not 0 <= vary_bytes < bytes_each:
-        raise SettingError(f"slices of {bytes_each} bytes cannot vary by {vary_bytes} bytes")
+        raise SettingError(
+            f"slice size variation must be at least 0 and less than the slice size ({bytes_each}"
+            f" bytes), got {vary_bytes}"
+        )
     return _toxic(
         ToxicKind.SLICER,
         stream,
@@ -202,7 +209,7 @@ def timeout(stream: Stream, timeout_ms: int) -> Toxic:
 
 def _toxic(kind: ToxicKind, stream: Stream, **attributes: int) -> Toxic:
     if min(attributes.values()) < 0:
-        raise SettingError(f"{kind}: {attributes} has a number below 0")
+        raise SettingError(f"{kind}: attributes must not be negative, got {attributes}")
     return Toxic(kind=kind, stream=stream, attributes=attributes)
 
 
@@ -223,7 +230,7 @@ def majorities_ring_directions(nodes: Sequence[str]) -> frozenset[Direction]:
         SettingError: there are fewer than four nodes.
     """
     if len(nodes) < 4:
-        raise SettingError(f"a ring of majorities needs 4 nodes or more, not {len(nodes)}")
+        raise SettingError(f"a majorities ring requires at least 4 nodes, got {len(nodes)}")
     majority = len(nodes) // 2 + 1
     reach = majority // 2  # neighbours on each side; with the node, a majority or one more
     far = (
@@ -304,7 +311,7 @@ def cut(ways: Collection[Direction], kind: CutKind, links: Collection[Link]) -> 
     for way in sorted(ways):
         present = [(link, stream) for link, stream in way.streams if link in links]
         if not present:
-            raise SettingError(f"the way {way} cannot be cut: there is no link on it")
+            raise SettingError(f"cannot cut {way}: no link carries traffic in that direction")
         for link, stream in present:
             toxic = timeout(stream, _FOREVER) if kind is CutKind.DROP else latency(stream, STALL_MS)
             toxics.setdefault(link, {})[f"{kind}_{stream}"] = toxic
@@ -316,7 +323,9 @@ def cut(ways: Collection[Direction], kind: CutKind, links: Collection[Link]) -> 
 def _dialled(way: Direction, links: Collection[Link]) -> Link:
     link = Link(way.source, way.target)
     if way.carries is TrafficKind.REPLIES:
-        raise SettingError(f"{way}: replies alone cannot be refused, only dropped or stalled")
+        raise SettingError(
+            f"{way}: replies cannot be refused on their own; drop or stall them instead"
+        )
     # A node never dials a client, so its traffic to one is refused by closing the client's link.
     return link if link in links else Link(way.target, way.source)
 

@@ -15,7 +15,7 @@ class KillTrigger(enum.StrEnum):
 
     ANY = ""
     ACKNOWLEDGEMENT = " right after an acknowledgement"
-    CHECKPOINT = " while writing its store's file"
+    CHECKPOINT = " during a checkpoint"
     """Kill during a checkpoint. The load stops until the restart, which makes the node move its
     write-ahead log into the store."""
 

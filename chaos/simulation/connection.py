@@ -235,7 +235,7 @@ class Endpoint(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not isinstance(data, (bytes, bytearray, memoryview)):
-            raise TypeError(f"bytes wanted, got {type(data).__name__}")
+            raise TypeError(f"data must be a bytes-like object, not {type(data).__name__}")
         if self._has_sent_eof:
             raise RuntimeError("Cannot call write() after write_eof()")
         if data and not self._closing:
@@ -379,7 +379,7 @@ class Endpoint(asyncio.Transport):
         except Exception as error:
             # As in asyncio, a protocol that raises loses its connection, and the error is reported
             # to the loop.
-            message = f"a {type(self._protocol).__name__} failed"
+            message = f"protocol {type(self._protocol).__name__} raised an exception"
             self._loop.call_exception_handler({"message": message, "exception": error})
             self.abort()
             return True

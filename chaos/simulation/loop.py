@@ -149,7 +149,9 @@ class VirtualLoop(ProcessLoop):
         if not ready and not self._stopping:
             self._jump()
         if self._callbacks - self._callbacks_at_jump > CALLBACKS_PER_INSTANT_MAX:
-            raise SimulationStuck(f"time stands still at {self._now_s} s:\n{self._waiting()}")
+            raise SimulationStuck(
+                f"livelock: simulated time is not advancing at {self._now_s} s:\n{self._waiting()}"
+            )
         while timers and timers[0][0] <= self._now_s:
             timer = heapq.heappop(timers)[2]
             timer._scheduled = False  # type: ignore[attr-defined]
@@ -178,10 +180,14 @@ class VirtualLoop(ProcessLoop):
             heapq.heappop(timers)
             self._timers_cancelled -= 1
         if not timers:
-            raise SimulationStuck(f"everything waits, and for nothing:\n{self._waiting()}")
+            raise SimulationStuck(
+                f"deadlock: all tasks are blocked and no timer is pending:\n{self._waiting()}"
+            )
         when_s = timers[0][0]
         if when_s > self.limit_s:
-            raise SimulationStuck(f"not done after {self.limit_s} s:\n{self._waiting()}")
+            raise SimulationStuck(
+                f"simulation did not finish within {self.limit_s} s:\n{self._waiting()}"
+            )
         if when_s > self._now_s:
             self._now_s, self._callbacks_at_jump = when_s, self._callbacks
 
@@ -277,7 +283,7 @@ class VirtualLoop(ProcessLoop):
             AssertionError: an exception that no one retrieved, or a callback that failed.
         """
         for context in self.errors:
-            message = f"unhandled in the simulation: {context.get('message')}"
+            message = f"unhandled error in the simulation: {context.get('message')}"
             raise AssertionError(message) from context.get("exception")
 
 

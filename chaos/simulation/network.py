@@ -79,7 +79,7 @@ class Network:
     def attach_process(self, process: Process) -> "HostWire":
         """Attach a process to the host of the same name, and return its `Wire`."""
         host = self.host(process.name)
-        assert host.process is None, f"{host.name} runs already"
+        assert host.process is None, f"{host.name} is already running"
         host.process = process
         host.powered = True
         return HostWire(self, host, process)
@@ -172,7 +172,7 @@ class Network:
         requests, replies = zip(*pairs, strict=True)
         is_refused = any(stream.cut is Cut.REFUSE for stream in requests)
         if target.process is None or accept is None or is_refused:
-            raise ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens on {address}")
+            raise ConnectionRefusedError(errno.ECONNREFUSED, f"connection refused by {address}")
         near = Address(source.name, source.next_port())
         name = f"{near}>{address}"
         out = Pipe(self.loop, there, requests, self.trace, name)
@@ -196,9 +196,11 @@ class Network:
             await asyncio.sleep(link.draw_latency_s())
             while link.cut is not None or not target.powered:
                 if link.cut is Cut.REFUSE:
-                    raise ConnectionRefusedError(errno.ECONNREFUSED, f"no way to {target.name}")
+                    raise ConnectionRefusedError(
+                        errno.ECONNREFUSED, f"connection to {target.name} refused"
+                    )
                 if self.loop.time() >= give_up_s:
-                    raise TimeoutError(errno.ETIMEDOUT, f"no answer from {target.name}")
+                    raise TimeoutError(errno.ETIMEDOUT, f"connection to {target.name} timed out")
                 await asyncio.sleep(DIAL_AGAIN_S)
 
 
@@ -219,13 +221,13 @@ class HostWire:
         if address.host != self._host.name:
             raise OSError(errno.EADDRNOTAVAIL, f"{address} is not an address of {self._host.name}")
         if address.port in self._host.listening:
-            raise OSError(errno.EADDRINUSE, f"{address} is taken")
+            raise OSError(errno.EADDRINUSE, f"address {address} is already in use")
         self._host.listening[address.port] = factory
         return _Listening(self._host, address.port, factory)
 
     def _check(self) -> None:
         if self._host.process is not self._process:
-            raise OSError(errno.ENETDOWN, f"{self._host.name} is switched off")
+            raise OSError(errno.ENETDOWN, f"{self._host.name} is powered off")
 
 
 class _Listening:

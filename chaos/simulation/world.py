@@ -258,7 +258,7 @@ class World:
         machine = self.machines[NodeId(name)]
         if machine.is_retired:
             return
-        assert machine.process is None, f"{name} runs already"
+        assert machine.process is None, f"{name} is already running"
         machine.starts += 1
         label = f"{name}/{machine.starts}"
         self.note_fault(name, f"{name} starts")
@@ -360,13 +360,13 @@ class World:
                 await until(lambda: not self.describe_disagreements(), within_s=within_s)
         except TimeoutError as error:
             raise TimeoutError(
-                "; ".join(["not all is well", *self.describe_disagreements()])
+                "; ".join(["the cluster did not stabilize", *self.describe_disagreements()])
             ) from error
 
     def crash(self, name: str, *, silent: bool = False) -> None:
         """Kill the node. With `silent` its machine loses power, so its peers are not notified."""
         machine = self.machines[NodeId(name)]
-        assert machine.process is not None, f"{name} does not run"
+        assert machine.process is not None, f"{name} is not running"
         assert machine.engine is not None
         self.note_fault(name, f"{name} {'loses power' if silent else 'is killed'}")
         self.network.kill(name, silent=silent)
@@ -404,7 +404,7 @@ class World:
     def wipe(self, name: str) -> None:
         """Erase the disk of a stopped node."""
         machine = self.machines[NodeId(name)]
-        assert machine.process is None, f"{name} runs"
+        assert machine.process is None, f"{name} is still running"
         self.trace.note_readable_event(f"{name} loses its disk")
         machine.disk.wipe()
         machine.lineage = MemoryLineageStore()
@@ -539,7 +539,7 @@ class World:
     def node(self, name: str) -> Node:
         """Return the running node with this name."""
         node = self.machines[NodeId(name)].node
-        assert node is not None, f"{name} does not run"
+        assert node is not None, f"{name} is not running"
         return node
 
     def sum_counters(self) -> Counter[str]:
@@ -563,13 +563,13 @@ class World:
         """Describe false suspicions among running nodes, diverging gossip and unfinished moves."""
         running = [node.view.me for node in self.running_nodes()]
         found = [
-            f"{node.view.me} thinks that {name} is {opinion}"
+            f"{node.view.me} reports {name} as {opinion}"
             for node in self.running_nodes()
             for name in running
             if (opinion := node.links.heartbeats.peer_status(name)) != "up"
         ]
         if len(self.view_hashes()) > 1:
-            found.append("the nodes know different facts")
+            found.append("gossip has not converged")
         return found + self.describe_unfinished_moves()
 
     def describe_unfinished_moves(self) -> list[str]:
@@ -584,13 +584,16 @@ class World:
                 continue
             seat = placement.members.get(node.view.me)
             if seat is None or seat.state is not PlacementRole.STAYS:
-                found.append(f"{node.view.me} is not taken in, or has not left yet")
+                found.append(f"{node.view.me} has not finished joining or leaving")
             if node.view.removed_members() or node.rebalancing.voter.has_pending_proposal:
-                found.append(f"{node.view.me} waits for the next placement")
+                found.append(f"{node.view.me} is waiting for the next placement")
             if node.view.replica_count_overrides.is_changing:
-                found.append(f"{node.view.me} knows of an n_val that is not placed yet")
+                found.append(f"{node.view.me} has an n_val change that is not yet in the placement")
             if placement.targets:
-                found.append(f"{node.view.me} knows of {len(placement.targets)} moving partitions")
+                found.append(
+                    f"{node.view.me} reports {len(placement.targets)} partition transfers in"
+                    " progress"
+                )
         return found
 
     def view_hashes(self) -> set[bytes]:
@@ -613,5 +616,5 @@ async def until(condition: Callable[[], bool], *, within_s: float, every_s: floa
     begun_s = loop.time()
     while not condition():
         if loop.time() - begun_s > within_s:
-            raise TimeoutError(f"not within {within_s} s")
+            raise TimeoutError(f"condition not met within {within_s} s")
         await asyncio.sleep(every_s)

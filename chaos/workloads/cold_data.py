@@ -29,4 +29,6 @@ class ColdData(Registers):
         """
         for key in keys:
             if not (await self._overwrite(client, key, client.draw_node(rng))).is_ok:
-                raise ClusterError(f"{key} of {self.bucket} could not be replaced as planned")
+                raise ClusterError(
+                    f"failed to overwrite key {key} in bucket {self.bucket} as planned"
+                )

@@ -46,7 +46,7 @@ async def send_to_master(
     if (reply := await send_command(client, asked, *words[action])) is None:
         return False
     if action is Action.DELETE and reply == ("0",):
-        client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="it is not there")
+        client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="session not found")
         return False
     client.history.end(asked, Outcome.OK, shown=None if asked.is_write else reply)
     return True

@@ -59,7 +59,7 @@ class ReadWriteRaces(Workload):
         ]
         if not self._read_at:
             raise SettingError(
-                f"{self.name}: no key can be written at one primary and read at another"
+                f"{self.name}: no key can be written through one primary and read through another"
             )
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:

@@ -82,7 +82,9 @@ class RedisUseCases(Workload):
         if is_read or self.name == "counters":
             client.history.end(asked, Outcome.OK, shown=shown)
         elif not shown:
-            client.history.end(asked, Outcome.FAIL, status=CONDITION_FAILED, error="it is taken")
+            client.history.end(
+                asked, Outcome.FAIL, status=CONDITION_FAILED, error="lock is already held"
+            )
         else:
             client.history.end(asked, Outcome.OK)
 

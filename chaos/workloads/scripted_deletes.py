@@ -96,7 +96,9 @@ class ScriptedDeletes(Workload):
         async def some(lane: LabClient, its_keys: Collection[str]) -> None:
             for key in its_keys:
                 if not await _is_done(lane, key, change):
-                    raise ClusterError(f"{key} of {self.bucket} could not be changed as planned")
+                    raise ClusterError(
+                        f"failed to update key {key} in bucket {self.bucket} as planned"
+                    )
 
         dealt = [list(keys)[number::_LANES] for number in range(_LANES)]
         await asyncio.gather(

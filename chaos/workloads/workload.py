@@ -137,7 +137,7 @@ class Workload(ABC):
                     )
                     if reply.is_ok:
                         return reply
-            raise ClusterError(f"the cluster did not take {key} of {self.bucket} before the start")
+            raise ClusterError(f"failed to preload key {key} in bucket {self.bucket}")
 
         replies = await asyncio.gather(*(of(n, key) for n, key in enumerate(writers)))
         return dict(zip(writers, replies, strict=True))

@@ -112,7 +112,7 @@ def test_plugin_works_with_pytest_asyncio_and_xdist(tmp_path, options):
     assert output.count("printed once") == 1
     assert "unknown dynamo_faults argument seed; did you mean seeds?" in output
     assert "faults must be a list" in output
-    assert "needs 4 nodes or more, not 3" in output
+    assert "requires at least 4 nodes, got 3" in output
     assert "QuorumError" in output
     assert "UserWarning: shown in the summary" in output
     assert 'name="colour" value="green"' in (tmp_path / "out.xml").read_text()

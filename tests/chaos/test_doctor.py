@@ -21,7 +21,7 @@ async def test_all_checks_pass_on_working_machine(
     names = [probe.name for probe in probes]
     assert names == ["Python", "dynamo", *EXTRA_MODULES, "ports", "Toxiproxy", *PROBE_NAMES]
     descriptions = {probe.name: probe.description for probe in probes}
-    assert descriptions["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, named by $TOXIPROXY_BIN"
+    assert descriptions["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, specified by $TOXIPROXY_BIN"
 
 
 async def test_invalid_toxiproxy_binary_is_reported_with_its_output(

@@ -360,7 +360,7 @@ async def test_unapplied_change_raises_mesh_error(
             await apply(self, proxy, step)
 
     monkeypatch.setattr(ToxiproxyClient, "apply_proxy_change", forgetful)
-    with pytest.raises(MeshError, match=r"others: n1>n2$"):
+    with pytest.raises(MeshError, match=r"different state: n1>n2$"):
         await net.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
 
 

@@ -60,7 +60,7 @@ async def test_broken_primitive_fails_probe(
         del self, proxy, step
 
     monkeypatch.setattr(ToxiproxyClient, "apply_proxy_change", lazy)
-    with pytest.raises(MeshError, match="has"):
+    with pytest.raises(MeshError, match="reports a different state"):
         await run_probes(proxy_api, ["refuse"])
 
 
@@ -68,7 +68,7 @@ async def test_probes_retry_when_port_is_taken(proxy_api, monkeypatch):
     (taken,), asked = free_ports(1), []
     monkeypatch.setattr(mesh, "free_ports", lambda count, avoid: asked.append(count) or (taken,))
     async with listening(taken, lambda _r, _w: asyncio.sleep(0)):
-        with pytest.raises(MeshError, match=r"the links could not be tried: .*already in use"):
+        with pytest.raises(MeshError, match=r"link self-test could not run: .*already in use"):
             await run_probes(proxy_api, ["refuse"])
     assert asked == [1, 1, 1]
 
@@ -117,7 +117,7 @@ async def test_api_errors_include_cause(proxy_api: ToxiproxyClient) -> None:
         await proxy_api.apply_proxy_change("b", slow)
     with pytest.raises(MeshError, match="address already in use"):
         await proxy_api.create_proxies([replace_name(spec, "c")])
-    with pytest.raises(MeshError, match="'a/b' cannot name"):
+    with pytest.raises(MeshError, match="invalid proxy or toxic name 'a/b'"):
         await proxy_api.create_proxies([replace_name(spec, "a/b")])
 
 
@@ -160,7 +160,7 @@ async def test_silent_server_times_out() -> None:
         listening(free_ports(1)[0], silent) as address,
         ToxiproxyClient(address, call_s_max=0.1) as api,
     ):
-        with pytest.raises(MeshError, match=r"no answer in"):
+        with pytest.raises(MeshError, match=r"no response within"):
             await api.version()
 
 
@@ -177,7 +177,7 @@ async def test_endless_response_times_out() -> None:
         listening(free_ports(1)[0], trickle) as address,
         ToxiproxyClient(address, call_s_max=0.1) as api,
     ):
-        with pytest.raises(MeshError, match=r"no answer in 0.1 s"):
+        with pytest.raises(MeshError, match=r"no response within 0.1 s"):
             await api.version()
 
 
@@ -188,13 +188,13 @@ async def test_non_toxiproxy_response_is_rejected() -> None:
         writer.close()
 
     async with listening(free_ports(1)[0], other) as address, ToxiproxyClient(address) as api:
-        with pytest.raises(MeshError, match="no answer of Toxiproxy: b'hello'"):
+        with pytest.raises(MeshError, match="invalid response from Toxiproxy: b'hello'"):
             await api.proxies()
 
 
 async def test_connection_refused_raises_mesh_error() -> None:
     async with ToxiproxyClient(Address(HOST, *free_ports(1))) as api:
-        with pytest.raises(MeshError, match="it is not there"):
+        with pytest.raises(MeshError, match="connection refused"):
             await api.version()
 
 
@@ -217,7 +217,7 @@ async def test_server_stops_on_exit(proxy_server: ProxyServer) -> None:
     async with proxy_server as running:
         address = running.api.address
     async with ToxiproxyClient(address) as api:
-        with pytest.raises(MeshError, match="it is not there"):
+        with pytest.raises(MeshError, match="connection refused"):
             await api.version()
 
 

@@ -174,7 +174,7 @@ async def test_outdated_go_toolchain_is_rejected(
     go.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     _, installed, _ = installers.default_installers()
-    with pytest.raises(InstallFailed, match=r"go1\.19\.8 is older than 1\.23"):
+    with pytest.raises(InstallFailed, match=r"1\.23 or later is required, found go1\.19\.8"):
         await installed.get(tmp_path)
 
 
@@ -210,7 +210,7 @@ async def test_download_with_wrong_hash_is_rejected(
     monkeypatch.setattr("platform.system", lambda: "Linux")
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
     release, *_ = installers.default_installers()
-    with pytest.raises(InstallFailed, match="hashes to"):
+    with pytest.raises(InstallFailed, match="checksum mismatch"):
         await release.get(tmp_path)
     assert os.listdir(tmp_path) == []
 
@@ -299,7 +299,7 @@ async def test_failed_download_falls_back_to_relay_without_building(trouble, tmp
 
 
 @pytest.mark.parametrize(
-    ("cache", "reason"), [("~nobody-at-all", "no home"), ("file", "Not a dir")]
+    ("cache", "reason"), [("~nobody-at-all", "cannot determine the home"), ("file", "Not a dir")]
 )
 async def test_unusable_cache_falls_back_to_relay(cache, reason, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -99,7 +99,7 @@ def test_bypassed_link_makes_run_invalid(toxiproxy_bin: Path, tmp_path: Path) ->
         toxiproxy_bin, tmp_path, "isolate-one", "--cut", "drop", "--bypass", "n1>n2"
     )
     assert status == INVALID, broken
-    assert broken.get("the lab's faults passed their self-test") == "invalid", broken
+    assert broken.get("fault injection passed its self-test") == "invalid", broken
 
 
 @pytest.mark.exclusive

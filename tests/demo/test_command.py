@@ -56,10 +56,12 @@ async def test_demo_injects_listed_faults_and_rejects_unsupported_ones():
             if f"  {name} " in listed:
                 await run_command(f"demo {words}")
                 await running.says(f"{name}: ")
-                assert "All nodes reach each other" not in await run_command("demo show")
+                assert "All nodes can reach each other" not in await run_command("demo show")
                 await run_command("demo start" if kind.scope is FaultScope.PROCESS else "demo heal")
             else:
-                assert "not possible here" in await run_command(f"demo {words}", status=1)
+                assert "not supported by this cluster" in await run_command(
+                    f"demo {words}", status=1
+                )
 
 
 @with_each_proxy

@@ -60,8 +60,8 @@ async def test_subcommands_take_effect_before_they_return(demo):
         await cluster.inject(Fault.parse("pause n5"))
         assert await peers_up(cluster, "n1") == "n1,n2,n3"
         await client.bucket("carts").put("ann", b"milk", w=3)  # its primaries are n2, n4 and n5
-    assert "2 hints still wait" in await cluster.heal()
-    assert "2 hints were delivered. No key is in conflict." in await cluster.start()
+    assert "2 hints are still pending" in await cluster.heal()
+    assert "2 hints were delivered. No keys are in conflict." in await cluster.start()
     # n1 and n3 delivered those hints, which must not be counted again when they come back.
     await cluster.inject(Fault.parse("kill n1"))
     await cluster.inject(Fault.parse("pause n3"))
@@ -96,7 +96,7 @@ async def test_wiped_node_is_reported_as_rebuilding_until_recovery(demo):
     for words in ("kill n3", "split n2", "wipe n2"):
         await cluster.inject(Fault.parse(words))
     assert "n2 starting" in await cluster.start("n2")
-    assert "n2 is being refilled" in await cluster.heal()
+    assert "n2 is being rebuilt" in await cluster.heal()
     await cluster.recover()
     assert not await cluster.observer.find_refilling_nodes(list(cluster.nodes))
 

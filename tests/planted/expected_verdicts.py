@@ -15,9 +15,9 @@ from chaos.experiments.measurements import tombstones
 PREDICTED = "measurements match the predictions"
 LOST = "no acknowledged write is lost"
 OVERLAP = "with strict quorums and R + W > N, no read misses an acknowledged write"
-SIBLINGS = "siblings are exactly the writes that nobody replaced"
-EQUAL = "replicas converge once the load has stopped"
-REFUSED = "a refused write is never seen"
+SIBLINGS = "siblings are exactly the writes that were not overwritten"
+EQUAL = "replicas converge after the load stops"
+REFUSED = "a rejected write is never visible"
 
 FOUND_BY = {
     "acknowledges_before_commit": ("kill-storm", LOST),
@@ -32,19 +32,22 @@ FOUND_BY = {
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
     "counts_stand_ins_as_primaries": ("half-split", primaries.RULE.name),
     "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
-    "cuts_long_values": ("baseline", "every value that is read was written to its key"),
+    "cuts_long_values": ("baseline", "every value read was written to that key"),
     "dates_writes_by_the_second": ("wrong-clock", PREDICTED),
     "delivers_hints_to_a_neighbour": ("hinted-handoff", EQUAL),
     "denies_one_key_in_20": (
         "half-split",
-        "in the end every node answers with what the replicas hold",
+        "final reads through every node match the replicas",
     ),
-    "drops_by_time": ("expiry", "no deleted or replaced value comes back"),
+    "drops_by_time": ("expiry", "no deleted or overwritten value is resurrected"),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
     "drops_old_copies_when_the_move_begins": ("stalled-move", copies.KEPT_IN_MOVE.name),
     "failed_updates_claim_no_effect": ("contention", REFUSED),
-    "forgets_the_context_of_a_delete": ("deletes", "no deleted or replaced value comes back"),
+    "forgets_the_context_of_a_delete": (
+        "deletes",
+        "no deleted or overwritten value is resurrected",
+    ),
     "collects_tombstones_early": ("deletes", tombstones.WAITS.name),
     "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
     "hedge_answers_with_what_it_has": ("quorum-is-not-atomic", OVERLAP),
@@ -62,8 +65,11 @@ FOUND_BY = {
     "never_flushes": ("power-cut", LOST),
     "own_copy_ignored": ("contention", expiry.ONE_HOLDER.name),
     "batches_ignore_witnesses": ("contention", redis_clients.RULE.name),
-    "prunes_long_clocks": ("kill-storm", "no deleted or replaced value comes back"),
-    "repairs_with_the_older_state": ("read-repair", "one read repairs the replicas of its key"),
+    "prunes_long_clocks": ("kill-storm", "no deleted or overwritten value is resurrected"),
+    "repairs_with_the_older_state": (
+        "read-repair",
+        "a single read repairs all replicas of its key",
+    ),
     "replay_drops_the_last_frame": ("timed-kills", LOST),
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "tokens_are_ignored": ("contention", sessions.RULE.name),

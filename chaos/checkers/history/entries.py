@@ -56,16 +56,16 @@ def parse_entries(content: bytes) -> Iterator[JsonEntry]:
         line, in_line, counted_to = line + passed, 1 if passed else in_line + 1, at
         position = f"line {line}" if in_line == 1 else f"line {line}, object {in_line}"
         if text[at] != "{":
-            raise RecordingError(f"{position}: needed a JSON object, got {_shown(text, at)}")
+            raise RecordingError(f"{position}: expected a JSON object, got {_shown(text, at)}")
         try:
             fields, end = DECODER.raw_decode(text, at)
         except json.JSONDecodeError as error:
             raise RecordingError(
-                f"{position}: needed a whole JSON object, got {_shown(text, at)}:"
-                f" {error.msg} at {_shown(text, error.pos)}"
+                f"{position}: expected a complete JSON object, got {_shown(text, at)}: {error.msg}"
+                f" at {_shown(text, error.pos)}"
             ) from None
         except (ValueError, RecursionError) as error:
-            raise RecordingError(f"{position}: needed a usual JSON object: {error}") from None
+            raise RecordingError(f"{position}: cannot parse the JSON object: {error}") from None
         yield JsonEntry(position, fields)
         at = _end_of_gap(text, end)
 
@@ -85,13 +85,15 @@ def _text(content: bytes) -> str:
     if content.startswith(_GZIP):
         content = _unpacked(content)
     if len(content) > BYTES_MAX:
-        raise RecordingError(f"needed at most {BYTES_MAX // 1_000_000} MB, got more: judge a part")
+        raise RecordingError(
+            f"history exceeds the limit of {BYTES_MAX // 1_000_000} MB; check it in parts"
+        )
     try:
         text = content.decode(json.detect_encoding(content))
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
         got = content[error.start : error.start + 1]
-        raise RecordingError(f"line {line}: needed UTF-8, got the byte 0x{got.hex()}") from None
+        raise RecordingError(f"line {line}: invalid UTF-8 byte 0x{got.hex()}") from None
     return text if "\n" in text else text.replace("\r", "\n")
 
 
@@ -100,4 +102,4 @@ def _unpacked(content: bytes) -> bytes:
         with gzip.GzipFile(fileobj=io.BytesIO(content)) as packed:
             return packed.read(BYTES_MAX + 1)
     except (EOFError, OSError, zlib.error) as error:
-        raise RecordingError(f"needed a whole gzip file: {error}") from None
+        raise RecordingError(f"truncated or corrupt gzip file: {error}") from None

@@ -48,11 +48,11 @@ omitted: if no read misses an acknowledged write, no such write is lost.
 
 
 _BLIND: Final = (
-    'reads show "values", and no write says in "saw" which of them it replaced ([]: none), so what'
-    " should be there is not known"
+    'reads return "values", but no write lists the values it replaced in "saw" ([] for none), so'
+    " the expected values are unknown"
 )
 
-_NOT_READ: Final = "no read that counts followed an acknowledged write to its key"
+_NOT_READ: Final = "no usable read followed an acknowledged write to the same key"
 
 
 class HistoryRuleOutcomes(NamedTuple):
@@ -66,7 +66,7 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
     """Check a history against every `HistoryRule`."""
     count = sum(map(is_answered_read, history.operations))
     if not count:
-        return HistoryRuleOutcomes(_undecided(HistoryRule, "no read was answered"))
+        return HistoryRuleOutcomes(_undecided(HistoryRule, "no read succeeded"))
     invented = [*find_phantom_values(history)]
     written = HistoryRule.WRITTEN.to_safety_rule("read").judge(None, count, breaches=invented)
     if history.keeps_siblings and not history.contexts:
@@ -96,8 +96,8 @@ def _left_out(reads: StaleAndLostResults) -> str:
     if not reads.ambiguous:
         return ""
     return (
-        f"{pluralize(reads.ambiguous, 'read')} showed a value that was written to its key several"
-        " times. Only the first and the last rule look at these."
+        f"{pluralize(reads.ambiguous, 'read')} returned a value that was written to the same key"
+        " more than once. Only the first and last invariants check such reads."
     )
 
 
@@ -110,8 +110,8 @@ def _losses(reads: StaleAndLostResults) -> RuleOutcome:
     if reads.unsettled:
         unknown = (
             f"the last read of a key missed {pluralize(len(reads.unsettled), 'write')} that may"
-            f" have been on the way: read every key once more, {SETTLED_S:g} s after the last write"
-            " or later"
+            f" still have been replicating: read every key again at least {SETTLED_S:g} s after"
+            " the last write"
         )
     rule = HistoryRule.KEPT.to_safety_rule("acknowledged write")
     return rule.judge(None, reads.looked_for, breaches=reads.lost, unknown=unknown)
@@ -120,7 +120,7 @@ def _losses(reads: StaleAndLostResults) -> RuleOutcome:
 def _sessions(pasts: SessionResults) -> Iterator[RuleOutcome]:
     for guarantee, past in zip(Guarantee, ("written", "seen"), strict=True):
         rule, count = HistoryRule(guarantee).to_safety_rule("read"), pasts.reads[guarantee]
-        unknown = "" if count else f"no client read a key of which it had {past} a value"
+        unknown = "" if count else f"no client read a key after having {past} one of its values"
         yield rule.judge(None, count, breaches=pasts.broken[guarantee], unknown=unknown)
 
 
@@ -133,5 +133,5 @@ def _staleness(reads: StaleAndLostResults) -> RuleOutcome:
 
 def _order(orders: LinearizabilityResults) -> RuleOutcome:
     rule, given_up = HistoryRule.ORDERED.to_safety_rule("key"), len(orders.undecided)
-    unknown = f"the search was given up for {pluralize(given_up, 'key')}" if given_up else ""
+    unknown = f"the search was abandoned for {pluralize(given_up, 'key')}" if given_up else ""
     return rule.judge(None, orders.keys, breaches=orders.refuted, unknown=unknown)

@@ -25,14 +25,14 @@ def find_phantom_values(history: History) -> Iterator[Breach]:
             name = (read.key, text)
             write = first.get(name) or failed.get(name)
             if write is None:
-                why = f"nobody wrote {quote(text)} to {quote(read.key)}"
+                why = f"{quote(text)} was never written to {quote(read.key)}"
                 if not text:
-                    why += " (null stands for nothing)"
+                    why += " (use null for a missing key)"
             elif name not in first:
-                why = f"{history.position(write.index)}, which wrote {quote(text)}, had failed"
+                why = f"the write of {quote(text)} ({history.position(write.index)}) had failed"
             elif write.invoked_s > read.returned_s:
-                why = f"{history.position(write.index)} began to write {quote(text)} afterwards"
+                why = f"the write of {quote(text)} ({history.position(write.index)}) began later"
             else:
                 continue
             evidence = (read.index,) if write is None else (write.index, read.index)
-            yield Breach(f"{describe_read(history, read.index)}, and {why}", evidence)
+            yield Breach(f"{describe_read(history, read.index)}, but {why}", evidence)

@@ -117,19 +117,23 @@ class _Reader:
         action, outcome = _word(entry, "op", _ACTIONS), _word(entry, "result", _OUTCOMES)
         self.of_keys[key] += 1
         if len(self.operations) == OPERATIONS_MAX:
-            raise _refused(entry, f"at most {OPERATIONS_MAX:,} operations", "more: judge a part")
+            raise _refused(
+                entry, f"at most {OPERATIONS_MAX:,} operations", "more (check the history in parts)"
+            )
         if self.of_keys[key] > OF_A_KEY_MAX:
             raise _refused(
                 entry,
-                f"at most {OF_A_KEY_MAX:,} operations on a key",
-                f"more on {key!r}: judge a part, or use more keys",
+                f"at most {OF_A_KEY_MAX:,} operations per key",
+                f"more on {key!r} (check the history in parts, or use more keys)",
             )
         from_s = self._time(entry, "start")
         until_s = from_s
         if outcome is not Outcome.INFO or entry.fields.get("end") is not None:
             until_s = self._time(entry, "end")
         if until_s < from_s:
-            raise _refused(entry, '"end" not before "start"', f"{from_s - until_s:.6g} s before it")
+            raise _refused(
+                entry, '"end" to be at or after "start"', f"{from_s - until_s:.6g} s earlier"
+            )
         index = len(self.operations) + 1
         operation = Operation(
             index=index,
@@ -156,7 +160,9 @@ class _Reader:
             return
         name = self._text(entry, "id")
         if name in self.ids:
-            raise _refused(entry, 'an "id" of its own', f"{name!r}, as in {self.ids[name]}")
+            raise _refused(
+                entry, 'a unique "id"', f"{name!r}, which is already used in {self.ids[name]}"
+            )
         self.ids[name] = entry.position
 
     def _text(self, entry: JsonEntry, name: str) -> str:
@@ -177,12 +183,14 @@ class _Reader:
         value = _given(entry, name)
         found = parse_instant(value)
         if found is None:
-            raise _refused(entry, f'"{name}" in seconds, or a date in ISO 8601', _json(value))
+            raise _refused(
+                entry, f'"{name}" to be a number of seconds or an ISO 8601 date', _json(value)
+            )
         if self.clock is None:
             self.clock = (found.clock, entry.position)
         clock, position = self.clock
         if found.clock is not clock:
-            raise _refused(entry, f'"{name}" as {clock}, as in {position}', found.clock)
+            raise _refused(entry, f'"{name}" to be {clock}, as in {position}', found.clock)
         return found.at_s
 
     def _shown(self, entry: JsonEntry) -> tuple[str, ...]:
@@ -190,7 +198,7 @@ class _Reader:
             self.keeps_siblings = True
             return self._texts(entry, "values")
         if "value" not in entry.fields:
-            raise _refused(entry, '"value" (null: nothing was there) or "values"', "neither")
+            raise _refused(entry, '"value" (null for a missing key) or "values"', "neither")
         return () if entry.fields["value"] is None else (self._text(entry, "value"),)
 
     def _based(self, entry: JsonEntry, operation: Operation) -> Operation:
@@ -215,7 +223,7 @@ class _Reader:
 
 
 def _refused(entry: JsonEntry, needed: str, got: str) -> RecordingError:
-    return RecordingError(f"{entry.position}: needed {needed}; got {got}")
+    return RecordingError(f"{entry.position}: expected {needed}; got {got}")
 
 
 def _json(value: object) -> str:
@@ -253,9 +261,9 @@ def _one_at_a_time(operations: Iterable[Operation], positions: Sequence[str]) ->
         for before, after in pairwise(own):
             if after.invoked_s < before.returned_s:
                 raise RecordingError(
-                    f"{positions[after.index - 1]}: needed a client that does one thing at a time;"
-                    f" got {client!r}, which was still busy with {positions[before.index - 1]}:"
-                    " give each thread or connection a name of its own"
+                    f"{positions[after.index - 1]}: expected one operation at a time per client,"
+                    f" but {client!r} had not finished {positions[before.index - 1]}:"
+                    " give each thread or connection its own client name"
                 )
 
 

@@ -79,7 +79,7 @@ class StaleAndLostResults:
             text = (
                 f"{describe_write(self._history, write.index)}:"
                 f" {describe_read(self._history, last.operation)}"
-                f" {last.at_s - write.returned_s:.3f} s later, and is the last read of"
+                f" {last.at_s - write.returned_s:.3f} s later, in the last read of"
                 f" {quote(write.key)}"
             )
             found.append(Breach(text, (write.index, last.operation)))

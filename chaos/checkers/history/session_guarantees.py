@@ -47,7 +47,7 @@ class SessionResults:
         client = self._history.operation(violation.read).client
         past = "written" if violation.guarantee is Guarantee.READ_YOUR_WRITES else "seen"
         text = (
-            f"{describe_read(self._history, violation.read)} to {quote(client)}, who had {past}"
-            f" {describe_write(self._history, write)}"
+            f"{describe_read(self._history, violation.read)} to {quote(client)}, which had already"
+            f" {past} {describe_write(self._history, write)}"
         )
         return Breach(text, (write, violation.read))

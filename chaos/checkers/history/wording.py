@@ -11,7 +11,7 @@ _LETTERS_MAX: Final = 24
 def describe_read(history: History, read: int) -> str:
     """Describe a read's result, such as `line 6 shows 'x1'`."""
     texts = history.operation(read).shown or ()
-    return f"{history.position(read)} shows {' and '.join(map(quote, texts)) or 'nothing'}"
+    return f"{history.position(read)} returned {' and '.join(map(quote, texts)) or 'nothing'}"
 
 
 def describe_write(history: History, write: int) -> str:

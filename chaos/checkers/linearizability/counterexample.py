@@ -111,7 +111,7 @@ def explain_counterexample(calls: Sequence[RegisterCall], initial: State) -> str
         _impossible_read(calls, initial)
         or _two_values(calls, initial)
         or "; ".join(_told(call) for call in calls)
-        + ": no order of these explains what each was shown."
+        + ": no ordering of these operations explains their results."
     )
 
 
@@ -119,15 +119,15 @@ def _impossible_read(calls: Sequence[RegisterCall], initial: State) -> str | Non
     for read in calls:
         if read.is_write or read.state == initial:
             continue
-        shown = f"{read.client} was shown {_name(read.state)} at {_at(read.until_s)}"
+        shown = f"{read.client} read {_name(read.state)} at {_at(read.until_s)}"
         if len(read.state) > 1:
-            return f"{shown}: {len(read.state)} values at once, and a register holds one."
+            return f"{shown}: {len(read.state)} values at once, but a register holds only one."
         writes = [call for call in calls if call.is_write and call.state == read.state]
         if not writes:
-            return f"{shown}, which nobody wrote, or only a write that failed for certain."
+            return f"{shown}, which was never written, or only by a write that definitely failed."
         first = min(writes, key=lambda call: call.from_s)
         if read.until_s < first.from_s:
-            began = f"{first.client} began to write it at {_at(first.from_s)}"
+            began = f"{first.client} began writing it at {_at(first.from_s)}"
             return f"{shown}, before {began}."
     return None
 
@@ -188,12 +188,12 @@ def _two_values(calls: Sequence[RegisterCall], initial: State) -> str | None:
 def _came_back(old: _Zone, between: Sequence[RegisterCall]) -> str:
     """Explain that the old value was read again after another had replaced it."""
     new = _name(between[0].state)
-    last = f"{old.last.client} asked at {_at(old.last.from_s)} and was shown {_name(old.state)}"
+    last = f"{old.last.client} began a read at {_at(old.last.from_s)} and got {_name(old.state)}"
     return " ".join(
         (
             f"{_known(old)}.",
             *(f"{_told(call)}." for call in between),
-            f"After that {last}, which {new} had replaced.",
+            f"Then {last}, which {new} had replaced.",
         )
     )
 
@@ -202,12 +202,12 @@ def _both_at_once(first: _Zone, second: _Zone) -> str:
     """Explain that the register would have had to hold two values at the same time."""
     from_s, until_s = second.known_s, min(first.last.from_s, second.last.from_s)
     return " ".join(
-        f"{_known(zone)}, and {zone.last.client}, who asked at {_at(zone.last.from_s)},"
-        f" was still shown it."
+        f"{_known(zone)}, and a read that {zone.last.client} began at {_at(zone.last.from_s)}"
+        " still returned it."
         for zone in (first, second)
     ) + (
-        f" So both were there from {_at(from_s)} to {_at(until_s)},"
-        " and a register holds one value at a time."
+        f" Both values were therefore current from {_at(from_s)} to {_at(until_s)}, but a register"
+        " holds only one value at a time."
     )
 
 
@@ -215,7 +215,7 @@ def _known(zone: _Zone) -> str:
     """Describe the time by which the register had held the zone's value."""
     value = _name(zone.state)
     if zone.known is None:
-        return f"At first there was {value}"
+        return f"The key initially held {value}"
     if zone.known.is_write:
         return f"{zone.known.client} had written {value} by {_at(zone.known.until_s)}"
     return f"{zone.known.client} had read {value} by {_at(zone.known.until_s)}"
@@ -225,11 +225,13 @@ def _told(call: RegisterCall) -> str:
     """Describe one call."""
     value, began = _name(call.state), _at(call.from_s)
     if not call.is_write:
-        return f"{call.client} asked at {began} and was shown {value} by {_at(call.until_s)}"
+        return f"{call.client} began a read at {began} and got {value} by {_at(call.until_s)}"
     ended = (
-        "got no answer" if call.is_indeterminate else f"had it acknowledged by {_at(call.until_s)}"
+        "received no response"
+        if call.is_indeterminate
+        else f"received an acknowledgement by {_at(call.until_s)}"
     )
-    return f"{call.client} began to write {value} at {began} and {ended}"
+    return f"{call.client} began writing {value} at {began} and {ended}"
 
 
 def _name(state: State) -> str:

@@ -490,7 +490,7 @@ def _decoded(path: Path, kind: type[_T]) -> _T:
     try:
         return msgspec.json.decode(_read(path), type=kind)
     except msgspec.MsgspecError as error:
-        raise RecordingError(f"{path} is no recording of this lab: {error}") from error
+        raise RecordingError(f"{path} is not a valid lab recording: {error}") from error
 
 
 def _decoded_lines(path: Path, kind: type[_T]) -> Iterator[_T]:
@@ -499,4 +499,4 @@ def _decoded_lines(path: Path, kind: type[_T]) -> Iterator[_T]:
         try:
             yield decoder.decode(line)
         except msgspec.MsgspecError as error:
-            raise RecordingError(f"line {number} of {path} is broken: {error}") from error
+            raise RecordingError(f"line {number} of {path} is corrupt: {error}") from error

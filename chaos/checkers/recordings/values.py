@@ -106,12 +106,12 @@ def verified_value_name(
     if value is None:
         begins = body[:_UNKNOWN_BYTES_MAX].decode(errors="backslashreplace")
         is_all = len(body) <= _UNKNOWN_BYTES_MAX
-        return begins if is_all else f"{len(body)} bytes that are no value: {begins}"
+        return begins if is_all else f"unrecognized value of {len(body)} bytes: {begins}"
     filler = b"".join(fields[_FIELDS_MAX:])
     if len(filler) != value.filler_bytes:
         return f"{value.filler_bytes} bytes of filler expected, got {len(filler)}: {text}"
     if filler != _filler(name, len(filler)):
-        return f"{value.filler_bytes} bytes of filler expected, got others: {text}"
+        return f"{value.filler_bytes} bytes of filler do not match what was written: {text}"
     if content_type not in (None, value.content_type):
         return f"content type {content_type}, written as {value.content_type}: {text}"
     if meta is not None and meta != value.meta:

@@ -29,7 +29,7 @@ from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place, group_by_key
 
-RULE: Final = Rule("the Redis commands on each key are linearizable", "key", is_safety=True)
+RULE: Final = Rule("Redis commands on each key are linearizable", "key", is_safety=True)
 
 _NOTHING: Final = 0
 _NO_NUMBER: Final = -1
@@ -45,10 +45,9 @@ class UnexplainedReply(NamedTuple):
     def description(self) -> str:
         one = self.operation
         return (
-            f"{one.note} of {key_path(one.bucket_and_key)} through {one.node}"
-            f" at {one.invoked_s:.3f} s"
-            f" answered {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
-            f" {self.value_before or 'nothing'}"
+            f"{one.note} of {key_path(one.bucket_and_key)} through {one.node} at"
+            f" {one.invoked_s:.3f} s returned {' '.join(one.shown or ('nothing',))}, but the"
+            f" preceding commands left {self.value_before or 'nothing'}"
         )
 
 
@@ -72,7 +71,7 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
         if isinstance(one, UnexplainedReply)
     ]
     given_up = [place for place, one in results.items() if isinstance(one, SearchGivenUp)]
-    unknown = [f"the search for {key_path(place)} was given up" for place in given_up]
+    unknown = [f"the search for {key_path(place)} was abandoned" for place in given_up]
     return RULE.judge(trial, len(keys), numbers, breaches=breaches, unknown=unknown)
 
 

@@ -41,7 +41,7 @@ def check(trial: Trial) -> RuleOutcome:
             case history_check.NotLinearizable(description=description):
                 breaches.append(Breach(description, place=place))
             case history_check.SearchGivenUp():
-                unknown.append(f"the search for {'/'.join(place)} was given up")
+                unknown.append(f"the search for {'/'.join(place)} was abandoned")
         breaches += _find_wrong_decisions(own, expected, {one.shown for one in history})
     answers = sum(one.is_answered for one in trial.operations)
     return RULE.judge(trial, len(keys), {"answers": answers}, breaches=breaches, unknown=unknown)
@@ -61,4 +61,7 @@ def _find_wrong_decisions(
         possible_s = [one.invoked_s for one in writes if one.outcome is not Outcome.FAIL]
         for one in writes:
             if one.status == CONDITION_FAILED and all(s > one.returned_s for s in possible_s):
-                yield Breach(f"{one.label} was refused, though its value was current", (one.index,))
+                yield Breach(
+                    f"{one.label} was rejected although its expected value was current",
+                    (one.index,),
+                )

@@ -14,7 +14,7 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import FinalState, Place
 from dynamo.core.reports.wording import pluralize
 
-RULE: Final = Rule("replicas converge once the load has stopped", "key")
+RULE: Final = Rule("replicas converge after the load stops", "key")
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -39,21 +39,21 @@ def check(trial: Trial) -> RuleOutcome:
 
 def _unknown(trial: Trial, endings: Iterable[FinalState]) -> Iterator[str]:
     if not trial.final:
-        yield "no node reported what it held in the end"
+        yield "no node reported its final state"
     else:
         yield from (end.why_incomplete for end in endings if end.why_incomplete)
     if reads := _reads_meanwhile(trial):
         yield (
-            f"{pluralize(len(reads), 'read')} while replicas were to converge by themselves, the"
-            f" first by {reads[0].client} at {reads[0].invoked_s:.3f} s: read repair may have"
-            " helped"
+            f"{pluralize(len(reads), 'read')} occurred while waiting for replicas to converge, the"
+            f" first by {reads[0].client} at {reads[0].invoked_s:.3f} s, so read repair may have"
+            " contributed"
         )
 
 
 def _too_late(trial: Trial) -> Iterator[Breach]:
     after_s, most_s = trial.head.converged_after_s, trial.head.convergence_s_max
     if after_s is None or after_s > most_s:
-        yield Breach("the lab did not find all replicas equal in time", kind="late")
+        yield Breach("replicas did not converge within the time limit", kind="late")
 
 
 def _apart(place: Place, end: FinalState, states: Sequence[ReplicaState]) -> Iterator[Breach]:
@@ -66,10 +66,10 @@ def _apart(place: Place, end: FinalState, states: Sequence[ReplicaState]) -> Ite
         yield Breach(text, (), place, node, kind="differs")
     for state in states:
         if state.hinted_for:
-            text = f"{state.node} keeps a hint of {key_path(place)} for {state.hinted_for[0]}"
+            text = f"{state.node} still holds a hint of {key_path(place)} for {state.hinted_for[0]}"
             yield Breach(text, (), place, state.node, kind="hint")
         if not state.primary and state.digest is not None:
-            text = f"{state.node} is no primary of {key_path(place)} and holds it"
+            text = f"{state.node} stores {key_path(place)} but is not one of its primaries"
             yield Breach(text, (), place, state.node, kind="stray")
 
 

@@ -10,10 +10,10 @@ from chaos.checkers.recordings.recording import KeyHolders, Trial
 from chaos.checkers.support.messages import join_words, key_path
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
-ON_W_NODES: Final = Rule("an acknowledged write is on W nodes", "sampled write", is_safety=True)
-KEPT_IN_MOVE: Final = Rule(
-    "no key is on fewer nodes during a move than before", "key", is_safety=True
+ON_W_NODES: Final = Rule(
+    "every acknowledged write is stored on W nodes", "sampled write", is_safety=True
 )
+KEPT_IN_MOVE: Final = Rule("rebalancing never reduces a key's replica count", "key", is_safety=True)
 
 
 def check_w_copies(trial: Trial) -> RuleOutcome:
@@ -38,7 +38,9 @@ def check_copies_in_move(trial: Trial) -> RuleOutcome:
     breaches: dict[tuple[str, str], Breach] = {}
     for one in later:
         if _most(one, trial) < len(holders := before[one.bucket_and_key].holders):
-            text = f"{key_path(one.bucket_and_key)} was on {join_words(holders)} before the move"
+            text = (
+                f"{key_path(one.bucket_and_key)} was on {join_words(holders)} before the rebalance"
+            )
             breaches.setdefault(
                 one.bucket_and_key,
                 Breach(f"{text}, but {_found(one)}", place=one.bucket_and_key, at_s=one.from_s),
@@ -60,5 +62,5 @@ def _most(copies: KeyHolders, trial: Trial) -> int:
 def _found(copies: KeyHolders) -> str:
     nodes = sorted({*copies.holders, *copies.hinted})
     who = f"only {join_words(nodes)}" if nodes else "no node"
-    silent = f" ({join_words(copies.silent)} did not answer)" if copies.silent else ""
-    return f"at {copies.from_s:.1f} s {who} had it{silent}"
+    silent = f" ({join_words(copies.silent)} did not respond)" if copies.silent else ""
+    return f"at {copies.from_s:.1f} s {who} stored it{silent}"

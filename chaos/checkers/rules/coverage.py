@@ -11,7 +11,7 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
 
-RULE: Final = Rule("the run reached the situations that it tests", "trial")
+RULE: Final = Rule("the run reached the situations it is meant to test", "trial")
 
 SIBLINGS: Final = "siblings"
 HINT: Final = "hint"
@@ -31,6 +31,6 @@ def check(trials: Sequence[Trial], meets: Collection[str]) -> RuleOutcome:
     """Count the trials that reached each situation in `meets`. INVALID if one never occurred."""
     numbers = {what: sum(map(_MET[what], trials)) for what in meets}
     unknown = [
-        f"no trial had the situation “{name}”" for name, count in numbers.items() if not count
+        f"no trial reached the situation “{name}”" for name, count in numbers.items() if not count
     ]
     return RULE.judge(None, len(trials), numbers, unknown=unknown)

@@ -14,7 +14,7 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import describe_unread_keys, possibly_applied_writes
 
 RULE: Final = Rule(
-    "counters and sets have every acknowledged update once", "last read", is_safety=True
+    "counters and sets reflect every acknowledged update exactly once", "last read", is_safety=True
 )
 
 
@@ -50,10 +50,11 @@ def _of_set(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
     shown = set(read.shown or ())
     for update in updates:
         if update.outcome is Outcome.OK and update.written not in shown:
-            text = f"{key_path(read.bucket_and_key)} at {read.node} lacks {update.label}"
+            text = f"{key_path(read.bucket_and_key)} at {read.node} is missing {update.label}"
             yield Breach(text, (update.index,), read=read)
     for member in sorted(shown - {update.written for update in updates}):
         text = (
-            f"{key_path(read.bucket_and_key)} at {read.node} has {member!r}, which was never added"
+            f"{key_path(read.bucket_and_key)} at {read.node} contains {member!r}, which was never"
+            " added"
         )
         yield Breach(text, read=read)

@@ -13,7 +13,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.support.objects import Place
 
-RULE: Final = Rule("a refused write is never seen", "refused write", is_safety=True)
+RULE: Final = Rule("a rejected write is never visible", "rejected write", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -44,7 +44,7 @@ def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
 def _acked(trial: Trial) -> Iterator[Breach]:
     for operation in trial.operations:
         if operation.is_write and operation.outcome is Outcome.FAIL and operation.acks:
-            text = f"{operation.label} was refused, though {operation.acks} replicas stored it"
+            text = f"{operation.label} was rejected, but {operation.acks} replicas stored it"
             yield Breach(text, (operation.index,))
 
 
@@ -55,7 +55,7 @@ def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -
             texts.append(None)
         for text in texts:
             if write := failed.get((operation.bucket_and_key, text)):
-                words = f"{write.label} was refused, and {operation.label} showed it"
+                words = f"{write.label} was rejected, but {operation.label} returned its value"
                 is_last = operation in trial.last_reads  # final reads have their own indexes
                 evidence = (write.index,) if is_last else (write.index, operation.index)
                 yield Breach(words, evidence, read=operation if is_last else None)
@@ -70,5 +70,5 @@ def _held(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) ->
                 nodes[write.index].append(state.node)
     for write in failed.values():
         if held_by := nodes.get(write.index):
-            text = f"{write.label} was refused, and it is on {', '.join(held_by)}"
+            text = f"{write.label} was rejected, but is stored on {', '.join(held_by)}"
             yield Breach(text, (write.index,), node=held_by[0])

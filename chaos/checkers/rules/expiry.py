@@ -15,10 +15,10 @@ from chaos.checkers.support.objects import Place, describe_unread_keys, group_by
 from chaos.checkers.support.spans import requests_before_disk_loss
 
 ON_TIME: Final = Rule(
-    "a value lives as long as its TTL says, through every node", "request", is_safety=True
+    "values expire according to their TTL on every node", "request", is_safety=True
 )
-ONE_HOLDER: Final = Rule("a lease has one holder until it ends", "lease", is_safety=True)
-LONGEST: Final = Rule("of concurrent TTLs the longest counts", "counter", is_safety=True)
+ONE_HOLDER: Final = Rule("a lease has only one holder until it expires", "lease", is_safety=True)
+LONGEST: Final = Rule("the longest of concurrent TTLs wins", "counter", is_safety=True)
 
 _LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # allows for rounding, but not for a wrong clock
 
@@ -43,7 +43,7 @@ def check_ttls(trial: Trial) -> RuleOutcome:
     wrong = [op for op in early if op.status == 404] + [op for op in late if op.shown]
     touches = sum(op.note == expiry.TOUCH for op in early)
     numbers = {"before_the_expiry": len(early), "touches": touches, "afterwards": len(late)}
-    breaches = [Breach(f"{op.label}, {op.note}, got {op.status}", (op.index,)) for op in wrong]
+    breaches = [Breach(f"{op.label} ({op.note}) returned {op.status}", (op.index,)) for op in wrong]
     return ON_TIME.judge(trial, len(early) + len(late), numbers, breaches=breaches)
 
 
@@ -67,7 +67,7 @@ def check_longest_ttl_wins(trial: Trial) -> RuleOutcome:
     for read in reads:
         if _sum(read) < _sum(long := extended[read.bucket_and_key]):
             path = key_path(read.bucket_and_key)
-            text = f"{path} is {_sum(read)} at {read.node}, though {long.label}"
+            text = f"{path} is {_sum(read)} at {read.node}, although {long.label}"
             breaches.append(
                 Breach(f"{text} made it {_sum(long)} {expiry.LONG}", (long.index,), read=read)
             )

@@ -34,7 +34,7 @@ from chaos.checkers.support.processes import ProcessSamples
 from chaos.checkers.support.spans import certain_fault_span, merge_windows, possible_fault_span
 
 FELT: Final = Rule("every fault had an effect", "fault")
-PROVED: Final = Rule("the lab's faults passed their self-test", "probe")
+PROVED: Final = Rule("fault injection passed its self-test", "probe")
 
 LAG_S: Final = 1.0
 """For this long after a fault, timeouts and samples may still show its effects."""
@@ -165,7 +165,10 @@ def check(trial: Trial) -> RuleOutcome:
             felt |= sign if len(felt) < _SIGNS_TOLD else {}
         else:
             when = f"{fault.kind}, {span.from_s:.1f} to {span.until_s:.1f} s"
-            unfelt.append(f"no sign of {fault.description!r} ({when}) in any figure or request")
+            unfelt.append(
+                f"fault {fault.description!r} ({when}) had no visible effect on any metric or"
+                " request"
+            )
     if trial.head.store is StoreKind.CLUSTER:  # other stores do not use every link
         unfelt += _silent_links(trial)
     return FELT.judge(trial, len(trial.head.faults), felt, unknown=unfelt)
@@ -174,9 +177,9 @@ def check(trial: Trial) -> RuleOutcome:
 def check_probes(trial: Trial) -> RuleOutcome:
     """Check that the self-tests (probes) of the lab's fault injection passed; INVALID if not."""
     probes = trial.head.probes
-    failed = [f"the probe of {p.name} failed: {p.description}" for p in probes if not p.passed]
+    failed = [f"self-test of {p.name} failed: {p.description}" for p in probes if not p.passed]
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
-        failed.append("the network was broken without a probe of the tools")
+        failed.append("network faults were injected without a self-test")
     names = ", ".join(probe.name for probe in probes)
     return PROVED.judge(trial, len(probes), unknown=failed, remark=names)
 
@@ -292,7 +295,10 @@ def _silent_links(trial: Trial) -> Iterator[str]:
     for ends in sorted(targets):
         link = ">".join(ends)
         if len(ends) == 2 and nodes.issuperset(ends) and not known[-1].get(link):
-            yield f"{link} was to be broken, but never carried a byte: there is a way past it"
+            yield f"{link} was targeted by a fault but never carried any data: traffic is bypassing"
+
+
+" it"
 
 
 # -- signs of a broken process -------------------------------------------------------------------

@@ -42,7 +42,7 @@ def describe_start_under_overload(trial: Trial) -> str:
 def _not_serving(trial: Trial) -> list[Breach]:
     states = trial.samples[-1].states if trial.samples else {}
     starting = (node for node, state in states.items() if state == "starting")
-    text = "was running, but did not serve in time after its start"
+    text = "was running, but did not become ready in time"
     return [Breach(f"{node} {text}", node=node) for node in starting]
 
 
@@ -52,4 +52,7 @@ def _crashes(trial: Trial) -> Iterator[Breach]:
     for life in samples_by_process(trial.samples):
         failures = max(figures.get(_FAILURES, 0.0) for figures in life.figures)
         if failures:
-            yield Breach(f"{pluralize(int(failures), 'job')} of {life.node} failed", node=life.node)
+            yield Breach(
+                f"{pluralize(int(failures), 'background job')} failed on {life.node}",
+                node=life.node,
+            )

@@ -25,9 +25,9 @@ def check(trial: Trial, *, exact: bool = True, may_expire: bool = False) -> Rule
     numbers["unaccounted"] = unaccounted = hints["stored"] - sum(numbers.values())
     wrong = {
         "more hints were removed than stored": unaccounted < 0,
-        "hints vanished": unaccounted > 0 and exact,
-        "hints were still held in the end": hints["held"],
-        "hints expired undelivered": hints["expired"] and not may_expire,
+        "some hints are unaccounted for": unaccounted > 0 and exact,
+        "hints were still pending at the end of the trial": hints["held"],
+        "hints expired before delivery": hints["expired"] and not may_expire,
     }
     breaches = [Breach(what) for what, is_so in wrong.items() if is_so]
     remark = "" if exact else "some counts were lost with a disk"

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.values import parse_value_name
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place
 
-RULE: Final = Rule("every value that is read was written to its key", "value", is_safety=True)
+RULE: Final = Rule("every value read was written to that key", "value", is_safety=True)
 
 _Flaw = tuple[str, str]
 """The kind of violation, and what was observed."""
@@ -40,17 +40,17 @@ class _Written:
         """What is wrong with a value that was seen under this key; None if nothing is."""
         value = parse_value_name(text)
         if value is None:
-            return "damaged", f"a damaged value: {text[:120]!r}"
+            return "damaged", f"a corrupt value: {text[:120]!r}"
         if value.key != place[1]:
-            return "misplaced", f"a value of the key {value.key}"
+            return "misplaced", f"a value that belongs to key {value.key}"
         since_s = self.put_s.get((place, text))
         if since_s is None:
             return (
                 "unwritten",
-                f"a value of client {value.client} whose write was refused, or never sent",
+                f"a value from client {value.client} whose write was rejected or never sent",
             )
         if since_s > seen_s:
-            return "early", f"a value that client {value.client} wrote only later"
+            return "early", f"a value that client {value.client} had not yet written"
         return None
 
 
@@ -61,7 +61,7 @@ def check(trial: Trial) -> RuleOutcome:
     held = sum(not value.deleted for state in trial.final for value in state.values)
     numbers = {"in_answers": shown, "held_in_the_end": held}
     breaches = [*_shown(trial, written), *_held(trial, written)]
-    unknown = "" if trial.operations else "no request was sent"
+    unknown = "" if trial.operations else "no requests were sent"
     return RULE.judge(trial, shown + held, numbers, breaches=breaches, unknown=unknown)
 
 
@@ -73,11 +73,15 @@ def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
         if operation.shown_deleted:
             deleted_s = written.deleted_s.get(operation.bucket_and_key)
             if deleted_s is None or deleted_s > operation.returned_s:
-                yield _breach(operation, ("deleted", '"deleted", though nobody had deleted it'))
+                yield _breach(
+                    operation, ("deleted", '"deleted", although the key had not been deleted')
+                )
 
 
 def _breach(operation: Operation, fault: _Flaw, writer: tuple[int, ...] = ()) -> Breach:
-    return Breach(f"{operation.label} showed {fault[1]}", (*writer, operation.index), kind=fault[0])
+    return Breach(
+        f"{operation.label} returned {fault[1]}", (*writer, operation.index), kind=fault[0]
+    )
 
 
 def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:

@@ -10,9 +10,9 @@ from chaos.checkers.recordings.recording import Action, Outcome, Trial
 QUEUE: Final = "queue"
 """The name of the workload."""
 
-MEASURED: Final = Rule("the jobs of the queue were counted", "job", is_safety=True)
+MEASURED: Final = Rule("the queue's jobs were counted", "job", is_safety=True)
 RULE: Final = Rule(
-    "no job runs twice, and only a pop without an answer loses one", "job", is_safety=True
+    "no job runs twice, and a job is lost only if its pop gets no reply", "job", is_safety=True
 )
 
 
@@ -40,6 +40,6 @@ def check(trial: Trial, jobs: JobCounts, *, is_promised: bool) -> RuleOutcome:
     """
     numbers = {"lost": jobs.lost, "run_twice": jobs.run_twice, "unknown_pops": jobs.unknown_pops}
     is_broken = jobs.run_twice or (jobs.is_drained and jobs.lost > jobs.unknown_pops)
-    unknown = "" if jobs.pushed and jobs.is_drained else "the queue was not filled and emptied"
+    unknown = "" if jobs.pushed and jobs.is_drained else "the queue was not both filled and drained"
     rule, holds = (RULE, not is_broken) if is_promised else (MEASURED, True)
     return rule.judge(trial, jobs.pushed, numbers, holds=holds, unknown=unknown)

@@ -15,9 +15,7 @@ from chaos.checkers.support.objects import (
 )
 from dynamo.core.reports.wording import pluralize
 
-RULE: Final = Rule(
-    "in the end every node answers with what the replicas hold", "read", is_safety=True
-)
+RULE: Final = Rule("final reads through every node match the replicas", "read", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -33,7 +31,7 @@ def check(trial: Trial) -> RuleOutcome:
     silent = [one for one in settled if (one.bucket_and_key, one.node) not in answered]
     breaches = [
         Breach(
-            f"{key_path(one.bucket_and_key)} read through {one.node} showed"
+            f"reading {key_path(one.bucket_and_key)} through {one.node} returned"
             f" {pluralize(len(one.shown or ()), 'value')}, but the replicas hold"
             f" {len(endings[one.bucket_and_key].texts)}",
             read=one,
@@ -43,7 +41,7 @@ def check(trial: Trial) -> RuleOutcome:
     ]
     numbers = {"keys": len(group_by_key(judged)), "nodes": len({one.node for one in judged})}
     unknown = [
-        f"{key_path(one.bucket_and_key)} was not answered by {one.node}: {one.error}"
+        f"final read of {key_path(one.bucket_and_key)} through {one.node} failed: {one.error}"
         for one in silent
     ]
     return RULE.judge(trial, len(judged), numbers, breaches=breaches, unknown=unknown)

@@ -22,7 +22,7 @@ from chaos.checkers.support.objects import (
     states_by_key,
 )
 
-RULE: Final = Rule("last write wins keeps one value, the latest", "key", is_safety=True)
+RULE: Final = Rule("last write wins keeps only the latest value", "key", is_safety=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,18 +91,19 @@ def _lost(one: KeyRecord) -> Iterator[int]:
 def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
     for operation in one.operations:
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
-            text = f"{operation.label} showed {len(operation.shown or ())} values"
+            text = f"{operation.label} returned {len(operation.shown or ())} values"
             yield Breach(text, (operation.index,))
     latest = one.final.latest_values
     puts = [write for write in one.acknowledged_writes if write.action is Action.PUT]
     if not latest and puts and not one.deletes and not one.final.why_incomplete:
         yield Breach(
-            f"nothing is left of {key_path(one.place)}, which nobody deleted", (puts[-1].index,)
+            f"{key_path(one.place)} is missing, although it was never deleted", (puts[-1].index,)
         )
     for value in latest:
         if not value.deleted and not one.writers_of(value.text):
             text = (
-                f"{key_path(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
+                f"{key_path(one.place)} ended as {value.text[:60]!r}, which no client is known to"
+                " have"
             )
             writers = one.causality.writers_of(value.text)
             yield Breach(f"{text} written", writers, one.place, kind="unwritten")
@@ -111,7 +112,7 @@ def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
         if (
             later_ms := stamps.get(write.index, 0) - latest_ms
         ) > 0 and not one.final.why_incomplete:
-            text = f"{write.label} is on a disk and {later_ms} ms later than what is left"
+            text = f"{write.label} was stored and is {later_ms} ms newer than the surviving value"
             yield Breach(text, (write.index,), kind="outdated")
 
 

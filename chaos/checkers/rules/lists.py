@@ -15,7 +15,9 @@ from chaos.checkers.recordings.recording import Action, KeyList, Operation, Tria
 from chaos.checkers.support.objects import KeyRecord, key_histories
 from chaos.checkers.support.spans import requests_before_disk_loss
 
-RULE: Final = Rule("a list has every key that exists, once, and no other", "list", is_safety=True)
+RULE: Final = Rule(
+    "a key listing contains exactly the existing keys, once each", "list", is_safety=True
+)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -31,7 +33,7 @@ def check(trial: Trial) -> RuleOutcome:
 def _breaches(keys: KeyList, objects: Sequence[KeyRecord]) -> Iterator[Breach]:
     def breach(key: str, text: str, write: Operation | None = None) -> Breach:
         noun = "query" if keys.is_query else "list"
-        which = f"the {noun} that {keys.node} was asked for at {keys.invoked_s:.3f} s"
+        which = f"the {noun} requested from {keys.node} at {keys.invoked_s:.3f} s"
         why = f", although {write.label} had been acknowledged" if write else ""
         evidence = (write.index,) if write else ()
         return Breach(
@@ -46,11 +48,11 @@ def _breaches(keys: KeyList, objects: Sequence[KeyRecord]) -> Iterator[Breach]:
         if not (count := times.pop(key, 0)):
             deleted = order.possibly_before(w.index for w in begun if w.action is Action.DELETE)
             if alive := [w for w in acked if w.action is Action.PUT and w.index not in deleted]:
-                yield breach(key, f"lacks {key}", alive[-1])
+                yield breach(key, f"omits {key}", alive[-1])
         elif count > 1:
-            yield breach(key, f"has {key} {count} times")
+            yield breach(key, f"contains {key} {count} times")
         else:
             gone = order.certainly_before(write.index for write in acked)
             if gone.issuperset(w.index for w in begun if w.action is Action.PUT):
-                yield breach(key, f"has {key}", acked[-1] if acked else None)
-    yield from (breach(key, f"has {key}, which nobody wrote") for key in times)
+                yield breach(key, f"contains {key}", acked[-1] if acked else None)
+    yield from (breach(key, f"contains {key}, which was never written") for key in times)

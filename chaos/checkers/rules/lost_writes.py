@@ -15,7 +15,7 @@ from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, 
 RULE: Final = Rule("no acknowledged write is lost", "acknowledged write", is_safety=True)
 
 _HOW_LOST: Final = {
-    Action.PUT: "was not replaced, and no primary has it",
+    Action.PUT: "was never overwritten, but is missing from every primary",
     Action.DELETE: "left no tombstone, and the value that it deleted is still stored",
 }
 

@@ -34,8 +34,9 @@ def check(trial: Trial) -> RuleOutcome:
         beyond_reach += reached < needed
         if reached < needed and request.outcome is Outcome.OK:
             text = (
-                f"{request.label} succeeded with {what}={needed}, though {request.node} could reach"
-                f" only {reached} of its primaries ({' '.join(primaries[request.bucket_and_key])})"
+                f"{request.label} succeeded with {what}={needed}, although {request.node} could"
+                f" reach only {reached} of its primaries"
+                f" ({' '.join(primaries[request.bucket_and_key])})"
             )
             breaches.append(Breach(text, (request.index,)))
     # The probes test the fault injection. If a probe failed, traffic may have crossed a cut link,

@@ -47,13 +47,13 @@ def check(trial: Trial) -> RuleOutcome:
     numbers = {f"with {mode}": found.reads for mode, found in staleness_by_mode(seen).items()}
     breaches = [
         Breach(
-            f"{read.label} ({one.mode}) was answered {read.status} without write #{one.missed[0]},"
-            f" which was acknowledged {1000 * one.behind_s:.0f} ms before",
+            f"{read.label} ({one.mode}) returned {read.status} without write #{one.missed[0]},"
+            f" which was acknowledged {1000 * one.behind_s:.0f} ms earlier",
             (one.missed[0], one.operation),
         )
         for one in seen
         if one.is_stale
         for read in [operations[one.operation]]
     ]
-    remark = f"only until a disk was lost at {until_s:.1f} s" if lost_s else ""
+    remark = f"checked only until a disk was lost at {until_s:.1f} s" if lost_s else ""
     return RULE.judge(trial, len(seen), numbers, breaches=breaches, remark=remark)

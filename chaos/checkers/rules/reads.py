@@ -12,13 +12,13 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.sessions import Guarantee, find_violations
 from chaos.checkers.rules.staleness import check_reads_for_staleness, staleness_by_mode
 
-TITLE: Final = "Stale reads in the whole trial"
+TITLE: Final = "Stale reads over the whole trial"
 
 _DESCRIPTION: Final = (
     "A read is stale if it misses a write that was acknowledged before the read began. For stale"
-    " reads, the table gives how many writes they missed and how old the oldest of these was. The"
-    " last two columns count reads that lacked a write which their own client had made, or had read"
-    " before. All figures cover the whole trial, not only the fault."
+    " reads, the table shows how many writes they missed and the age of the oldest missed write."
+    " The last two columns count reads that missed a write that the same client had previously"
+    " made or read. All results cover the whole trial, not only the fault."
 )
 
 

@@ -17,7 +17,9 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.spans import requests_before_disk_loss
 
 RULE: Final = Rule(
-    "Redis clients read every acknowledged write, and a lock has one winner", "read", is_safety=True
+    "Redis clients see every acknowledged write, and each lock has one winner",
+    "read",
+    is_safety=True,
 )
 
 
@@ -41,7 +43,9 @@ def check(trial: Trial) -> RuleOutcome:
         winners = [one for one in tried if one.outcome is Outcome.OK]
         won += len(winners)
         if len(winners) > 1:
-            text = f"{key_path(place)} was won by {' and '.join(one.client for one in winners)}"
+            text = (
+                f"{key_path(place)} was acquired by {' and '.join(one.client for one in winners)}"
+            )
             breaches.append(Breach(text, tuple(one.index for one in winners)))
     acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
@@ -57,11 +61,13 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
     if writes and writes[0].workload == "counters":
         least = len(done) + read.is_write
         if not least <= sum(map(int, shown)) <= len(begun):
-            yield Breach(f"{where} is {shown}, not from {least} to {len(begun)}", read=read)
+            yield Breach(
+                f"{where} is {shown}, expected between {least} and {len(begun)}", read=read
+            )
         return
     source = next((one for one in begun if (one.written,) == shown), None)
     if shown and source is None:
-        yield Breach(f"{where} is {shown}, which nobody has written", read=read)
+        yield Breach(f"{where} is {shown}, which was never written", read=read)
         return
     if not shown and writes and writes[0].workload == "leases":
         return

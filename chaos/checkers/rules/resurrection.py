@@ -13,7 +13,9 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
-RULE: Final = Rule("no deleted or replaced value comes back", "replaced value", is_safety=True)
+RULE: Final = Rule(
+    "no deleted or overwritten value is resurrected", "overwritten value", is_safety=True
+)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -47,9 +49,9 @@ def _back(one: KeyRecord, gone: frozenset[int]) -> Iterator[Breach]:
             continue
         write = one.operation(writers[0])
         after = _seen_gone(one, write)
-        because = "" if after is None else f", though it was gone after {after.label}"
+        because = "" if after is None else f", although it was gone after {after.label}"
         evidence = (write.index,) if after is None else (write.index, after.index)
-        yield Breach(f"the value of {write.label} is back in the end{because}", evidence)
+        yield Breach(f"the value of {write.label} reappeared in the final state{because}", evidence)
 
 
 def _seen_gone(one: KeyRecord, write: Operation) -> Operation | None:

@@ -25,7 +25,9 @@ from chaos.checkers.support.objects import group_by_key
 from chaos.checkers.support.spans import requests_before_disk_loss
 
 RULE: Final = Rule(
-    "a read with a token is not behind what its client wrote or read", "read", is_safety=True
+    "a read with a session token reflects its client's earlier reads and writes",
+    "read",
+    is_safety=True,
 )
 
 
@@ -67,7 +69,7 @@ def check(trial: Trial) -> RuleOutcome:
         for op in requests_before_disk_loss(trial, filter(missed_writes.is_answered_read, own))
     }
     breaches = [
-        Breach(f"{reads[read].label} lacks write #{missed[0]} ({broken})", (missed[0], read))
+        Breach(f"{reads[read].label} missed write #{missed[0]} ({broken})", (missed[0], read))
         for broken, _, read, missed in find_violations(own, trial.head.modes).violations
         if read in reads
     ]

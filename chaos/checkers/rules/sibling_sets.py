@@ -18,7 +18,9 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 from dynamo.core.reports.wording import pluralize
 
-RULE: Final = Rule("siblings are exactly the writes that nobody replaced", "key", is_safety=True)
+RULE: Final = Rule(
+    "siblings are exactly the writes that were not overwritten", "key", is_safety=True
+)
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -37,7 +39,7 @@ def _wrong(one: KeyRecord) -> Iterator[Breach]:
     yield from _missing(one)
     yield from _surplus(one)
     if (tombstones := one.final.tombstones) > len(one.deletes):
-        text = f"{pluralize(tombstones, 'tombstone')} of {pluralize(len(one.deletes), 'delete')}"
+        text = f"{pluralize(tombstones, 'tombstone')} for {pluralize(len(one.deletes), 'delete')}"
         yield Breach(f"{key_path(one.place)} has {text}", place=one.place, kind="tombstones")
 
 
@@ -47,7 +49,9 @@ def _missing(one: KeyRecord) -> Iterator[Breach]:
     replaced = one.causality.possibly_before(stored | acked | set(one.deletes))
     for write in one.acknowledged_writes:
         if write.action is Action.PUT and write.index not in stored | replaced:
-            text = f"{write.label} is missing in the end, though nobody replaced it"
+            text = (
+                f"{write.label} is missing from the final state, although it was never overwritten"
+            )
             yield Breach(text, (write.index,), kind="missing")
 
 
@@ -61,8 +65,8 @@ def _surplus(one: KeyRecord) -> Iterator[Breach]:
         replaced |= order.certainly_before_all(one.deletes)
     for text, of_text in writers.items():
         if of_text and replaced.issuperset(of_text):
-            words = f"{one.operation(of_text[0]).label} is still a sibling in the end"
-            yield Breach(f"{words}, though it was replaced", of_text, kind="replaced")
+            words = f"{one.operation(of_text[0]).label} is still a sibling in the final state"
+            yield Breach(f"{words}, although it was overwritten", of_text, kind="replaced")
         elif not of_text:
             failed = one.causality.writers_of(text)
             who = one.operation(failed[0]).label if failed else repr(text[:60])

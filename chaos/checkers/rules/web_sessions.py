@@ -6,7 +6,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.support.objects import describe_unread_keys
 
-RULE: Final = Rule("no session is lost, and a logout holds", "login", is_safety=True)
+RULE: Final = Rule("no session is lost, and no logout is undone", "login", is_safety=True)
 
 
 def acknowledged_session_changes(trial: Trial, action: Action) -> list[Operation]:
@@ -36,9 +36,9 @@ def check(trial: Trial) -> RuleOutcome:
         acknowledged_session_changes(trial, action) for action in (Action.PUT, Action.DELETE)
     )
     shown = {read.bucket_and_key for read in trial.last_reads if read.shown}
-    breaches = [Breach(f"{one.label} is lost", (one.index,)) for one in find_lost_logins(trial)]
+    breaches = [Breach(f"{one.label} was lost", (one.index,)) for one in find_lost_logins(trial)]
     breaches += [
-        Breach(f"the session is back after {one.label}", (one.index,))
+        Breach(f"the session reappeared after {one.label}", (one.index,))
         for one in logouts
         if one.bucket_and_key in shown
     ]

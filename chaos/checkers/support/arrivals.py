@@ -39,5 +39,8 @@ def describe_load_deviation(trial: Trial) -> str:
         return f"{given_up} of {len(trial.operations)} requests were never sent: {OVERFULL}"
     late_s = trial.head.figures.get(LATE, 0.0)
     if late_s > LATE_S_MAX:
-        return f"the machine was too busy: the lab ran {late_s:.1f} s late (limit {LATE_S_MAX:g} s)"
+        return (
+            f"the machine was overloaded: the lab fell {late_s:.1f} s behind schedule (limit"
+            f" {LATE_S_MAX:g} s)"
+        )
     return ""

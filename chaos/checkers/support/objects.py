@@ -163,7 +163,9 @@ def possibly_applied_writes(trial: Trial) -> dict[Place, list[Operation]]:
 def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
     """Describe the keys that cannot be checked, because none of their final reads succeeded."""
     answered = {read.bucket_and_key for read in trial.last_reads if read.outcome is Outcome.OK}
-    return [f"{key_path(place)} was not read in the end" for place in sorted({*places} - answered)]
+    return [
+        f"{key_path(place)} has no successful final read" for place in sorted({*places} - answered)
+    ]
 
 
 @cache_by_identity
@@ -211,7 +213,7 @@ def final_state_of(
 def _mode(modes: Mapping[str, ConsistencyMode], operation: Operation) -> ConsistencyMode:
     if operation.mode not in modes:
         raise RecordingError(
-            f"operation {operation.index} was asked in a mode that its trial does not have:"
+            f"operation {operation.index} uses a mode that its trial does not define:"
             f" {operation.mode!r}"
         )
     return modes[operation.mode]

@@ -18,5 +18,5 @@ def cache_directory(environment: Mapping[str, str] = os.environ) -> Path:
         return Path(base).expanduser() / "dynamo-chaos"
     except RuntimeError:
         raise SettingError(
-            "this user has no home directory for the cache: name a directory in $XDG_CACHE_HOME"
+            "cannot determine the home directory for the cache: set $XDG_CACHE_HOME to a directory"
         ) from None

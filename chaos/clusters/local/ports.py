@@ -78,7 +78,8 @@ def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
     free = sorted(islice(usable, count))
     if len(free) < count:
         raise MeshError(
-            f"no {count} free ports from {_LINK_BLOCKS.start} to {_LINK_BLOCKS.stop} on {HOST}"
+            f"cannot find {count} free ports between {_LINK_BLOCKS.start} and {_LINK_BLOCKS.stop}"
+            f" on {HOST}"
         )
     return tuple(free)
 
@@ -96,7 +97,8 @@ def free_base_port(nodes: int) -> int:
         if all(map(is_port_free, ports)) and all(map(_of_nodes.reserve, blocks)):
             return base_port
     raise MeshError(
-        f"no {nodes} free ports in a row from {_NODE_BLOCKS.start} to {_NODE_BLOCKS.stop}"
+        f"cannot find {nodes} consecutive free ports between {_NODE_BLOCKS.start} and"
+        f" {_NODE_BLOCKS.stop}"
     )
 
 

@@ -71,8 +71,7 @@ async def _find_toxiproxy(
 ) -> ToxiproxyLocation | None:
     if choice and choice not in PROXY_CHOICES:
         raise SettingError(
-            f"${PROXY_VARIABLE} is {choice!r:.40}: set it to {' or '.join(PROXY_CHOICES)},"
-            " or unset it"
+            f"${PROXY_VARIABLE} must be {' or '.join(PROXY_CHOICES)}, or unset; got {choice!r:.40}"
         )
     if choice == "relay":
         return None

@@ -102,7 +102,7 @@ class ProxyMesh:
 
     def _require_links(self, links: frozenset[Link]) -> None:
         if unknown := links - self.links:
-            raise SettingError(f"no such links: {_listed(unknown)}")
+            raise SettingError(f"unknown links: {_listed(unknown)}")
 
     async def __aenter__(self) -> Self:
         for attempt in range(_PORT_TRIES):
@@ -173,7 +173,9 @@ class ProxyMesh:
                     return edge
                 await asyncio.sleep(_FLUSH_S)
                 _, actual = await self._round(actual, wanted)
-        raise MeshError(f"links did not become what was meant: {_listed(_plan(actual, wanted))}")
+        raise MeshError(
+            f"links did not reach the requested state: {_listed(_plan(actual, wanted))}"
+        )
 
     async def _round(
         self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
@@ -195,7 +197,10 @@ class ProxyMesh:
             if seen[link] != link_state_after(actual[link], plan.get(link, ()))
         ]
         if wrong:
-            raise MeshError(f"the server took changes and has others: {_listed(wrong)}")
+            raise MeshError(
+                "the proxy server accepted the changes but reports a different state:"
+                f" {_listed(wrong)}"
+            )
         return edge, seen
 
     async def _apply_steps(self, link: Link, its_steps: Iterable[Step]) -> None:
@@ -208,7 +213,7 @@ class ProxyMesh:
         states: dict[Link, LinkState] = {}
         for link, spec in self._specs.items():
             if spec.name not in proxies or proxies[spec.name].spec != spec:
-                raise MeshError(f"somebody else changed or removed the proxy of {link}")
+                raise MeshError(f"the proxy for {link} was modified or removed by another process")
             states[link] = proxies[spec.name].state
         return states
 
@@ -248,9 +253,9 @@ def _require_names(nodes: Sequence[str], clients: Sequence[str]) -> None:
     names = [*nodes, *clients]
     wrong = [name for name in names if not is_node_id(name)]
     if wrong:
-        raise SettingError(f"these cannot name a node or client: {', '.join(wrong)}")
+        raise SettingError(f"invalid node or client names: {', '.join(wrong)}")
     if len(set(names)) < len(names):
-        raise SettingError(f"a name is there twice: {', '.join(names)}")
+        raise SettingError(f"node and client names must be unique, got {', '.join(names)}")
 
 
 def _listed(links: Iterable[Link]) -> str:

@@ -91,9 +91,9 @@ class ProbeResult:
 
     def __str__(self) -> str:
         return (
-            f"busy connection: {self.busy}, idle: {self.idle}, new: {self.connecting},"
-            f" request on it: {self.fresh}, done meanwhile: {self.done}, later: {self.done_later},"
-            f" afterwards: {self.healed}"
+            f"busy connection: {self.busy}, idle: {self.idle}, new: {self.connecting}, request on"
+            f" new connection: {self.fresh}, executed during fault: {self.done}, executed later:"
+            f" {self.done_later}, after healing: {self.healed}"
         )
 
 
@@ -142,7 +142,7 @@ class LinkFaultProbe(NamedTuple):
             seen = await observe_fault(echo, self.effect, timeout_s)
             if (passed := self.matches(seen)) or self.shows_leak(seen):
                 break
-        message = f"as expected: {seen}" if passed else f"expected {self.expected}; seen {seen}"
+        message = f"as expected: {seen}" if passed else f"expected {self.expected}; observed {seen}"
         return SelfTestResult(name=self.name, passed=passed, description=message)
 
 
@@ -169,7 +169,7 @@ class SlowdownProbe(NamedTuple):
         answer = await connection.receive(self.size_bytes, PROBES_S_MAX)
         took_ms = (clock_s() - began_s) * 1000
         if answer is not _OK:
-            raise MeshError(f"a slowed exchange had the answer: {answer}")
+            raise MeshError(f"request over a slowed link failed: {answer}")
         await echo.set_link_fault(LinkEffect())
         message = f"{self.description}: took {took_ms:.0f} ms, expected at least {self.least_ms} ms"
         return SelfTestResult(name=self.name, passed=took_ms >= self.least_ms, description=message)
@@ -339,7 +339,7 @@ async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) 
     busy, idle = await echo.connect(), await echo.connect()
     for connection in (busy, idle):
         if (answer := await connection.request_echo(_OPEN_S_MAX)) is not _OK:
-            raise MeshError(f"a request through an open proxy had the answer: {answer}")
+            raise MeshError(f"request through a healthy proxy failed: {answer}")
     before = echo.done
     await echo.set_link_fault(effect)
     # The idle connection listens a little longer, since a fault may take effect late.
@@ -390,5 +390,5 @@ async def run_probes(
             async with first_error_task_group() as group:
                 tasks = [group.create_task(_PROBES[name](echo)) for name, echo in echoes.items()]
     except (TimeoutError, OSError, MeshError) as error:
-        raise MeshError(f"the links could not be tried: {str(error) or 'timed out'}") from error
+        raise MeshError(f"link self-test could not run: {str(error) or 'timed out'}") from error
     return tuple(task.result() for task in tasks)

@@ -63,7 +63,10 @@ class RealCluster(Cluster):
 
     def why_impossible(self, fault: Fault) -> str:
         if fault.kind == "lose-replies" and not self.clients:
-            return "the clients reach these nodes directly, and lose no replies; use a fixture"
+            return (
+                "clients connect to these nodes directly, so replies cannot be dropped; use a"
+                " fixture"
+            )
         return why_impossible_on_real_nodes(fault, tracks_syncs=self._synced_copies is not None)
 
     def _node(self, node: str) -> NodeProcess:
@@ -87,7 +90,7 @@ class RealCluster(Cluster):
                 await process.wait_until_ready()
         except StartupError as error:
             why = logs.describe_exit(process) if process.state is ProcessState.DIED else error
-            raise NodeLost(f"a node did not come back: {why}") from error
+            raise NodeLost(f"node failed to restart: {why}") from error
 
     async def _kill(self, node: str, *, loses_power: bool) -> None:
         await self._processes()[node].kill()
@@ -120,7 +123,7 @@ class RealCluster(Cluster):
         try:
             await asyncio.to_thread(self._node(node).wipe)
         except StartupError as error:
-            raise ClusterError(f"a disk is not empty: {error}") from error
+            raise ClusterError(f"cannot wipe the disk: {error}") from error
 
     async def _take_snapshot(self, node: str) -> None:
         await disks.take_snapshot(self._node(node))
@@ -138,7 +141,7 @@ class RealCluster(Cluster):
     async def _why_replicas_differ(self) -> str:
         serving = self.state().serving_nodes
         if refilling := await self._observer.find_refilling_nodes(serving):
-            return f"{refilling[0]} is still being refilled"
+            return f"{refilling[0]} is still being rebuilt"
         return "" if await self._observer.are_replicas_equal(serving) else "replicas differ"
 
 
@@ -146,7 +149,7 @@ def why_impossible_on_real_nodes(fault: Fault, *, tracks_syncs: bool) -> str:
     """Explain why real nodes do not support a fault; "" if they do."""
     if fault.kind == "power-cut" and not tracks_syncs:
         return (
-            "only the nodes of an experiment are started so that their syncs are tracked; use an"
-            " experiment file, or the fixture dynamo_simulation"
+            "disk syncs are tracked only in experiments; use an experiment file or the"
+            " dynamo_simulation fixture"
         )
     return ""

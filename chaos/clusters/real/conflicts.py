@@ -37,7 +37,7 @@ async def _describe_siblings(client: Client) -> str:
             async for key in _keys_in_conflict(client):
                 named, count = sorted([*named, key])[:_NAMED_MAX], count + 1
         is_complete = True
-    sentence = f"{pluralize(count, 'key is', 'keys are') if count else 'No key is'} in conflict"
+    sentence = f"{pluralize(count, 'key is', 'keys are') if count else 'No keys are'} in conflict"
     if not is_complete:
         sentence += f" among those that could be read within {_CONFLICT_SEARCH_S_MAX:g} s"
     more = " and others" if count > len(named) else ""

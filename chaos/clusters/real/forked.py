@@ -15,7 +15,7 @@ from dynamo.local.node_process import READY_S_MAX, STOP_S_MAX, NodeProcess
 from dynamo.settings.toml_files import Settings, write
 from dynamo.settings.variables import without_setting_variables
 
-_FORK_SERVER_EXITED: Final = "the process that forks the nodes has exited"
+_FORK_SERVER_EXITED: Final = "the fork server that starts the nodes has exited"
 
 
 class _Child:

@@ -23,10 +23,10 @@ def error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
 
 def describe_exit(node: ServerProcess) -> str:
     """A message that the node has exited, with its last log line if that may show the cause."""
-    message = f"{node.name} exited by itself with status {node.exit_status}"
+    message = f"{node.name} exited unexpectedly with status {node.exit_status}"
     line = node.last_log_line()
     is_routine = _level(line) in ("debug", "info", "warning")
-    return message if is_routine else f"{message}; its log ends with: {line[:_LINE_MAX]}"
+    return message if is_routine else f"{message}; last log line: {line[:_LINE_MAX]}"
 
 
 def _level(line: str) -> str:

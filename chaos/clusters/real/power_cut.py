@@ -76,11 +76,11 @@ def build_preload_library(directory: Path) -> Path:
         PowerError: the library cannot be built, or cannot be loaded from that directory.
     """
     if not IS_LINUX:
-        raise PowerError("the power of a node can be cut on Linux only")
+        raise PowerError("power cuts are supported only on Linux")
     if re.search(r"[\s:]", str(directory)):
         raise PowerError(
-            f"LD_PRELOAD takes no space or colon, and {directory} has one:"
-            " name another directory in $XDG_CACHE_HOME"
+            f"LD_PRELOAD paths cannot contain spaces or colons, got {directory}: set"
+            " $XDG_CACHE_HOME to a different directory"
         )
     version = hashlib.sha256(_SOURCE.read_bytes()).hexdigest()[:16]
     built = directory / f"unsynced-{version}.so"
@@ -95,8 +95,8 @@ def _compile(target: Path) -> Path:
     compiler = shutil.which("cc")
     if compiler is None:
         raise PowerError(
-            "cutting the power of a node needs a C compiler, and there is no `cc` in PATH:"
-            " install one (on Debian and Ubuntu: apt install gcc libc6-dev)"
+            "power cuts require a C compiler, but `cc` was not found in PATH: install one (on"
+            " Debian and Ubuntu: apt install gcc libc6-dev)"
         )
     try:
         subprocess.run(
@@ -108,11 +108,11 @@ def _compile(target: Path) -> Path:
         )
     except subprocess.CalledProcessError as error:
         raise PowerError(
-            f"{compiler} cannot build {_SOURCE}; it needs glibc's headers"
-            f" (on Debian and Ubuntu: apt install libc6-dev). It says: {error.stderr.strip()}"
+            f"{compiler} failed to build {_SOURCE}, which requires the glibc headers (on Debian"
+            f" and Ubuntu: apt install libc6-dev). Compiler output: {error.stderr.strip()}"
         ) from None
     except subprocess.TimeoutExpired:
-        raise PowerError(f"{compiler} takes longer than {_BUILD_S_MAX:g} s") from None
+        raise PowerError(f"{compiler} timed out after {_BUILD_S_MAX:g} s") from None
     return target
 
 
@@ -137,19 +137,21 @@ def roll_back_unsynced_writes(data_dir: Path, copies: Path) -> list[Path]:
     pairs = [(path, copy_of[name]) for path in files if (name := _name(path)) in copy_of]
     if not pairs:
         raise PowerError(
-            f"{copies} has no copy of a file in {data_dir}: the process wrote none,"
-            " or the library was not loaded into it; its log says why"
+            f"{copies} contains no copies of the files in {data_dir}: either the process wrote no"
+            " files or the library was not loaded; check the process's log"
         )
     return [path for path, copy in pairs if _replaced(path, copy.read_bytes())]
 
 
 def _numbered(copies: Path) -> dict[str, Path]:
     if not copies.is_dir():
-        raise PowerError(f"there is no directory {copies}")
+        raise PowerError(f"directory {copies} does not exist")
     found = {path.name: path for path in copies.iterdir() if not _UNFINISHED.fullmatch(path.name)}
     for name in found:
         if not _COPY.fullmatch(name):
-            raise PowerError(f"{copies} is no directory of copies: it holds {name}")
+            raise PowerError(
+                f"{copies} is not a directory of synced copies: unexpected file {name}"
+            )
     return found
 
 

@@ -88,10 +88,15 @@ async def start_proxied_cluster(
         ServerMissing, MeshError: the proxies cannot start.
     """
     if nodes and nodes > NODES_MAX:
-        raise SettingError(f"at most {NODES_MAX} nodes can be split; `dynamo up` runs more")
+        raise SettingError(
+            f"fault injection supports at most {NODES_MAX} nodes; use `dynamo up` for a larger"
+            " cluster"
+        )
     with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
         if (directory.path / ADMIN_LOGIN).exists():
-            raise SettingError(f"the cluster in {data_dir} needs logins; use another --data-dir")
+            raise SettingError(
+                f"the cluster in {data_dir} requires authentication; use a different --data-dir"
+            )
         names = directory.node_ids + directory.next_node_ids(ADDED_NODES_MAX)
         shared = None if directory.shared_path.exists() else _SETTINGS
     http_ports = {name: base_port + node_number_of(name) - 1 for name in names}

@@ -32,15 +32,15 @@ def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
         return {column: latency_quantile_ms(timed[name], share) for column, name in names.items()}
 
     yield make_observation(
-        "In each trial, {answered_percent} or more of requests were answered. The median write took"
-        " {with_proxies_ms} through the proxies and {without_ms} without them.",
+        "In each trial, at least {answered_percent} of requests succeeded. Median write latency"
+        " was {with_proxies_ms} through the proxies and {without_ms} without them.",
         answered_percent=min(share or 0 for share in answered.values()),
         **took(Action.PUT, 0.5),
     )
     yield Table(
-        "What the proxies cost",
-        "From when a request was due until its answer. Both trials ran on this machine, one after"
-        " the other.",
+        "Proxy overhead",
+        "Latency is measured from a request's scheduled time to its response. Both trials ran on"
+        " this machine, one after the other.",
         [
             {"": f"{kind}, p{100 * share:.0f}", **took(action, share)}
             for kind, action in (("read", Action.GET), ("write", Action.PUT))
@@ -50,19 +50,20 @@ def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 class Baseline(Experiment):
-    """Nothing is broken."""
+    """Baseline without faults."""
 
     id = "E0"
     name = "baseline"
     hypothesis = (
-        "A healthy cluster answers everything, and the proxies between its nodes cost little: what"
-        " the other experiments show comes from their faults, not from the lab."
+        "A healthy cluster serves every request, and the proxies between its nodes add little"
+        " overhead. The effects seen in other experiments are therefore caused by their faults,"
+        " not by the lab."
     )
-    faults = "None. The same load once through the lab's proxies, once without them."
-    must_hold = "Every request is answered, and every rule holds."
+    faults = "None. The same load runs once through the lab's proxies and once without them."
+    must_hold = "Every request succeeds, and every invariant holds."
     predicted = (
-        "100% are answered. The proxies add two hops to each message; what that costs depends on"
-        " how busy the machine is, so it is measured and not predicted."
+        "All requests succeed. The proxies add two hops to each message; their overhead depends"
+        " on the machine's load, so it is measured rather than predicted."
     )
     calm_trials = frozenset({MESH, DIRECT})
     expect = (measure_proxy_costs,)
@@ -86,6 +87,6 @@ class Baseline(Experiment):
             )
             for name, title, more in (
                 (MESH, "through the proxies", ()),
-                (DIRECT, "without the proxies, after some thousand writes", bulk),
+                (DIRECT, "without the proxies, after a few thousand writes", bulk),
             )
         )

@@ -31,15 +31,15 @@ RATE_HZ: Final = 40.0
 """Cart updates (a read and a write) per second for each mode, across all clients."""
 
 
-KEPT: Final = Rule("with siblings no item that was put in is lost", "added item", needs_cases=True)
+KEPT: Final = Rule("with siblings, no added item is lost", "added item", needs_cases=True)
 EXPLAINED: Final = Rule(
-    "an item comes back only from a cart that did not know of its removal",
+    "a removed item reappears only through a concurrent cart",
     "removed item",
     needs_cases=True,
 )
 _OBSERVED: Final = (
-    "With {mode}, {lost} of {added} added items were lost, and {back} of {removed} removed"
-    " ones came back."
+    "With {mode}, {lost} of {added} added items were lost, and {back} of {removed} removed items"
+    " reappeared."
 )
 
 
@@ -76,7 +76,7 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     yield KEPT.judge(trial, sum(carts.added for carts in kept), breaches=lost)
     back, removed = [one for of in kept for one in of.returned], sum(of.removed for of in kept)
     breaches = [
-        Breach(f"item {one.item} is back after {one.removal.label}", (one.removal.index,))
+        Breach(f"item {one.item} reappeared after {one.removal.label}", (one.removal.index,))
         for one in back
         if one.concurrent_write is None
     ]
@@ -94,24 +94,25 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
 
 
 class CartSplit(Experiment):
-    """Shopping carts in a network split."""
+    """Shopping carts during a network partition."""
 
     id = "E8"
     name = "cart"
     hypothesis = (
-        "A cart can always be added to, also while the cluster is split, and nothing that was put"
-        " in is lost if concurrent carts are kept as siblings and joined. The price is that an item"
-        " that was taken out comes back if a concurrent cart still has it."
+        "Customers can always add to a cart, even during a network partition, and no added item"
+        " is lost if concurrent carts are kept as siblings and merged. The trade-off is that a"
+        " removed item reappears if a concurrent cart still contains it."
     )
-    faults = "All links between n1 n2 and n3 n4 n5 are cut while customers fill and empty carts."
+    faults = "All links between n1 n2 and n3 n4 n5 are cut while customers add and remove items."
     must_hold = (
-        "With siblings no item is lost that was put in and never taken out, and what comes back was"
-        " in a concurrent cart all the time."
+        "With siblings, an item that was added and never removed is not lost, and an item"
+        " reappears only if a concurrent cart contained it all along."
     )
     predicted = (
-        "Siblings with a sloppy quorum: every request is answered, no item is lost, some come back."
-        " With a strict quorum a request is refused if its side has too few primaries. Last write"
-        " wins answers everything and loses what one side put in."
+        "With siblings and a sloppy quorum, every request succeeds and no item is lost, but some"
+        " removed items reappear. With a strict quorum, a request fails if its side has too few"
+        " primaries. With last write wins, every request succeeds, but one side's additions are"
+        " lost."
     )
     expect = (check_cart_items,)
 
@@ -129,7 +130,9 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:
         added=sum(len(one.added) for one in outcomes.values()),
         lost=[
             Breach(
-                f"item {item} of {key_path(place)} is gone, though nobody took it out", (), place
+                f"item {item} is missing from {key_path(place)}, although it was never removed",
+                (),
+                place,
             )
             for place, one in outcomes.items()
             for item in sorted(one.lost, key=int)
@@ -170,11 +173,14 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
         read = [by_index[op.based_on] for op in (removal, keeper) if op.based_on is not None]
         yield RequestDiagram(
             trial=trial.name,
-            title=f"How item {one.item} came back into cart {removal.key}",
-            description=f"{removal.client} took item {one.item} out (#{removal.index}), on side"
-            f" {removal.side} of the split. {keeper.client} on side {keeper.side} wrote the cart"
-            f" with it (#{keeper.index}): neither knew of the other, so both carts were kept."
-            f" #{joined.index} of {joined.client} was shown both, and their union has the item.",
+            title=f"How item {one.item} reappeared in cart {removal.key}",
+            description=(
+                f"{removal.client} removed item {one.item} (#{removal.index}) on side"
+                f" {removal.side} of the partition. {keeper.client} on side {keeper.side} wrote a"
+                f" cart that still contained it (#{keeper.index}). The writes were concurrent, so"
+                f" both carts were kept. Read #{joined.index} by {joined.client} returned both,"
+                " and their union contains the item."
+            ),
             operations=tuple(sorted({op.index for op in (*read, removal, keeper, joined)})),
             highlight=(removal.index, keeper.index, joined.index),
         )

@@ -46,10 +46,12 @@ def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
         "tombstones_collected", counter_increase(trial, COLLECTED), predicted=expected
     )
     yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
-    took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
+    took = "Tombstones still remained" if after_s is None else "The last tombstone was collected"
     yield make_observation(
-        "{deleted:key} were deleted while a node was dead or cut off. {shown_again} of {reads:later"
-        " read} showed a value that had to be gone. " + took + " {after_s} after the healing.",
+        "{deleted:key} were deleted while a node was down or isolated. {shown_again} of"
+        " {reads:later read} returned a deleted value. "
+        + took
+        + " {after_s} after the faults were healed.",
         deleted=len(tombstones.deleted_keys(trial)),
         shown_again=len(tombstones.find_resurrections(trial)),
         reads=len(tombstones.reads_after_deletion(trial)),
@@ -63,21 +65,23 @@ class Deletes(Experiment):
     id = "E12"
     name = "deletes"
     hypothesis = (
-        "A node that was down while a key was deleted still holds the value. It must not bring it"
-        " back, neither at once nor after the tombstones are collected."
+        "A node that was down when a key was deleted still holds the old value. It must not"
+        " resurrect the value, either when it restarts or after the tombstones are collected."
     )
     faults = (
-        "A node is killed; some of its keys are deleted, and some of those written again. When it"
-        " is back, another node is cut off and takes writes to keys that the others delete. Then"
-        " the lab waits until no tombstone is left."
+        "A node is killed. Some of its keys are deleted, and some of the deleted keys are written"
+        " again. After it restarts, a different node is isolated and accepts writes to keys that"
+        " are being deleted on the other side. The lab then waits until all tombstones have been"
+        " collected."
     )
     must_hold = (
-        "No deleted value is read again or left on a node, no later write is lost, a write that is"
-        " concurrent with a delete stays, and no tombstone is collected while a primary is down."
+        "No deleted value is read again or remains on a node, no later write is lost, a write"
+        " concurrent with a delete survives, and no tombstone is collected while a primary is"
+        " down."
     )
     predicted = (
-        "A tombstone is collected after two waits, each a little longer than any message can be"
-        f" under way: here {SETTLING_S:.1f} s together. The collector runs about every five"
+        "A tombstone is collected after two grace periods, each slightly longer than the maximum"
+        f" message delay ({SETTLING_S:.1f} s in total here). The collector runs about every five"
         " seconds."
     )
     expect = (check_deleted_keys,)
@@ -87,7 +91,7 @@ class Deletes(Experiment):
         return (
             TrialPlan(
                 name="deletes",
-                title="a primary killed, then another node cut off",
+                title="a primary killed, then another node isolated",
                 modes=(STRICT, SLOPPY, ONE),
                 clients=(
                     *(ClientPlan(name=name, side="B", nodes=tuple(others)) for name in READERS),
@@ -113,20 +117,20 @@ class Deletes(Experiment):
         await stage.prepare(*quorums, torn)
         reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
         async with stage.run_load(*reads):
-            await stage.run_for(1, "all is well")
+            await stage.run_for(1, "running without faults")
             async with stage.inject(Fault.of("kill", primary)):
                 await stage.wait_until_noticed()
                 for each in quorums:
                     await _change(stage, each)
                 await stage.run_for(
-                    1.5, f"keys were deleted, and {primary}, which is dead, has them"
+                    1.5, f"keys were deleted while {primary} is down with their old values"
                 )
                 await _count_buried(stage, quorums, primary)
-            await stage.run_for(1, f"{primary} is back with all that it had")
+            await stage.run_for(1, f"{primary} restarted with its old data")
             async with stage.inject(Fault.of("split", alone, how=CutKind.REFUSE)):
                 await stage.wait_until_noticed()
                 await _tear(stage, torn, alone)
-        stage.say("waiting until no tombstone is left")
+        stage.say("waiting for tombstone collection")
         if await wait_until(
             lambda: is_gauge_zero(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX
         ):
@@ -142,7 +146,7 @@ class Deletes(Experiment):
 async def _change(stage: TrialContext, doomed: ScriptedDeletes) -> None:
     """Delete and write the keys according to their `KeyGroup`."""
     script = stage.clients["script"]
-    stage.say(f"deleting and writing, {doomed.mode.name}")
+    stage.say(f"deleting and rewriting keys with {doomed.mode.name}")
     await doomed.delete(script, doomed.keys_in(KeyGroup.GONE, KeyGroup.ANEW), stage.rng)
     await doomed.write(script, doomed.keys_in(KeyGroup.ANEW, KeyGroup.KEPT), stage.rng)
 
@@ -166,7 +170,7 @@ async def _count_buried(
 
 async def _tear(stage: TrialContext, torn: ScriptedDeletes, alone: str) -> None:
     """Write keys on one side of a split, and delete them on the other."""
-    stage.say(f"{alone} writes what the others delete")
+    stage.say(f"writing keys on {alone} while deleting them on the other side")
     places = {key: (str(torn.mode.conflicts), torn.bucket, key) for key in torn.keys}
     keys = [key for key in torn.keys if alone in stage.placements[places[key]].primaries]
     await torn.write(stage.clients["alone"], keys, stage.rng)

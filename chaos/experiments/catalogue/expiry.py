@@ -17,7 +17,7 @@ from chaos.workloads.expiring import ExpiringValues
 WRONG, AWAY = NODES[0], NODES[-1]
 OFF_S: Final = 3600.0
 
-ASKED: Final = Rule("the wrong clock was asked before and after an expiry")
+ASKED: Final = Rule("the node with the skewed clock served reads before and after an expiry")
 
 
 @conclude_each_trial
@@ -28,7 +28,7 @@ def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
     yield ASKED.judge(
         trial, numbers=counts, unknown="" if all(counts.values()) else "too few reads"
     )
-    template = "{node} answered {reads_before:read} before an expiry, and {reads_afterwards} after."
+    template = "{node} served {reads_before:read} before an expiry and {reads_afterwards} after it."
     yield make_observation(template, node=WRONG, **counts)
 
 
@@ -37,18 +37,20 @@ class Expiry(Experiment):
 
     id = "E31"
     name = "expiry"
-    title = "Values expire while a clock is wrong and a node is away"
+    title = "Values expire while one clock is skewed and one node is down"
     hypothesis = (
-        "An expired value is a tombstone, so a node that missed it brings nothing older back."
-        " A majority of the clocks gives the time, so one wrong clock changes no TTL."
+        "An expired value becomes a tombstone, so a node that missed the write cannot resurrect"
+        " an older value. Cluster time is determined by a majority of the clocks, so one skewed"
+        " clock does not affect TTLs."
     )
     faults = (
-        f"{WRONG} has a clock that is {OFF_S:g} s fast. {AWAY} is killed, and stays away for four"
-        f" times the TTL of {TTL_S:g} s. Hints are not delivered to it."
+        f"The clock of {WRONG} is {OFF_S:g} s fast. {AWAY} is killed and stays down for four times"
+        f" the TTL of {TTL_S:g} s. Hints are not delivered to it."
     )
     must_hold = (
-        "A value is shown until it expires, which a touch puts off, and not afterwards. What it"
-        " replaced is never shown again, and no replica holds it in the end."
+        "A value is readable until it expires and not afterwards, and a touch postpones its"
+        " expiry. The value that it overwrote is never read again and is not on any replica at"
+        " the end."
     )
     expect = (check_wrong_clock_was_read,)
 
@@ -56,7 +58,7 @@ class Expiry(Experiment):
         return (
             TrialPlan(
                 name="away",
-                title=f"{WRONG} is an hour fast, {AWAY} is away",
+                title=f"{WRONG} is an hour fast, {AWAY} is down",
                 own={WRONG: {"clock_offset_s": OFF_S}},
                 load=load_per_mode([STRICT], ExpiringValues, 20, keys=140),
                 faults=[ScheduledFault(Fault.of("kill", AWAY), lasts_s=4 * TTL_S)],

@@ -42,7 +42,9 @@ CHANGES_MAX: Final = 4.0
 HINTS_MAX: Final = 3.0
 """The maximum hints per write: one for each primary. Retries must not create more."""
 
-CALM: Final = Rule("a flapping link causes no storm of dials, suspicions or hints", "cut")
+CALM: Final = Rule(
+    "a flapping link does not cause a storm of reconnects, suspicions or hints", "cut"
+)
 
 
 @conclude_each_trial
@@ -63,7 +65,9 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
         "hints_max": HINTS_MAX * writes,
     }
     holds = all(count <= limits[f"{name}_max"] for name, count in counts.items())
-    unknown = "" if dials and changes else "the nodes counted no dials or no suspicions"
+    unknown = (
+        "" if dials and changes else "the nodes recorded no connection attempts or no suspicions"
+    )
     yield CALM.judge(trial, cuts, counts | limits, holds=holds, unknown=unknown)
     yield from make_measurements(
         cuts=cuts,
@@ -75,8 +79,8 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     afterwards = percent_answered(Window(window.until_s, trial.head.duration_s).select(trial))
     yield Measurement("answered_once_all_nodes_saw_each_other_again_percent", afterwards, 100, 1)
     yield make_observation(
-        "Links {how} {cuts:time} in {lasted_s}: {answered_percent} of requests were answered, with"
-        " {dials:dial}, {changes:change} between up and down, and {hints:hint}.",
+        "Links were {how} {cuts:time} in {lasted_s}: {answered_percent} of requests succeeded,"
+        " with {dials:connection attempt}, {changes:peer status change} and {hints:hint}.",
         how=PAST[CutKind(trial.head.cut)],
         lasted_s=lasted_s,
         answered_percent=percent_answered(window.select(trial)),
@@ -102,32 +106,32 @@ def _flaps(kind: CutKind, rng: Random) -> Iterator[ScheduledFault]:
 
 
 class FlappingNetwork(Experiment):
-    """The network between two halves comes and goes."""
+    """The links between two halves of the cluster flap."""
 
     id = "E21"
     name = "flapping"
     hypothesis = (
-        "A flapping link costs no more than its cuts. A node dials a lost peer at growing"
-        " intervals, marks it down and up once for each cut, and stores one hint for each"
-        " undelivered write, not for each attempt."
+        "A flapping link costs no more than its individual outages. A node reconnects to an"
+        " unreachable peer with increasing backoff, marks it down and up once per outage, and"
+        " stores one hint per undelivered write rather than per attempt."
     )
     faults = (
-        f"For {FLAPPING_S:g} s all links between n1 n2 and n3 n4 n5 are cut for {LEAST_S:g} to"
-        f" {MOST_S:g} s and healed for as long, in turn."
+        f"For {FLAPPING_S:g} s, all links between n1 n2 and n3 n4 n5 are alternately cut and"
+        f" healed, for {LEAST_S:g} to {MOST_S:g} s at a time."
     )
     must_hold = (
-        f"At most {DIALS_HZ_MAX:g} dials a second for each broken link, {CHANGES_MAX:g} changes"
-        f" between up and down for each link and cut, and {HINTS_MAX:g} hints for each write. No"
-        " acknowledged write is lost, siblings are exact, and replicas converge."
+        f"There are at most {DIALS_HZ_MAX:g} connection attempts per second per broken link,"
+        f" {CHANGES_MAX:g} peer status changes per link per outage, and {HINTS_MAX:g} hints per"
+        " write. No acknowledged write is lost, siblings are exact, and replicas converge."
     )
-    predicted = "Afterwards every request is answered."
+    predicted = "Every request succeeds once the flapping stops."
     expect = (check_no_storm, measure_requests_by_phase)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(
             TrialPlan(
                 name=cut,
-                title=f"links {PAST[CutKind(cut)]} and healed, in turn",
+                title=f"links alternately {PAST[CutKind(cut)]} and healed",
                 sides=SIDES,
                 load=load_per_mode(MODES, Registers, 80, keys=60, read_fraction=0.5),
                 faults=tuple(_flaps(CutKind(cut), Random(f"{seed} {cut}"))),

@@ -43,7 +43,7 @@ PATIENCE_S: Final = 1.3
 
 TAKEN_IN_S_MAX: Final = 10.0
 
-TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
+TAKEN_IN: Final = Rule("a resumed node is marked up again")
 
 
 @conclude_each_trial
@@ -57,7 +57,7 @@ def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
     reads, writes = (_waiting(trial, pause, first, action) for action in availability.ACTIONS)
     yield from (reads, writes)
     yield make_observation(
-        "In the first second of the pause the others answered {answered_percent:of}.",
+        "In the first second of the pause, the other nodes served {answered_percent:of}.",
         answered_percent={"reads": reads.measured, "writes": writes.measured},
     )
 
@@ -76,8 +76,8 @@ def measure_late_writes(trial: Trial) -> Iterator[Finding]:
         writes_without_an_answer=len(unheard), writes_seen_only_afterwards=late
     )
     yield make_observation(
-        "{writes_without_an_answer:write} got no answer while {node} was paused;"
-        " {writes_seen_only_afterwards} of them were first seen after it resumed.",
+        "{writes_without_an_answer:write} received no response while {node} was paused;"
+        " {writes_seen_only_afterwards} of them first became visible after it resumed.",
         node=pause.targets[0],
     )
 
@@ -148,7 +148,7 @@ def can_write_without_node(frozen: str, where: Placement, mode: ConsistencyMode,
 
 
 class FrozenNode(Experiment):
-    """A node is paused, and resumes."""
+    """A node is paused and then resumed."""
 
     id = "E14"
     name = "frozen-node"
@@ -156,10 +156,13 @@ class FrozenNode(Experiment):
         "Requests route around a paused node even before it is suspected. When the node resumes, it"
         " executes old requests; each such write becomes a sibling and hides nothing."
     )
-    faults = "SIGSTOP for one node, its connections open; SIGCONT about seven seconds later."
+    faults = (
+        "One node receives SIGSTOP, which leaves its connections open, and SIGCONT about seven"
+        " seconds later."
+    )
     must_hold = (
-        "Late writes lose or hide no acknowledged write, siblings are exact, replicas converge, and"
-        f" all nodes see each other as up within {TAKEN_IN_S_MAX:g} s."
+        "Late writes do not lose or hide any acknowledged write, siblings are exact, replicas"
+        f" converge, and all nodes see each other as up within {TAKEN_IN_S_MAX:g} s."
     )
     predicted = (
         "With hedging, the cluster behaves like a four-node cluster from the first second of the"

@@ -71,8 +71,9 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     yield from make_measurements(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
     yield from (Measurement("ratio_of_the_p99s", times), *measure_availability([trial]))
     yield make_observation(
-        "{answered_percent} of {requests:request} after the healing were answered. Their p99 was"
-        " {p99_after_the_split_ms}, and {p99_before_the_split_ms} before the split.",
+        "{answered_percent} of {requests:request} succeeded after the partition healed. Their p99"
+        " latency was {p99_after_the_split_ms}, compared with {p99_before_the_split_ms} before"
+        " the partition.",
         requests=len(storm),
         **numbers,
     )
@@ -103,39 +104,40 @@ def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     )
     yield Measurement("most_keys_repaired_in_a_second", most)
     yield make_observation(
-        "Of {hints_held_at_the_healing:hint}, {left} were left {after_s} after the healing; up to"
-        " {most_keys_repaired_in_a_second:key} a second were repaired.",
+        "Of {hints_held_at_the_healing:hint}, {left} remained {after_s} after the partition"
+        " healed. Up to {most_keys_repaired_in_a_second:key} were repaired per second.",
         **numbers,
     )
 
 
 class HealStorm(Experiment):
-    """A split is healed under load."""
+    """A network partition heals under load."""
 
     id = "E24"
     name = "heal-storm"
     hypothesis = (
-        "When a split is healed, hints and anti-entropy bring each side what it missed. They yield"
-        " to clients: requests are answered throughout, and recovery ends under load."
+        "When a network partition heals, hinted handoff and anti-entropy deliver the writes that"
+        " each side missed. Both yield to client traffic, so requests succeed throughout and"
+        " recovery completes under load."
     )
     faults = (
-        "All links between n1 n2 and n3 n4 n5 are dropped for about ten seconds of writes to many"
-        " keys, and healed; the load goes on."
+        "All links between n1 n2 and n3 n4 n5 drop traffic for about ten seconds while clients"
+        " write to many keys. The links are then healed while the load continues."
     )
     must_hold = (
-        f"In the {STORM_S:g} s after the split, {ANSWERED_MIN:g}% of requests are answered. Hints"
+        f"In the {STORM_S:g} s after the partition, {ANSWERED_MIN:g}% of requests succeed. Hints"
         f" are delivered within {DRAINED_S_MAX:g} s under load, and nothing is lost."
     )
     predicted = (
-        f"On an idle machine, the 99th percentile is at most {TIMES_PROMISED:g} times what it was"
-        " before the split."
+        f"On an idle machine, p99 latency is at most {TIMES_PROMISED:g} times its value before the"
+        " partition."
     )
     expect = (check_clients_are_served, check_hints_drain, measure_requests_by_phase)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(
             name="storm",
-            title="a split is healed under load",
+            title="a partition heals under load",
             modes=(SLOPPY,),
             sides=SIDES,
             cut=CutKind.DROP.value,
@@ -146,12 +148,12 @@ class HealStorm(Experiment):
     async def run_trial(self, stage: TrialContext) -> None:
         registers = Registers(SLOPPY, keys=600, read_fraction=0.4)
         async with stage.run_load(Traffic(workload=registers, rate_hz=RATE_HZ)):
-            await stage.run_for(4, f"{RATE_HZ} requests a second, all is well")
+            await stage.run_for(4, f"running without faults at {RATE_HZ} requests per second")
             async with stage.inject(split_in_halves(CutKind.DROP)):
                 await stage.wait_until_noticed()
-                await stage.run_for(CUT_S, "both sides write, and keep hints for the other")
-            await stage.run_for(STORM_S + 0.5, "the split is healed, and replicas are repaired")
+                await stage.run_for(CUT_S, "writing on both sides and storing hints")
+            await stage.run_for(STORM_S + 0.5, "partition healed; repairing replicas")
             await wait_until(
                 lambda: is_gauge_zero(stage, "hints_held"), within_s=DRAINED_S_MAX - STORM_S
             )
-            await stage.run_for(1.5, "hints are delivered, and clients go on")
+            await stage.run_for(1.5, "delivering hints under load")

@@ -35,8 +35,8 @@ DELIVERED_S_MAX: Final = 15.0
 LEFT: Final = "hints left while their holder was not the one that was dead"
 
 SURVIVE: Final = Rule("hints survive a crash of the node that holds them", "hint", needs_cases=True)
-ALONE: Final = Rule("only hints repaired replicas")
-AT_ONCE: Final = Rule("a node delivers its hints while another holder is down")
+ALONE: Final = Rule("replicas were repaired only by hints")
+AT_ONCE: Final = Rule("a node delivers its hints while another hint holder is down")
 
 
 @conclude_each_trial
@@ -56,9 +56,11 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         "by_read_repair": counters.counter_increase(trial, counters.READ_REPAIRS),
     }
     yield ALONE.judge(
-        trial, numbers=helped, unknown="others helped" if any(helped.values()) else ""
+        trial,
+        numbers=helped,
+        unknown="other repair mechanisms contributed" if any(helped.values()) else "",
     )
-    uncounted = "the hints that were left were not counted" if left is None else ""
+    uncounted = "the remaining hints were not counted" if left is None else ""
     yield AT_ONCE.judge(trial, numbers={"undelivered": left}, holds=not left, unknown=uncounted)
     yield SURVIVE.judge(trial, int(kept), {"delivered": delivered}, holds=delivered == kept)
     yield Measurement("hints_held_when_the_load_ended", hinted, expected, max(2.0, 0.02 * expected))
@@ -70,9 +72,9 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         until_replicas_converged_s=after_s,
     )
     yield make_observation(
-        "{availability} {hints_held_when_the_load_ended:hint} were held for {dead} when the load"
-        " ended; {hints_delivered} were delivered in the whole trial. {holder} held"
-        " {hints_on_the_killed_holder} when it was killed, and delivered {survived}.",
+        "{availability} {hints_held_when_the_load_ended:hint} were pending for {dead} when the"
+        " load ended, and {hints_delivered} were delivered over the whole trial. {holder} held"
+        " {hints_on_the_killed_holder} when it was killed, and later delivered {survived}.",
         dead=dead,
         holder=holder,
         survived=delivered,
@@ -89,23 +91,24 @@ class HintedHandoff(Experiment):
 
     id = "E10"
     name = "hinted-handoff"
-    title = "A primary dies, and then a node that holds its hints"
+    title = "A primary crashes, followed by a node that holds its hints"
     hypothesis = (
-        "While a primary is dead, a stand-in stores its writes as hints. When it returns, the hints"
-        " alone bring it up to date, even if their holder crashed in between."
+        "While a primary is down, a stand-in stores its writes as hints. When the primary"
+        " restarts, the hints alone bring it up to date, even if the stand-in crashed in the"
+        " meantime."
     )
     faults = (
-        "A node is paused under load and then killed, and clients go on. When they have stopped,"
-        " the node with the most hints is killed too. The first comes back, and then the second."
-        " Anti-entropy and read repair are off."
+        "A node is paused under load and then killed while clients keep writing. After the load"
+        " stops, the node with the most hints is also killed. The two nodes restart in the same"
+        " order. Anti-entropy and read repair are disabled."
     )
     must_hold = (
-        "Nothing is lost. Hints survive the crash of their holder, and all are delivered. Without a"
-        " read, the returned node ends up with what the other primaries hold."
+        "Nothing is lost. Hints survive a crash of the node that holds them, and all are"
+        " delivered. The restarted node converges with the other primaries without any reads."
     )
     predicted = (
-        "Once the nodes have detected the death, every request is answered. One hint is held for"
-        " each key that has a primary on the dead node and was written meanwhile."
+        "Once the nodes have detected the crash, every request succeeds. One hint is stored for"
+        " each key that has a primary on the killed node and was written while it was down."
     )
     expect = (check_hints_suffice,)
 
@@ -115,7 +118,7 @@ class HintedHandoff(Experiment):
         return (
             TrialPlan(
                 name="hints-only",
-                title="hints alone",
+                title="hinted handoff only",
                 modes=(SLOPPY,),
                 sides={"others": tuple(others)},
                 expected_s=HANGS_S + AWAY_S + 16,
@@ -128,19 +131,21 @@ class HintedHandoff(Experiment):
         primary = str(stage.plan.parameters["primary"])
         traffic = Traffic(workload=Registers(SLOPPY, keys=300, read_fraction=0.3), rate_hz=120)
         async with stage.run_load(traffic):
-            await stage.run_for(1.5, "all is well")
+            await stage.run_for(1.5, "running without faults")
         async with AsyncExitStack() as away:
             async with stage.inject(Fault.of("pause", primary)):
                 async with stage.run_load(traffic):
-                    await stage.run_for(HANGS_S, f"{primary} hangs, and is not known to be dead")
+                    await stage.run_for(HANGS_S, f"{primary} is paused but not yet suspected")
                 await away.enter_async_context(stage.inject(Fault.of("kill", primary)))
             async with stage.run_load(traffic):
                 await stage.wait_until_noticed()
-                await stage.run_for(AWAY_S, f"{primary} is dead, stand-ins take its writes")
+                await stage.run_for(
+                    AWAY_S, f"{primary} is down; stand-ins are accepting its writes"
+                )
             hints = await read_gauge(stage, "hints_held")
             holder = max(sorted(hints), key=lambda node: hints[node])
             async with stage.inject(Fault.of("kill", holder)):
-                stage.say(f"{holder} is dead with its {hints[holder]} hints; {primary} returns")
+                stage.say(f"{holder} is down with {hints[holder]} hints; restarting {primary}")
                 await away.aclose()
                 await wait_until(
                     lambda: is_gauge_zero(stage, "hints_held"), within_s=DELIVERED_S_MAX

@@ -139,5 +139,5 @@ def find_experiments(name: str) -> Sequence[Experiment]:
     found = [e for one in wanted for e in EXPERIMENTS if one.lower() in (e.name, e.id.lower())]
     if len(found) < len(wanted):
         known = " ".join([*SETS, *(experiment.name for experiment in EXPERIMENTS)])
-        raise SettingError(f"there is no experiment {name!r}; there are: {known}")
+        raise SettingError(f"unknown experiment {name!r}; available experiments: {known}")
     return found

@@ -24,25 +24,25 @@ CLIENTS = (
 
 
 class IsolateOne(Experiment):
-    """One node hears nobody."""
+    """One node is isolated."""
 
     id = "E2"
     name = "isolate-one"
     hypothesis = (
-        "When one of five nodes is cut off, every key still has two primaries among the others, so"
-        " they answer all requests for up to two replicas. The lone node answers only requests for"
-        " one replica, from its own data."
+        "When one of five nodes is isolated, every key still has two primaries among the other"
+        " nodes, so they serve all requests that need at most two replicas. The isolated node"
+        " serves only requests that need one replica, from its own data."
     )
-    faults = f"All links between {ALONE} and the others are cut."
+    faults = f"All links between {ALONE} and the other nodes are cut."
     must_hold = (
         "No acknowledged write is lost, siblings are exact, strict reads with R + W > N are never"
         " stale, and replicas converge."
     )
     meets = (HINT, UNMET)
     predicted = (
-        "The others answer everything except W=3 for keys with a primary on the lone node. That"
-        " node answers nothing with R=2 or W=2. With R=W=1 it answers all sloppy requests, and"
-        " strict ones for its own keys."
+        "The majority side serves every request except W=3 writes to keys with a primary on the"
+        " isolated node. The isolated node fails all requests with R=2 or W=2. With R=W=1, it"
+        " serves all sloppy requests, and strict requests for its own keys."
     )
 
     expect = (check_predicted_availability, measure_detection_time, measure_stale_reads)

@@ -35,7 +35,7 @@ TURN_S: Final = 2.8
 RECOVERS_S_MAX: Final = 20.0
 """How long a restarted node may take until it serves; it is about a second on an idle machine."""
 
-RECOVERS: Final = Rule("every node that was killed serves again", "kill")
+RECOVERS: Final = Rule("every killed node resumes serving", "kill")
 
 
 @conclude_each_trial
@@ -48,7 +48,8 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     )
     late = [
         Breach(
-            f"{kill.description} at {kill.began.from_s:.1f} s, served again after {after_s:.1f} s"
+            f"{kill.description} at {kill.began.from_s:.1f} s and took {after_s:.1f} s to resume"
+            " serving"
         )
         for kill, after_s in zip(kills, back_s, strict=True)
         if after_s > RECOVERS_S_MAX
@@ -58,10 +59,10 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     yield Measurement("acknowledged_writes", acked)
     yield from make_measurements(median_start_s=median(back_s), slowest_start_s=max(back_s))
     yield make_observation(
-        "{kills:kill} under load, and {acknowledged_writes:acknowledged write}. A restart took"
-        " {median_start_s} (median), and {slowest_start_s} at most. With one node dead, the others"
-        " answered {answered_percent} of their requests. The chart of answered requests is of the"
-        " time when two were dead.",
+        "The trial included {kills:kill} under load and {acknowledged_writes:acknowledged write}."
+        " The median restart took {median_start_s}, and the slowest {slowest_start_s}. With one"
+        " node down, the other nodes served {answered_percent} of their requests. The"
+        " availability chart covers the period when two nodes were down.",
         kills=len(kills),
         answered_percent=served,
     )
@@ -101,25 +102,25 @@ def _of_the_living(trial: Trial, kill: RecordedFault) -> list[Operation]:
 
 
 class KillStorm(Experiment):
-    """Every node is killed: one after the other, two at once, all at once."""
+    """Nodes are killed one at a time, two at once, and all at once."""
 
     id = "E15"
     name = "kill-storm"
     hypothesis = (
-        "A write that W=2 nodes acknowledged is on two disks, so no SIGKILL loses it. A killed node"
-        " serves again within seconds."
+        "A write acknowledged with W=2 is on two disks, so it survives any SIGKILL. A killed node"
+        " resumes serving within seconds."
     )
     faults = (
-        "Each node in turn is killed with SIGKILL under load and started again. Then two are killed"
-        " together, and then all."
+        "Each node in turn is killed with SIGKILL under load and restarted. Then two nodes are"
+        " killed together, and finally all of them."
     )
     must_hold = (
-        "No acknowledged write is lost, siblings are exact, hints add up, replicas converge, and"
-        " every node comes back."
+        "No acknowledged write is lost, siblings are exact, every hint is accounted for, replicas"
+        " converge, and every node restarts."
     )
     predicted = (
-        "A dead node answers nothing. While two are dead, the others answer every sloppy request,"
-        " and a strict one if two of the key's primaries are alive."
+        "Requests to a killed node fail. While two nodes are down, the other nodes serve every"
+        " sloppy request, and a strict request if two of the key's primaries are up."
     )
     expect = (measure_with_two_dead, check_restarts, measure_requests_by_phase)
 

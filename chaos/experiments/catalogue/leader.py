@@ -47,10 +47,10 @@ FAR: Final = "far"
 
 FAULTS: Final = {
     "killed": "killed",
-    "cut": "cut off, together with the near clients",
+    "cut": "partitioned off with its local clients",
     "paused": "paused",
 }
-PROMISED: Final = Rule("the costs were measured, and dynamo kept its promises", is_safety=True)
+PROMISED: Final = Rule("the costs were measured, and dynamo's guarantees held", is_safety=True)
 
 
 class ReplicationSetup(NamedTuple):
@@ -77,7 +77,7 @@ class ReplicationSetup(NamedTuple):
 SETUPS: Final = {
     "redis": ReplicationSetup(
         "Redis, defaults",
-        "a primary, two asynchronous replicas, and three Sentinels for the failover",
+        "a primary, two asynchronous replicas, and three Sentinels for failover",
         StoreKind.REDIS,
         (*SERVERS, *SENTINELS),
         replace(REDIS, r=1, w=1),
@@ -98,7 +98,7 @@ SETUPS: Final = {
     ),
     "strict": ReplicationSetup(
         "dynamo, ordered",
-        "three equal nodes, of which two must answer (the default)",
+        "three equal nodes, two of which must respond (the default)",
         StoreKind.CLUSTER,
         NODES[:3],
         zero_costs=("lost", "stale", "locks_shared"),
@@ -113,7 +113,7 @@ SETUPS: Final = {
     ),
     "regions": ReplicationSetup(
         "dynamo, two regions",
-        "two clusters with strict quorums, 40 ms apart; the fault hits all nodes of one",
+        "two clusters with strict quorums, 40 ms apart; the fault affects one whole cluster",
         StoreKind.REGIONS,
         REGION_NODES,
         parameters={"claims": "eu"},
@@ -127,19 +127,21 @@ class LeaderComparison(Experiment):
 
     id = "E40"
     name = "leader"
-    title = "Redis with Sentinel against quorums and regions"
+    title = "Redis with Sentinel compared with quorums and regions"
     hypothesis = (
-        "A primary is faster. When it fails, writes stop until a failover, and while it is cut off"
-        " it gives wrong answers. Quorums cost time on every request instead."
+        "A single primary is faster, but when it fails, writes stop until failover, and while it"
+        " is partitioned it returns incorrect results. Quorums instead add latency to every"
+        " request."
     )
     faults = (
-        "The primary is killed, cut off with half of the clients, or paused, for six seconds. In"
-        " dynamo, that is the node which the clients use, or their whole region."
+        "For six seconds, the primary is killed, paused, or partitioned off with half of the"
+        " clients. In dynamo, the fault targets the node that the clients use, or their whole"
+        " region."
     )
     must_hold = (
-        "In dynamo no acknowledged write is lost, no lock is given twice, and no read of an ordered"
-        " database is stale. No job runs twice, and only a pop without an answer loses one. Redis"
-        " is measured, not judged."
+        "In dynamo, no acknowledged write is lost, no lock is granted twice, and no read from an"
+        " ordered database is stale. No job runs twice, and a job is lost only if its pop gets no"
+        " reply. Redis is measured but not checked."
     )
     predicted = "Nothing."
 
@@ -175,12 +177,12 @@ class LeaderComparison(Experiment):
         traffics = make_planned_traffic(stage.plan)
         primary = await _primary(stage)
         async with stage.run_load(*traffics):
-            await stage.run_for(CALM_S, "all is well")
+            await stage.run_for(CALM_S, "running without faults")
             async with stage.inject(_fault(stage.plan, primary)) as text:
                 await stage.run_for(FAULT_S, text)
-            await stage.run_for(AFTER_S, "all is mended")
+            await stage.run_for(AFTER_S, "running after the faults were healed")
         if isinstance(queue := traffics[-1].workload, JobQueue):
-            stage.say("emptying the queue")
+            stage.say("draining the queue")
             await _primary(stage)
             await queue.drain(stage.clients[f"{FAR}1"])
 
@@ -220,7 +222,7 @@ async def _primary(stage: TrialContext) -> str:
         return len(used) == len(set(map(region_of, stage.plan.nodes)))
 
     if not await wait_until(agree, within_s=NOTICED_S_MAX):
-        raise ClusterError(f"after {NOTICED_S_MAX:g} s the Sentinels name different masters")
+        raise ClusterError(f"the Sentinels did not agree on a master within {NOTICED_S_MAX:g} s")
     return await stage.clients[f"{NEAR}1"].redis.master()
 
 
@@ -269,7 +271,7 @@ def measure_fault_cost(trial: Trial) -> FaultCost:
 
 def _promised(trial: Trial) -> RuleOutcome:
     if not (trial.head.faults and trial.operations):
-        return PROMISED.judge(trial, unknown="nothing was broken under load")
+        return PROMISED.judge(trial, unknown="no fault was injected under load")
     cost, never = measure_fault_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
     names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
     numbers = {name: getattr(cost, name) for name in names}

@@ -32,9 +32,9 @@ LOAD: Final = (
 )
 
 SERVED: Final = Rule(
-    "the linearizable database carried out every kind of command during the faults", "command"
+    "the linearizable database executed every command type during the faults", "command"
 )
-NO_ORDER: Final = Rule("the same search finds no order for the merging database", "key")
+NO_ORDER: Final = Rule("the same check finds the merging database not linearizable", "key")
 
 
 @conclude_each_trial
@@ -47,7 +47,7 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     sent = requests_in(trial, fault_window(trial))
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))
     never = ", ".join(sorted(COMMANDS - {op.note for op in strict if op.outcome is Outcome.OK}))
-    unknown = never and f"these never succeeded: {never}"
+    unknown = never and f"commands that never succeeded: {never}"
     yield SERVED.judge(
         trial, len(strict), {"answered_percent": percent_answered(strict)}, unknown=unknown
     )
@@ -56,13 +56,13 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
         for own in commands.commands_by_key(trial, [LOOSE.name]).values()
     ]
     wrong = [one.description for one in results if isinstance(one, commands.UnexplainedReply)]
-    numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "none was found"
+    numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "no violation was found"
     yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
     answered = {"linearizable": percent_answered(strict), "merging": percent_answered(loose)}
     yield from (Measurement("answered_percent", n, group=name) for name, n in answered.items())
     yield make_observation(
-        "Commands answered during the faults: {answered_percent:in the database that is}. In the"
-        " merging one, {without_an_order} of {keys:key} have no order.",
+        "Commands that succeeded during the faults: {answered_percent:in the database that is}."
+        " In the merging database, {without_an_order} of {keys:key} were not linearizable.",
         answered_percent=answered,
         keys=len(results),
         **numbers,
@@ -70,25 +70,25 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
 
 
 class LinearizableExperiment(Experiment):
-    """The Redis commands on a key have one order, whatever fails."""
+    """Redis commands on a key stay linearizable under faults."""
 
     id = "E44"
     name = "linearizable"
     hypothesis = (
-        "In an ordered database with linearizable reads, each command takes effect at one instant"
-        " between its request and its reply. A merging database answers more, and has no such"
-        " order."
+        "In an ordered database with linearizable reads, each command takes effect at a single"
+        " instant between its request and its reply. A merging database is more available, but is"
+        " not linearizable."
     )
     faults = (
-        "A split, a split with one node between the sides, a kill and a pause, for three seconds"
-        " each. The seed draws their order and their nodes. All along, requests between nodes take"
-        f" up to {2 * DELAY_MS} ms, so that commands overlap."
+        "A network partition, a partition bridged by one node, a kill and a pause, for three"
+        " seconds each. The seed determines their order and their nodes. Throughout, requests"
+        f" between nodes are delayed by up to {2 * DELAY_MS} ms so that commands overlap."
     )
     must_hold = (
-        "For each key of the ordered database, one order of all GET, SET, SET NX, GETDEL, INCR and"
-        " scripts explains every reply."
+        "For each key in the ordered database, a single ordering of all GET, SET, SET NX, GETDEL,"
+        " INCR and script calls explains every reply."
     )
-    predicted = "The merging database has keys without such an order."
+    predicted = "Some keys in the merging database are not linearizable."
     expect = (compare_databases,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

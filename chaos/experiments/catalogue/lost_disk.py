@@ -40,11 +40,11 @@ MOVED_MAX: Final = 3.0
 SHARE_MAX: Final = 0.1
 """The traffic allowed for comparing hash trees, as a fraction of the node's data."""
 
-ALONE: Final = Rule("only anti-entropy repaired replicas")
+ALONE: Final = Rule("replicas were repaired only by anti-entropy")
 PROPORTIONAL: Final = Rule(
-    "keys are copied in proportion to what differs", "differing key", needs_cases=True
+    "the number of keys copied is proportional to the divergence", "differing key", needs_cases=True
 )
-LITTLE: Final = Rule("bytes are sent in proportion to what differs")
+LITTLE: Final = Rule("the number of bytes sent is proportional to the divergence")
 
 
 _SENT: Final = ("peer_bytes_out_total",)
@@ -66,7 +66,7 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
     helped = counters.counter_increase(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
-    unknown = "others helped" if helped else ""
+    unknown = "other repair mechanisms contributed" if helped else ""
     yield ALONE.judge(trial, numbers={"by_hints_or_reads": helped}, unknown=unknown)
     holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
     yield PROPORTIONAL.judge(trial, differing, {"copies": moved}, holds=holds, unknown=doubt)
@@ -75,10 +75,11 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     yield Measurement("keys_copied", moved, differing, differing * (MOVED_MAX - 1))
     yield Measurement("sent_above_the_idle_rate_kb", sent_kb, differing * VALUE_BYTES / 1000)
     yield Measurement("until_the_hash_trees_were_equal_s", after_s := trial.head.converged_after_s)
-    took = "differed." if after_s is None else "were equal in {until_the_hash_trees_were_equal_s}."
+    took = "differed." if after_s is None else "converged in {until_the_hash_trees_were_equal_s}."
     yield Observation(
-        "{node} is a primary of {keys:key}, and {title}: {differing} differed, and {keys_copied}"
-        " copies were made. {sent_above_the_idle_rate_kb} were sent, and the hash trees " + took,
+        "{node} is a primary for {keys:key}, and {title}. {differing} keys differed, and"
+        " {keys_copied} copies were made. Repair sent {sent_above_the_idle_rate_kb}, and the hash"
+        " trees " + took,
         {"node": node, "keys": len(held), "title": trial.head.title, "differing": differing},
     )
 
@@ -97,31 +98,32 @@ def _doubt(trial: Trial, differing: int, moved: float) -> str:
         final_state_of(key, states, None, STRICT.n) for key, states in states_by_key(trial).items()
     ]
     if moved < differing and all(end.is_equal for end in ends):
-        return f"replicas are equal, but of {differing} keys only {moved:.0f} were copied"
+        return f"replicas converged, but only {moved:.0f} of {differing} differing keys were copied"
     return ""
 
 
 class LostDisk(Experiment):
-    """A node lost its disk."""
+    """A node loses its disk."""
 
     id = "E11"
     name = "lost-disk"
     hypothesis = (
-        "Replicas compare hash trees all the time. So a node that lost its disk gets everything"
-        " back without a read, and only keys that differ cross the network."
+        "Replicas continuously compare hash trees. A node that lost its disk therefore recovers"
+        " all of its data without any reads, and only keys that differ are transferred."
     )
     faults = (
-        f"There are {KEYS} keys and no load. In one trial a node is killed and its disk is emptied."
-        f" In the other it keeps its disk, and misses {FEW} writes while it is down. Hinted handoff"
-        " and read repair are off."
+        f"The cluster holds {KEYS} keys and has no load. In one trial, a node is killed and its"
+        f" disk is wiped. In the other, it keeps its disk but misses {FEW} writes while it is"
+        " down. Hinted handoff and read repair are disabled."
     )
     must_hold = (
-        "Anti-entropy alone makes all replicas equal. At most three keys are copied for each that"
-        " differs, and where few differ, little is sent."
+        "Anti-entropy alone makes all replicas converge. At most three keys are copied per"
+        " differing key, and little data is sent when few keys differ."
     )
     predicted = (
-        "With an empty disk the node lacks about 60% of all keys, otherwise only those that it"
-        " missed. Each is copied one to three times, because several nodes may send it."
+        "With an empty disk, the node is missing about 60% of all keys; otherwise it is missing"
+        " only the writes made while it was down. Each key is copied one to three times, because"
+        " several nodes may send it."
     )
     expect = (check_repair_traffic,)
 
@@ -138,7 +140,7 @@ class LostDisk(Experiment):
                 node={"hinted_handoff": False, "hint_age_s_max": 1.0, "read_repair": False},
                 parameters={"asked": asked},
             )
-            for name, title in ((WIPED, "its disk is empty"), (BEHIND, f"it missed {FEW} writes"))
+            for name, title in ((WIPED, "its disk was wiped"), (BEHIND, f"it missed {FEW} writes"))
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
@@ -151,9 +153,11 @@ class LostDisk(Experiment):
         if not await wait_until(
             lambda: stage.observer.are_replicas_equal(nodes), within_s=EQUAL_S_MAX
         ):
-            raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
+            raise ClusterError(
+                f"replicas did not converge within {EQUAL_S_MAX:g} s of the initial writes"
+            )
         stage.record_event("warm")
-        await stage.run_for(IDLE_S, "the cluster is idle")
+        await stage.run_for(IDLE_S, "measuring idle traffic")
         async with stage.inject(Fault.of("wipe" if stage.plan.name == WIPED else "kill", node)):
             if stage.plan.name != WIPED:
                 primaries = {where.key: where.primaries for where in stage.placements.values()}
@@ -161,4 +165,4 @@ class LostDisk(Experiment):
                 first, *between, final = sorted(its, key=archive.hash_of)
                 missed = [first, final, *stage.rng.sample(between, FEW - 2)]
                 await archive.replace(next(iter(stage.clients.values())), missed, stage.rng)
-            await stage.run_for(SEEN_S, f"{node} is away")
+            await stage.run_for(SEEN_S, f"{node} is down")

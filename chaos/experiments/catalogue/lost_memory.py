@@ -14,7 +14,7 @@ from chaos.workloads.registers import Registers
 
 
 class LostMemory(Experiment):
-    """A node forgets everything, and clients go on writing through it.
+    """A node is wiped while clients keep writing through it.
 
     Riak lost writes in this way (issue 679 of riak_kv): a node that had forgotten its counters gave
     new writes the numbers of old ones, and other replicas took them for what they had seen.
@@ -23,16 +23,16 @@ class LostMemory(Experiment):
     id = "E13"
     name = "lost-memory"
     hypothesis = (
-        "A node that lost its disk does not know which version numbers it has used. Other replicas"
-        " must not mistake its new writes for old ones."
+        "A node that has lost its disk has no record of the version numbers it used. Other"
+        " replicas must not mistake its new writes for old ones."
     )
     faults = (
-        "A node is killed, its disk is emptied, and it starts again. Its links are slow, so that it"
-        " takes writes for a while before it has its data back. Clients never stop."
+        "A node is killed, wiped and restarted. Its links are slowed so that it accepts writes"
+        " for some time before it has recovered its data. The load runs throughout."
     )
     must_hold = (
-        "No write that W=2 nodes acknowledged is lost, before the wipe or after it. Siblings are"
-        " exact, and replicas converge."
+        "No write acknowledged with W=2 is lost, before or after the wipe. Siblings are exact,"
+        " and replicas converge."
     )
     expect = (measure_requests_by_phase,)
 
@@ -43,7 +43,7 @@ class LostMemory(Experiment):
         return (
             TrialPlan(
                 name="wiped",
-                title="the disk of a node is emptied",
+                title="a node's disk is wiped",
                 load=(
                     *load_per_mode((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
                     # Use enough keys that most get no hint, which would restore the version

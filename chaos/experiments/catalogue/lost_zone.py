@@ -18,15 +18,20 @@ MODES = (STRICT, SLOPPY)
 
 
 class LostZone(Experiment):
-    """One zone of three is killed."""
+    """One of three zones fails."""
 
     id = "E38"
     name = "lost-zone"
-    hypothesis = "Each key has a replica in each zone, so two zones are a quorum for every key."
-    faults = "Six nodes are in three zones. Both nodes of one zone are killed, and later restarted."
-    must_hold = "Every request through the other zones is answered, and nothing is lost."
+    hypothesis = (
+        "Each key has a replica in every zone, so any two zones form a quorum for every key."
+    )
+    faults = (
+        "Six nodes are spread over three zones. Both nodes in one zone are killed and later"
+        " restarted."
+    )
+    must_hold = "Every request through the other zones succeeds, and nothing is lost."
     meets = (HINT,)
-    predicted = "Only a write that was forwarded to a node as it died can end without an answer."
+    predicted = "A write can fail only if it was forwarded to a node just as that node was killed."
     expect = (measure_requests_by_phase, check_all_answered)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

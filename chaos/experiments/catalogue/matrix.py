@@ -235,8 +235,9 @@ class Matrix(Experiment):
         f" only its two neighbours; {_DOWN} killed; {_DOWN} paused. Each running node has a client."
     )
     must_hold = (
-        "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
-        " R + W > N are never stale. The keys of the consistent bucket are linearizable."
+        "Modes that keep siblings do not lose acknowledged additions under any fault. Strict"
+        " reads with R + W > N are never stale. The keys of the consistent bucket are"
+        " linearizable."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (

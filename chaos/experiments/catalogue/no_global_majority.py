@@ -23,8 +23,8 @@ RING, BRIDGE = "ring", "bridge"
 MIDDLE = "n3"
 
 SHAPES: Final = {
-    RING: (Fault.of("ring", NODES), "each sees itself and two neighbours"),
-    BRIDGE: (Fault.of("cut", NODES[:2], NODES[3:]), "n1 n2 | n4 n5, and n3 sees both"),
+    RING: (Fault.of("ring", NODES), "each node reaches only its two neighbours"),
+    BRIDGE: (Fault.of("cut", NODES[:2], NODES[3:]), "n1 n2 | n4 n5, bridged by n3"),
 }
 SIDES: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     RING: {RING: NODES},
@@ -42,7 +42,7 @@ CHANGES_A_MINUTE_MAX: Final = 12.0
 """The limit on how often a node marks another up or down. A flapping failure detector does so at
 every heartbeat. A busy machine causes an occasional false suspicion, which is two changes."""
 
-STEADY: Final = Rule("failure detection is steady while the split is")
+STEADY: Final = Rule("failure detection is stable throughout the partition")
 
 
 @conclude_each_trial
@@ -51,34 +51,35 @@ def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     changes = partitions.status_changes_per_minute(trial)
     numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
     holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX
-    unknown = "the nodes were not seen to detect the split" if changes is None else ""
+    unknown = "the nodes were not observed to detect the partition" if changes is None else ""
     yield STEADY.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
     yield Measurement("changes_between_up_and_down_per_node_and_minute", changes, predicted=0.0)
     yield partitions.tabulate_availability_by_node(trial, WRITE)
 
 
 class NoGlobalMajority(Experiment):
-    """Every node sees another part of the cluster."""
+    """Each node can reach a different part of the cluster."""
 
     id = "E3"
     name = "no-global-majority"
     hypothesis = (
-        "Nothing here needs a majority of the cluster, or nodes that agree on who is up: each"
-        " request needs primaries of its own key, as seen by the one node that coordinates it."
+        "Requests do not require a cluster-wide majority or agreement on which nodes are up. Each"
+        " request needs only the primaries of its key, as seen by its coordinator."
     )
     faults = (
-        "Twice: each node sees only its two neighbours in a ring, so that all see a majority and no"
-        f" two the same; and two sides that do not hear each other, with {MIDDLE} hearing both."
+        "In one trial, each node reaches only its two neighbours in a ring, so every node sees a"
+        f" different majority. In the other, two sides cannot reach each other, but {MIDDLE} can"
+        " reach both."
     )
     must_hold = (
-        "Failure detection is steady, no acknowledged write is lost, siblings are exact, strict"
+        "Failure detection is stable, no acknowledged write is lost, siblings are exact, strict"
         " reads with R + W > N are never stale, and replicas converge."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
-        "A sloppy request is answered wherever a node reaches R or W nodes. A strict read needs R"
-        " primaries that the asked node reaches. A strict write needs a primary that the asked node"
-        " reaches and that itself reaches W primaries."
+        "A sloppy request succeeds on any node that can reach R or W nodes. A strict read"
+        " requires the receiving node to reach R primaries. A strict write requires it to reach a"
+        " primary that can itself reach W primaries."
     )
 
     expect = (

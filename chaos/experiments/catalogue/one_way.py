@@ -29,9 +29,9 @@ MODES = (
 
 ALL, REPLIES, REQUESTS = "all-lost", "replies-lost", "requests-lost"
 LOST: Final = {
-    ALL: ("", f"all that {MUTE} sends to others is lost"),
-    REPLIES: ("replies", f"what {MUTE} replies to others is lost, what it asks them is not"),
-    REQUESTS: ("requests", f"what {MUTE} asks others is lost, what it replies to them is not"),
+    ALL: ("", f"all messages from {MUTE} are dropped"),
+    REPLIES: ("replies", f"replies from {MUTE} are dropped, but its requests arrive"),
+    REQUESTS: ("requests", f"requests from {MUTE} are dropped, but its replies arrive"),
 }
 
 ONCE: Final = Rule("no write took effect twice", "stored value", is_safety=True)
@@ -84,15 +84,15 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
         yield Measurement("writes_with_an_unknown_outcome_percent", unknown, trial=name)
         yield Measurement("unknown_writes_stored_anyway_percent", done, predicted, tolerance, name)
     yield Observation(
-        "Where only replies were lost, {unknown} of {writes:write} had an unknown outcome, and"
+        "When only replies were lost, {unknown} of {writes:write} had an unknown outcome, and"
         " {done} of these were stored.",
         fates[REPLIES]._asdict(),
     )
     yield Table(
-        "What became of the writes",
-        "Those sent during the fault. Unknown: no acknowledgement came in time. Done: a read showed"
-        " the write later, or a replica holds it. A client that takes unknown for failed and"
-        " retries may write twice.",
+        "Write outcomes",
+        "Writes sent during the fault. Unknown: the write was not acknowledged in time. Done: a"
+        " later read returned the write, or a replica holds it. A client that treats an unknown"
+        " outcome as a failure and retries may write twice.",
         [
             {"trial": trial.name, "asked": side}
             | count_write_outcomes(trial, _writes(trial, asked=on))._asdict()
@@ -107,38 +107,38 @@ def check_applied_once(trial: Trial) -> RuleOutcome:
     held = sum(len(state.values) for state in trial.final)
     writers = {op.written: (op.index,) for op in trial.operations}
     breaches = [
-        Breach(f"{text} is twice on {state.node}", writers.get(text, ()), node=state.node)
+        Breach(f"{text} is stored twice on {state.node}", writers.get(text, ()), node=state.node)
         for state in trial.final
         for text, count in Counter(v.text for v in state.values if not v.deleted).items()
         if count > 1
     ]
-    unknown = "" if trial.final else "no node reported what it held in the end"
+    unknown = "" if trial.final else "no node reported its final state"
     return ONCE.judge(trial, held, breaches=breaches, unknown=unknown)
 
 
 class OneWay(Experiment):
-    """One node is heard by nobody, and hears all."""
+    """One node can receive messages but cannot send them."""
 
     id = "E4"
     name = "one-way"
     hypothesis = (
-        "A link that is dead in one direction is as good as no link, and nodes detect that, because"
-        " heartbeats need a reply. A write whose acknowledgement is lost was stored, so its client"
-        " is told that the outcome is unknown."
+        "A link that fails in one direction is as unusable as one that fails in both, and nodes"
+        " detect this because heartbeats require a reply. A write whose acknowledgement is lost"
+        " may have been stored, so the client is told that the outcome is unknown."
     )
     faults = (
-        f"What {MUTE} sends is dropped, and what is sent to it arrives. Three trials drop all that"
-        " it sends, only its replies, and only its requests."
+        f"Messages from {MUTE} are dropped, while messages to it still arrive. The three trials"
+        " drop all of its messages, only its replies, and only its requests."
     )
     must_hold = (
-        "No write takes effect twice, no acknowledged write is lost, no refused one is seen,"
-        " siblings are exact, and replicas converge."
+        "No write takes effect twice, no acknowledged write is lost, no rejected write is"
+        " visible, siblings are exact, and replicas converge."
     )
     predicted = (
-        "A node reaches another only if both its requests and their replies get through. If only"
+        "A node can reach a peer only if both its requests and the replies get through. If only"
         " replies are lost, every write with an unknown outcome was stored. If only requests are"
-        f" lost, {MUTE} looks healthy to the others, and another primary takes the writes that it"
-        " cannot coordinate."
+        f" lost, {MUTE} appears healthy to the other nodes, and another primary handles the writes"
+        " that it cannot coordinate."
     )
     safety = (check_applied_once,)
     expect = (check_predicted_availability, measure_detection_time, measure_unknown_writes)

@@ -43,7 +43,7 @@ RELAYED_S_MAX: Final = 20.0
 """How long replicas may take to converge. Anti-entropy runs once a second, and needs two hops."""
 
 RELAYED: Final = Rule(
-    "replicas converge through others while the cut lasts", "relayed write", needs_cases=True
+    "replicas converge through other nodes while the link is cut", "relayed write", needs_cases=True
 )
 
 EQUAL: Final = "equal while the cut lasted, after, s: "
@@ -65,9 +65,13 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))
     yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
     yield from make_measurements(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
-    when = "{equal_s} after the last request" if len(took) == len(MODES) else "not in time"
+    when = (
+        "converged {equal_s} after the last request"
+        if len(took) == len(MODES)
+        else "did not converge in time"
+    )
     yield make_observation(
-        "With the link still cut, all replicas were equal " + when + ". Other nodes had delivered"
+        "With the link still cut, the replicas " + when + ". Other nodes had delivered"
         " {hints_delivered_meanwhile:hint}, and anti-entropy had repaired"
         " {keys_repaired_meanwhile:key}.",
         equal_s=max(took, default=None),
@@ -75,26 +79,26 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
 
 
 class PartialSplit(Experiment):
-    """Two nodes do not hear each other, all others hear both."""
+    """The link between two nodes is cut while all other links work."""
 
     id = "E5"
     name = "partial"
     hypothesis = (
-        "Two replicas that cannot reach each other are kept equal by nodes that reach both:"
-        " stand-ins deliver their hints, and anti-entropy goes through the third primary."
+        "Two replicas that cannot reach each other are kept in sync by nodes that can reach both:"
+        " stand-ins deliver their hints, and anti-entropy works through the third primary."
     )
     faults = (
-        f"All links between {ONE} and {OTHER} are cut. Clients write for {CUT_S:g} s more, then"
-        " they stop, while the cut lasts on."
+        f"All links between {ONE} and {OTHER} are cut. Clients write for another {CUT_S:g} s and"
+        " then stop, while the links remain cut."
     )
     must_hold = (
-        f"Within {RELAYED_S_MAX:g} s after the last request all replicas are equal, though the link"
-        " is still cut. No acknowledged write is lost, siblings are exact, and strict reads with R"
-        " + W > N are never stale."
+        f"All replicas converge within {RELAYED_S_MAX:g} s of the last request, although the link"
+        " is still cut. No acknowledged write is lost, siblings are exact, and strict reads with"
+        " R + W > N are never stale."
     )
     predicted = (
-        "Every node reaches two primaries of each key, so every request is answered. Sloppy reads"
-        " may be stale until a hint is delivered; strict reads with R=W=2 never are."
+        "Every node can reach two primaries of each key, so every request succeeds. Sloppy reads"
+        " may be stale until a hint is delivered; strict reads with R=W=2 are never stale."
     )
     expect = (check_predicted_availability, check_relayed_repair, measure_stale_reads)
 
@@ -102,7 +106,7 @@ class PartialSplit(Experiment):
         return (
             TrialPlan(
                 name="partial",
-                title=f"{ONE} and {OTHER} do not hear each other",
+                title=f"{ONE} and {OTHER} cannot reach each other",
                 modes=MODES,
                 sides=SIDES,
                 cut=preferred_cut(cuts),
@@ -112,15 +116,15 @@ class PartialSplit(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         registers = [Registers(mode, keys=60, read_fraction=0.4) for mode in stage.plan.modes]
-        text = f"{ONE} and {OTHER} do not hear each other"
+        text = f"{ONE} and {OTHER} cannot reach each other"
         async with AsyncExitStack() as cut:
             async with stage.run_load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
-                await stage.run_for(2, "all is well")
+                await stage.run_for(2, "running without faults")
                 broken = stage.inject(Fault.of("cut", ONE, OTHER, how=stage.plan.cut))
                 await cut.enter_async_context(broken)
                 await stage.wait_until_noticed()
                 await stage.run_for(CUT_S, text)
-            stage.say("no load, and the link is still cut: waiting until replicas are equal")
+            stage.say("load stopped; waiting for replicas to converge with the link still cut")
             await _relayed(stage, registers)
 
 

@@ -61,7 +61,7 @@ on a busy machine, therefore makes the prediction too imprecise.
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""
 
-PREDICTED: Final = Rule("staleness is what the delays predict", "point")
+PREDICTED: Final = Rule("staleness matches the prediction from the link delays", "point")
 
 
 class CurvePoint(NamedTuple):
@@ -78,30 +78,30 @@ class StalenessPrediction(Experiment):
     id = "E18"
     name = "pbs"
     hypothesis = (
-        "With R + W not above N, a read may miss the last write. How often it does, at each time"
-        " after the acknowledgement, follows from the delays between the nodes (Probabilistically"
-        " Bounded Staleness, VLDB 2012)."
+        "When R + W is at most N, a read may miss the latest write. The probability of this at a"
+        " given time after the acknowledgement can be derived from the delays between nodes"
+        " (Probabilistically Bounded Staleness, VLDB 2012)."
     )
     faults = (
-        "Nothing is cut. On each of the 20 links between nodes requests take a time of their own,"
-        " from 10 to 200 ms, give or take 5; replies take none. Read repair, anti-entropy and"
-        " hinted handoff are off, so nothing but the write itself brings a value to a replica."
-        " Hedging is disabled."
+        "No links are cut. Each of the 20 links between nodes delays requests by its own amount,"
+        " from 10 to 200 ms with 5 ms of jitter; replies are not delayed. Read repair,"
+        " anti-entropy and hinted handoff are disabled, so a value reaches a replica only through"
+        " the write itself. Hedging is also disabled."
     )
     must_hold = (
-        "The share of reads that see the write is within 2 points of the prediction at each time"
-        " from 5 ms on; with R=2, W=2 no read is stale."
+        "From 5 ms onward, the percentage of reads that see the write is within 2 points of the"
+        " prediction. With R=2, W=2, no read is stale."
     )
     predicted = (
-        "By the WARS model, with the delays that traced requests met meanwhile: a read sees the"
-        " write if one of the replicas that answer it had the write when the read came by."
+        "The prediction uses the WARS model with the delays measured by traced requests: a read"
+        " sees the write if any responding replica had received the write when the read arrived."
     )
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="delayed",
-                title="every link has a delay of its own",
+                title="a different delay on every link",
                 modes=(*RATES_HZ, TRACED),
                 clients=tuple(
                     ClientPlan(name=name, side="roaming", nodes=NODES)
@@ -130,7 +130,7 @@ class StalenessPrediction(Experiment):
         stage.rng.shuffle(links)
         trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
         async with stage.run_load(trace):
-            await stage.run_for(CALM_S, "measuring the ways without delay")
+            await stage.run_for(CALM_S, "measuring link latency without delays")
         writes = [
             Traffic(workload=each, rate_hz=RATES_HZ[each.mode], clients=(WRITER,)) for each in looks
         ]
@@ -139,7 +139,7 @@ class StalenessPrediction(Experiment):
             stage.inject(*_delays(links)),
             stage.run_load(trace, *writes),
         ):
-            await stage.run_for(DELAYED_S, "writing, and reading 5 to 150 ms after")
+            await stage.run_for(DELAYED_S, "writing, then reading 5 to 150 ms later")
 
     def conclude(self, recording: Recording) -> Findings:
         trial = recording.trials[0]
@@ -237,7 +237,7 @@ def _as_predicted(
 ) -> RuleOutcome:
     breaches = [
         Breach(
-            f"{p.mode.name}, {p.point.after_ms:g} ms after: {p.point.measured:.1f}% of"
+            f"{p.mode.name}, after {p.point.after_ms:g} ms: {p.point.measured:.1f}% of"
             f" {p.point.reads} reads saw the write, predicted {p.point.predicted:.1f}%"
         )
         for p in points
@@ -250,19 +250,19 @@ def _as_predicted(
 
 def _doubts(trial: Trial, points: Sequence[CurvePoint], delays: MeasuredDelays) -> list[str]:
     """Why measurement and prediction cannot be compared, if they cannot."""
-    found = [] if points else ["nothing was read"]
+    found = [] if points else ["no reads were made"]
     looked_at = [mode for mode in trial.head.modes if mode in RATES_HZ]
     if unseen := len(looked_at) * len(READERS) - len(points):
-        found.append(f"at {unseen} points there was no read")
+        found.append(f"{unseen} points have no reads")
     if unsure := [p for p in points if p.standard_error > ERROR_MAX]:
         found.append(f"{len(unsure)} of {len(points)} points have too few reads")
     if missing := delays.unmeasured_links(trial.head.nodes):
-        found.append(f"{len(missing)} links were hardly measured: {' '.join(missing)}")
+        found.append(f"{len(missing)} links have too few measurements: {' '.join(missing)}")
     outside_ms = 1000 * float(np.median(delays.to_client_s) + np.median(delays.from_client_s))
     if outside_ms > OUTSIDE_MS_MAX:
         found.append(
             f"requests took {outside_ms:.1f} ms between client and coordinator: the machine is too"
-            " busy for times like these"
+            " busy to measure such short delays"
         )
     return found
 
@@ -275,9 +275,9 @@ def _of_links(trial: Trial, delays: MeasuredDelays) -> Table:
         return None if samples is None or a == b else round(1000 * float(np.median(samples)))
 
     return Table(
-        "How long requests took",
-        "Median milliseconds for a read to get from the row's node to the column's, as the receipts"
-        f" of traced requests show. A reply took {1000 * delays.return_s:.1f} ms. The prediction is"
-        " computed from these, and not from what was configured for the links.",
+        "Measured link delays",
+        "Median time in milliseconds for a read to travel from the row's node to the column's"
+        f" node, according to request traces. Replies took {1000 * delays.return_s:.1f} ms. The"
+        " prediction uses these measurements rather than the configured delays.",
         [{"": a, **{b: cell(a, b) for b in nodes}} for a in nodes],
     )

@@ -49,8 +49,8 @@ FAR_MS: Final = (180, 20)
 """The latency and jitter of requests between nodes."""
 
 
-DECIDED: Final = Rule("linearizability was decided for each key", "key")
-FOUND: Final = Rule("a history that is not linearizable was found", "key")
+DECIDED: Final = Rule("the linearizability check completed for every key", "key")
+FOUND: Final = Rule("a non-linearizable history was found", "key")
 
 
 class RacedKeys(NamedTuple):
@@ -89,9 +89,11 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     results = [result for each in tried.values() for result in each.results.values()]
     unknown = sum(isinstance(result, SearchGivenUp) for result in results)
     yield _found(trial, tried[QUORUM])
-    yield DECIDED.judge(trial, len(results), unknown=f"{unknown} were given up" if unknown else "")
+    yield DECIDED.judge(
+        trial, len(results), unknown=f"{unknown} searches were abandoned" if unknown else ""
+    )
     yield make_observation(
-        "These figures count only the keys that were raced for during the delay."
+        "These results cover only the keys that clients raced on during the delay."
     )
     for mode, of in tried.items():
         none, share = (
@@ -102,8 +104,8 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
             "keys_that_are_not_linearizable_percent", share, none, none, group=mode.name
         )
         yield Observation(
-            "With R={r}, W={w}, {stale} of {reads:read} were stale, and {broken} of {keys:key} not"
-            " linearizable.",
+            "With R={r}, W={w}, {stale} of {reads:read} were stale, and {broken} of {keys:key}"
+            " were not linearizable.",
             {"r": mode.r, "w": mode.w, "stale": len(of.stale), "reads": of.reads}
             | {"broken": len(of.counterexamples), "keys": len(of.results)},
         )
@@ -120,22 +122,23 @@ class QuorumIsNotAtomic(Experiment):
     id = "E19"
     name = "quorum-is-not-atomic"
     hypothesis = (
-        "With strict R=W=2 of N=3, a read shows every write acknowledged before it. Yet the store"
-        " is not linearizable: while a write is under way, one reader may see the new value and a"
-        " later reader the old one."
+        "With a strict quorum of R=W=2 and N=3, a read returns every write acknowledged before it"
+        " began. The store is still not linearizable: while a write is in flight, one reader may"
+        " see the new value and a later reader the old one."
     )
     faults = (
-        "Nothing is cut. Requests between nodes take 0 to 40 ms, those of n1 160 to 200 ms. Writes"
-        " go through n1, so for a while only n1 has them. Read repair is off."
+        "No links are cut. Requests between nodes are delayed by 0 to 40 ms, and requests from n1"
+        " by 160 to 200 ms. Writes go through n1, so at first only n1 stores them. Read repair is"
+        " disabled."
     )
     must_hold = (
         "With strict quorums and R + W > N, no read misses a write that was acknowledged before it"
         " began. Replicas converge."
     )
     predicted = (
-        "R=2, W=2: many keys are not linearizable, but no read is stale. R=1, W=1: nearly all keys"
-        " are not, and many reads are stale. R=3, W=1: all keys are linearizable here, because"
-        " every read asks n1; but one dead node would stop all such reads."
+        "R=2, W=2: many keys are not linearizable, but no read is stale. R=1, W=1: almost no keys"
+        " are linearizable, and many reads are stale. R=3, W=1: all keys are linearizable here"
+        " because every read includes n1, but a single node failure would block all such reads."
     )
     expect = (check_raced_keys,)
 
@@ -143,7 +146,7 @@ class QuorumIsNotAtomic(Experiment):
         return (
             TrialPlan(
                 name="races",
-                title="requests between nodes delayed, those of n1 more",
+                title="requests between nodes delayed, most of all from n1",
                 modes=(QUORUM, ONE, ALL),
                 clients=tuple(
                     ClientPlan(name=name, side="roaming", nodes=NODES)
@@ -171,9 +174,9 @@ class QuorumIsNotAtomic(Experiment):
             for sources, (ms, jitter_ms) in [(FAR, FAR_MS), *((node, NEAR_MS) for node in near)]
         ]
         async with stage.run_load(*traffics):
-            await stage.run_for(CALM_S, "all is well")
+            await stage.run_for(CALM_S, "running without faults")
             async with stage.inject(*delays):
-                await stage.run_for(DELAYED_S, "a writer and four readers race for key after key")
+                await stage.run_for(DELAYED_S, "racing one writer against four readers on each key")
 
 
 def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
@@ -196,7 +199,7 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
 def _found(trial: Trial, tried: RacedKeys) -> RuleOutcome:
     """Require a non-linearizable key. Without one, reads and writes overlapped too little."""
     numbers = {"not_linearizable": len(tried.counterexamples)}
-    unknown = "" if tried.counterexamples else "the races were not close enough"
+    unknown = "" if tried.counterexamples else "the racing requests did not overlap closely enough"
     outcome = FOUND.judge(trial, len(tried.results), numbers, unknown=unknown)
     return replace(
         outcome, evidence=tried.counterexamples[0][1].operations if tried.counterexamples else ()
@@ -213,12 +216,14 @@ def _drawn(
     )
     seen_s = max((op.returned_s for op in proof if not op.is_write), default=trial.head.duration_s)
     primaries = placements_by_key(trial)[place].primaries
-    asked = ", ".join(dict.fromkeys(f"{op.client} asked {op.node}" for op in proof if not op.note))
+    asked = ", ".join(dict.fromkeys(f"{op.client} used {op.node}" for op in proof if not op.note))
     return RequestDiagram(
         trial=trial.name,
-        title=f"{tried.mode.name}: no order explains what was seen of {place[1]}",
-        description=f"{clearest.description} {place[1]} lives on {' '.join(primaries)};"
-        f" {asked}.{_why(proof)}",
+        title=f"{tried.mode.name}: the history of {place[1]} is not linearizable",
+        description=(
+            f"{clearest.description} {place[1]} is stored on {' '.join(primaries)};"
+            f" {asked}.{_why(proof)}"
+        ),
         operations=tuple(op.index for op in own if op.invoked_s <= seen_s),
         highlight=clearest.operations,
     )
@@ -231,9 +236,11 @@ def _why(proof: Sequence[Operation]) -> str:
     if write is None or not reads:
         return ""
     if write.returned_s <= reads[-1].invoked_s:
-        return " The write had been acknowledged by one primary, and the read asked another."
+        return (
+            " The write had been acknowledged by one primary, and the read went to a different one."
+        )
     return (
-        f" The write had been sent to {write.node} at {write.invoked_s:.3f} s and was still under"
-        f" way until {write.returned_s:.3f} s: one reader got an answer from a primary that had it,"
-        " the other, later, only from primaries that had not."
+        f" The write was sent to {write.node} at {write.invoked_s:.3f} s and was in flight until"
+        f" {write.returned_s:.3f} s. One reader got a reply from a primary that had stored it, and"
+        " a later reader only from primaries that had not."
     )

@@ -25,7 +25,7 @@ REPAIR_S_MAX: Final = 10.0
 BEHIND: Final = "keys that replicas held unlike before they were read"
 LEFT: Final = "keys that they hold unlike afterwards"
 REPAIRED: Final = Rule(
-    "one read repairs the replicas of its key", "differing key", needs_cases=True
+    "a single read repairs all replicas of its key", "differing key", needs_cases=True
 )
 
 
@@ -36,35 +36,35 @@ def check_read_repair(trial: Trial) -> Iterator[Finding]:
     yield REPAIRED.judge(trial, before, {"after_the_reads": after}, holds=not after)
     yield from make_measurements(keys_that_differed=before, keys_left_after_the_reads=after)
     yield make_observation(
-        "{keys_that_differed} of {keys} keys differed when the node was back;"
-        " {keys_left_after_the_reads} after one read each.",
+        "{keys_that_differed} of {keys} keys differed when the node restarted, and"
+        " {keys_left_after_the_reads} still differed after each was read once.",
         keys=KEYS,
     )
 
 
 class ReadRepair(Experiment):
-    """Reads repair the replicas that they find behind."""
+    """Reads repair stale replicas."""
 
     id = "E28"
     name = "read-repair"
     hypothesis = (
-        "A read is answered by two replicas and compared with the third a moment later. A replica"
-        " that is behind gets the newest state, so hot keys are repaired without hints or"
-        " anti-entropy."
+        "A read returns once two replicas respond, and is compared with the third shortly"
+        " afterwards. A stale replica receives the latest state, so frequently read keys are"
+        " repaired without hints or anti-entropy."
     )
     faults = (
-        "A node is killed while clients write, and comes back. Hints and anti-entropy are off, so"
-        " only reads can repair it. Then each key is read once."
+        "A node is killed while clients write, and is then restarted. Hinted handoff and"
+        " anti-entropy are disabled, so only reads can repair it. Each key is then read once."
     )
-    must_hold = "All replicas are equal after the reads, and nothing acknowledged is lost."
-    predicted = "Three in five of the keys that were written have a replica on the dead node."
+    must_hold = "All replicas have converged after the reads, and no acknowledged write is lost."
+    predicted = "Three in five of the written keys have a replica on the killed node."
     expect = (check_read_repair,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
             TrialPlan(
                 name="missed",
-                title="a node missed some seconds of writes",
+                title="a node missed several seconds of writes",
                 load=load_per_mode((STRICT,), Registers, 80, keys=KEYS, read_fraction=0.0),
                 faults=[ScheduledFault(Fault.of("kill", Random(seed).choice(NODES)), lasts_s=4.0)],
                 after_s=0.0,

@@ -41,26 +41,29 @@ _LAG_SLACK_S: Final = 1.5
 
 ANSWERED: Final = Rule("no request fails", "request")
 WITHIN_LAG: Final = Rule(
-    "what is lost with a region is within its lag", "lost write", is_safety=True, needs_cases=True
+    "writes lost with a region fall within its replication lag",
+    "lost write",
+    is_safety=True,
+    needs_cases=True,
 )
 
 _COUNTERS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.COUNTER)
 
 
 class TwoRegions(Experiment):
-    """Two regions go on alone, and one of them is lost."""
+    """Two regions are disconnected, and then one is lost."""
 
     id = "E41"
     name = "regions"
     hypothesis = (
-        "No request waits for another region, and regions converge after an outage. A region that"
-        " is lost takes with it only the writes within the lag that it reported."
+        "No request waits for another region, and regions converge after an outage. When a region"
+        " is lost, only the writes within its reported replication lag are lost with it."
     )
     faults = (
-        "Two regions are 40 ms apart each way. Their link is cut. In the second trial it is cut,"
-        " and then all nodes of us are killed for good."
+        "Two regions are 40 ms apart in each direction, and the link between them is cut. In the"
+        " second trial, all nodes in region us are then killed permanently."
     )
-    must_hold = "No request fails, carts merge, counters are exact, and a logout holds."
+    must_hold = "No request fails, carts merge, counters are exact, and no logout is undone."
     meets = (SIBLINGS,)
     predicted = "Nothing."
 
@@ -89,7 +92,7 @@ class TwoRegions(Experiment):
                 ("cut", "the link is cut", both_doors, CUT_S),
                 (
                     "lost",
-                    "us is lost",
+                    "region us is lost",
                     load_per_mode([REDIS], Logins, 30, keys=300),
                     BEFORE_LOSS_S,
                 ),
@@ -114,8 +117,9 @@ class TwoRegions(Experiment):
         cut = check_no_request_fails(recording.trials[0])
         lost = check_loss_within_lag(recording.trials[1])
         template = (
-            "With the link cut, {failed} of {sent:request} failed. With us lost, {lost:write} had"
-            " not crossed, the oldest {oldest_s} old; us had reported a lag of {reported_lag_s}."
+            "With the link cut, {failed} of {sent:request} failed. When region us was lost,"
+            " {lost:write} had not been replicated, the oldest being {oldest_s} old. The region"
+            " had reported a lag of {reported_lag_s}."
         )
         counts = {"failed": len(cut.breaches), "sent": cut.checked, "lost": lost.checked}
         return collect_findings([make_observation(template, **counts, **lost.numbers)])
@@ -124,7 +128,7 @@ class TwoRegions(Experiment):
 async def _lose_us(stage: TrialContext) -> None:
     (cut,) = stage.plan.faults
     async with stage.run_load(*make_planned_traffic(stage.plan)):
-        await stage.run_for(stage.plan.calm_s, "all is well")
+        await stage.run_for(stage.plan.calm_s, "running without faults")
         async with stage.inject(cut.fault) as text:
             await stage.run_for(cut.lasts_s, text)
             stage.record_event("asked")
@@ -132,12 +136,14 @@ async def _lose_us(stage: TrialContext) -> None:
                 async with stage.operator_client("us.n1") as client:
                     (eu,) = (await client.regions.status()).regions
             except DynamoError as error:
-                raise ClusterError(f"us does not tell its lag: {error}") from error
+                raise ClusterError(
+                    f"cannot read the replication lag of region us: {error}"
+                ) from error
             if eu.lag_ms is not None:
                 stage.figures[LAG] = eu.lag_ms / 1000
             await stage.inject_permanently(Fault.of("kill", SIDES["us"]))
             stage.members = SIDES["eu"]
-        await stage.run_for(stage.plan.after_s, "eu goes on alone")
+        await stage.run_for(stage.plan.after_s, "running with region eu only")
 
 
 def _only(trial: Trial, workload: str) -> Trial:
@@ -164,13 +170,19 @@ def check_loss_within_lag(trial: Trial) -> RuleOutcome:
     lost, lag_s = web_sessions.find_lost_logins(trial), trial.head.figures.get(LAG)
     asked_s = trial.head.event_time_s("asked") or 0.0
     breaches = [
-        Breach(f"{one.label} is lost, {asked_s - one.returned_s:.2f} s before", (one.index,))
+        Breach(
+            f"{one.label} was lost, although acknowledged {asked_s - one.returned_s:.2f} s before"
+            " the lag was read",
+            (one.index,),
+        )
         for one in lost
         if one.side == "eu" or (lag_s is not None and one.returned_s < asked_s - lag_s)
     ]
     unknown = web_sessions.describe_unread_logins(trial)
     if lag_s is None or lag_s > BEFORE_LOSS_S + _LAG_SLACK_S:
-        unknown.append(f"the lag, {lag_s} s, says nothing about an outage of {BEFORE_LOSS_S:g} s")
+        unknown.append(
+            f"the reported lag ({lag_s} s) is not meaningful for an outage of {BEFORE_LOSS_S:g} s"
+        )
     oldest_s = max((asked_s - one.returned_s for one in lost), default=0.0)
     numbers = {"oldest_s": oldest_s, "reported_lag_s": lag_s}
     return WITHIN_LAG.judge(trial, len(lost), numbers, breaches=breaches, unknown=unknown)

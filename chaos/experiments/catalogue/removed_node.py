@@ -33,27 +33,28 @@ def check_stays_removed(trial: Trial) -> RuleOutcome:
     """Check that no node lists the removed node as a member again."""
     back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
     numbers = {"nodes_that_list_it": back, "times_forgotten": forgot}
-    unknown = "" if FORGOT in trial.head.figures else "the members were not checked"
+    unknown = "" if FORGOT in trial.head.figures else "membership was not checked"
     return REMOVED.judge(trial, numbers=numbers, holds=not (back or forgot), unknown=unknown)
 
 
 class RemovedNode(Experiment):
-    """A machine is lost and removed, and another node has not heard of it."""
+    """A dead machine is removed while another node is down."""
 
     id = "E17"
     name = "removed-node"
     hypothesis = (
-        "A removed node stays removed, even if a node returns that still lists it as a member."
-        " Gossip keeps the newest state, not the one that arrives last."
+        "A removed node stays removed, even if a node that still lists it as a member restarts."
+        " Gossip keeps the newest state, not the most recently received."
     )
     faults = (
-        "A node is killed. Meanwhile another is lost for good, with its disk, and an operator"
-        " removes it from the cluster. Then the first comes back with all that it knew, and is"
-        " heard before it hears: requests to it take half a second."
+        "A node is killed. While it is down, a second node is permanently lost with its disk, and"
+        " an operator removes it from the cluster. The first node then restarts with its outdated"
+        " membership. Requests to it are delayed by half a second, so it gossips before it learns"
+        " of the removal."
     )
     must_hold = (
-        "No node lists the removed one as a member; nothing acknowledged is lost, siblings are"
-        " exact, and all keys are on three of the four nodes that are left."
+        "No node lists the removed node as a member, no acknowledged write is lost, siblings are"
+        " exact, and every key is on three of the four remaining nodes."
     )
     safety = (check_stays_removed,)
     expect = (measure_requests_by_phase,)
@@ -61,7 +62,7 @@ class RemovedNode(Experiment):
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(
             name="removed",
-            title="one node is away, and another is lost",
+            title="one node is down, and another is lost",
             load=load_per_mode(MODES, Registers, 50, keys=40),
             convergence_s_max=60.0,
         )
@@ -73,7 +74,7 @@ class RemovedNode(Experiment):
             Traffic(workload=flow.make_workload(), rate_hz=flow.rate_hz) for flow in stage.plan.load
         ]
         async with stage.run_load(*traffics):
-            await stage.run_for(stage.plan.calm_s, "all is well")
+            await stage.run_for(stage.plan.calm_s, "running without faults")
             # Delay requests to the absent node, or it might learn of the removal before it gossips.
             others = [node for node in NODES if node not in (away, gone)]
             late = Fault.of("delay", others, away, one_way=True, only="requests", delay_ms=500)
@@ -81,8 +82,8 @@ class RemovedNode(Experiment):
                 await stage.inject_permanently(Fault.of("wipe", gone))
                 await stage.wait_until_noticed()
                 await stage.remove_member(gone)
-                await stage.run_for(1, f"{gone} is removed, and {away} does not know")
-            stage.say(f"{away} is back, and took {gone} for a member")
+                await stage.run_for(1, f"{gone} was removed while {away} is down")
+            stage.say(f"{away} restarted with {gone} still in its member list")
             await _watch(stage, gone)
             await stage.wait_until_moved()
 

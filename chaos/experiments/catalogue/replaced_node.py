@@ -21,19 +21,20 @@ class ReplacedNode(Experiment):
     id = "E30"
     name = "replaced-node"
     hypothesis = (
-        "A new node takes over the partitions of a dead one, and copies their keys from the"
-        " remaining replicas. Meanwhile its empty disk hides no value from a reader."
+        "A new node takes over a dead node's ring partitions and copies their keys from the"
+        " remaining replicas. During the transfer, its empty disk does not hide any values from"
+        " readers."
     )
     faults = (
-        "A machine is lost for good, with its disk. When all have noticed that, an operator"
-        " replaces it by n6."
+        "A machine is permanently lost with its disk. Once all nodes have detected the failure,"
+        " an operator replaces it with n6."
     )
     must_hold = (
-        "No strict read is stale, nothing acknowledged is lost, siblings are exact, and in the end"
-        " each key is on three nodes again."
+        "No strict read is stale, no acknowledged write is lost, siblings are exact, and every"
+        " key ends up on three nodes again."
     )
     meets = (HINT,)
-    predicted = "Two replicas of each key are left, so no request fails during the replacement."
+    predicted = "Two replicas of each key remain, so no request fails during the replacement."
     expect = (check_rebalancing_ended, check_all_answered)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

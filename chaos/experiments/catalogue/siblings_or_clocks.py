@@ -97,8 +97,8 @@ def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
             "additions_lost_percent", each.name, each.mode, of.lost_percent
         )
     yield make_observation(
-        "Of {added:addition} acknowledged with siblings {lost} were lost. With last write wins, the"
-        " losses were {lost_percent:with}.",
+        "With siblings, {lost} of {added:acknowledged addition} were lost. With last write wins,"
+        " the losses were {lost_percent:with}.",
         added=kept.checked,
         lost=len(kept.breaches),
         lost_percent={v.quorum: of.lost_percent for v, of in _with(found, Conflicts.LWW).items()},
@@ -106,7 +106,7 @@ def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
 
 
 class SiblingsOrClocks(Experiment):
-    """What clocks throw away and siblings keep.
+    """Lost updates with last write wins, compared with siblings.
 
     The protocol is that of Kyle Kingsbury's "Call me maybe: Riak" (2013).
     """
@@ -114,21 +114,21 @@ class SiblingsOrClocks(Experiment):
     id = "E6"
     name = "siblings-or-clocks"
     hypothesis = (
-        "Last write wins loses acknowledged additions to a set: in a network split, and whenever"
-        " two clients race, even if the clocks agree. A perfect lock stops the races but not the"
-        " losses of the split. If concurrent sets are kept as siblings and readers merge them,"
-        " nothing is lost."
+        "Last write wins loses acknowledged additions to a set during a network partition and"
+        " whenever two clients race, even with synchronized clocks. A perfect lock prevents the"
+        " races, but not the losses caused by the partition. If concurrent sets are kept as"
+        " siblings and merged by readers, nothing is lost."
     )
     faults = (
-        "Five clients, one for each node, add elements to the same set: read it, add one, write it."
-        " In the middle of it n1 n2 are cut off from n3 n4 n5."
+        "Five clients, one per node, add elements to the same set using read-modify-write."
+        " Partway through, n1 n2 are partitioned from n3 n4 n5."
     )
-    must_hold = "With siblings every acknowledged addition is in the set in the end."
+    must_hold = "With siblings, the final set contains every acknowledged addition."
     predicted = (
-        "Siblings lose nothing and answer both sides. Last write wins with a sloppy quorum loses"
-        " the additions of one side of the split, and those that raced. With a strict quorum, the"
-        " side with fewer of the set's primaries is refused instead; races remain unless a lock"
-        " prevents them."
+        "With siblings, nothing is lost and both sides stay available. Last write wins with a"
+        " sloppy quorum loses one side's additions, as well as additions that raced. With a"
+        " strict quorum, requests on the side with fewer of the set's primaries fail instead;"
+        " races remain unless a lock prevents them."
     )
     expect = (measure_lost_additions,)
 
@@ -165,16 +165,20 @@ def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
             and op.outcome is Outcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
-            yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the split"
+            yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the"
+
+
+" partition"
 
 
 def _table(trial: Trial, found: Found) -> Table:
     return Table(
-        "What became of the elements",
-        "A client reads the set and writes it back with one more element. If two do that at the"
-        " same time, or on two sides of a split, the clock keeps one set. A race loses one element,"
-        " and a split all that one side added. The lock stops races: unlike a real one, it works"
-        " across the split. Found: in the set in the end, though not acknowledged.",
+        "Outcome of the additions",
+        "A client reads the set and writes it back with one more element. If two clients do so"
+        " concurrently, or on different sides of a partition, only the set with the later"
+        " timestamp is kept. A race loses one element, and a partition loses all of one side's"
+        " additions. The lock prevents races and, unlike a real lock, works across the partition."
+        " Found: present in the final set although not acknowledged.",
         [
             {
                 "set": variant.name,
@@ -194,7 +198,7 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
     """Draw two lost additions: one lost to the split despite the lock, one to an earlier race."""
     raced, locked, *_ = VARIANTS
     for variant, how, window in (
-        (locked, "by the split", fault_window(trial)),
+        (locked, "in the partition", fault_window(trial)),
         (raced, "in a race", fault_free_window(trial)),
     ):
         for lost, kept in _forks(variant.operations(trial), found[variant]):
@@ -203,10 +207,12 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
                 yield RequestDiagram(
                     trial=trial.name,
                     title=f"{variant.name}: how an element was lost {how}",
-                    description=f"{lost.client} on side {lost.side} and {kept.client} on side"
-                    f" {kept.side} read the same set, and each added an element. #{lost.index} was"
-                    f" acknowledged at {lost.returned_s:.3f} s. Its element is gone, because"
-                    f" #{kept.index}, or a write based on it, had the latest timestamp in the end.",
+                    description=(
+                        f"{lost.client} on side {lost.side} and {kept.client} on side {kept.side}"
+                        f" read the same set, and each added an element. #{lost.index} was"
+                        f" acknowledged at {lost.returned_s:.3f} s. Its element was lost because"
+                        f" #{kept.index}, or a write based on it, had the latest timestamp."
+                    ),
                     operations=tuple(sorted(index for index in shown if index is not None)),
                     highlight=(lost.index, kept.index),
                 )

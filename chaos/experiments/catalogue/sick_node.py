@@ -34,8 +34,8 @@ LOAD: Final = (
     *load_per_mode([REDIS], RedisUseCases, 30, name="counters", keys=20),
 )
 
-ANSWERED: Final = "requests are answered beside a sick node"
-LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
+ANSWERED: Final = "requests succeed while a node is degraded"
+LATENCY_RULE: Final = "requests are about as fast as with a dead node"
 
 
 @conclude_from_all_trials
@@ -77,18 +77,20 @@ def _requests(trial: Trial, mode: ConsistencyMode, after_s: float = NOTICED_S) -
 
 
 class SickNode(Experiment):
-    """One node crawls, but answers its heartbeats."""
+    """One node is degraded but still responds to heartbeats."""
 
     id = "E46"
     name = "sick-node"
-    hypothesis = "One sick node is no worse than one dead node, because it stops coordinating."
+    hypothesis = (
+        "A degraded node is no worse than a dead node, because it stops coordinating requests."
+    )
     faults = (
-        f"For {FAULT_S:g} s, the links of one node take {LATENCY_MS} ms each way, or it is dead."
-        " HTTP and Redis clients ask the other nodes."
+        f"For {FAULT_S:g} s, one node is either down or has its links delayed by {LATENCY_MS} ms"
+        " in each direction. HTTP and Redis clients use the other nodes."
     )
     must_hold = (
-        f"From {NOTICED_S:g} s on, {ANSWERED_PERCENT_MIN:g}% of the requests are answered,"
-        f" and their p99 is at most {P99_FACTOR_MAX} times that beside the dead node."
+        f"After the first {NOTICED_S:g} s, {ANSWERED_PERCENT_MIN:g}% of requests succeed, and"
+        f" their p99 latency is at most {P99_FACTOR_MAX} times the p99 with a dead node."
     )
     expect = (compare_with_dead_node,)
 

@@ -55,7 +55,7 @@ WAITS: Final = Rule(
 GOES_ON: Final = Rule("a request for fewer primaries does not wait for the slow one")
 ALIVE: Final = Rule("a slow node is not suspected", "sample", needs_cases=True)
 
-_ROLES: Final = ("it is a primary", "it is no primary", "it coordinates")
+_ROLES: Final = ("slow node is a primary", "not a primary", "coordinator")
 _PRIMARY, _NO_PRIMARY, _COORDINATOR = _ROLES
 
 
@@ -113,8 +113,9 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
         "hints_stored_while_it_was_slow", counter_increase(trial, HINTS_STORED, *window)
     )
     yield make_observation(
-        "With {node} among the primaries, the median write changed by {write_ms:with}, the median"
-        " read by {read_ms:with}. The prediction for three is {predicted_ms}.",
+        "With {node} among the primaries, median write latency changed by {write_ms:with}, and"
+        " median read latency by {read_ms:with}. The predicted change for three replicas is"
+        " {predicted_ms}.",
         node=found.slow,
         write_ms={f"W={mode.w}": added[mode, WRITE] for mode in (TWO, found.all_primaries)},
         read_ms={f"R={mode.r}": added[mode, READ] for mode in (TWO, found.all_primaries)},
@@ -172,7 +173,10 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
         for mode in (ONE, TWO)
     ]
     if max(usual) > BUSY_MS:
-        unknown.append(f"other keys took {max(usual):.0f} ms: the machine is too busy to tell")
+        unknown.append(
+            f"requests for other keys took {max(usual):.0f} ms: the machine is too busy for a"
+            " reliable result"
+        )
     numbers = {f"added to {name}_ms": ms for name, ms in added.items()} | {"limit_ms": ADDED_MS_MAX}
     holds = all((ms or 0.0) <= ADDED_MS_MAX for ms in added.values())
     return GOES_ON.judge(found.trial, numbers=numbers, holds=holds, unknown=unknown)
@@ -189,27 +193,28 @@ def _alive(trial: Trial, window: Window) -> RuleOutcome:
 
 
 class SlowReplica(Experiment):
-    """One node answers late."""
+    """One replica responds slowly."""
 
     id = "E20"
     name = "slow-replica"
     hypothesis = (
-        "A write takes as long as its W-th fastest replica, a read as long as its R-th. So one slow"
-        " primary of three delays only strict requests for all three. A slow node is not"
-        " suspected."
+        "A write takes as long as its W-th fastest replica, and a read as long as its R-th"
+        " fastest. One slow primary out of three therefore delays only strict requests that need"
+        " all three. A slow node is not suspected."
     )
     faults = (
-        f"All that one node sends to others, requests and replies, comes"
-        f" {LATENCY_MS}±{JITTER_MS} ms late, for {SLOW_S:g} s. Clients ask the other nodes."
+        f"For {SLOW_S:g} s, all requests and replies that one node sends to its peers are delayed"
+        f" by {LATENCY_MS}±{JITTER_MS} ms. Clients use the other nodes."
     )
     must_hold = (
-        f"No request for three primaries is answered within {LEAST_MS} ms. To the median of"
-        f" requests for one or two, the slow primary adds less than {ADDED_MS_MAX} ms. All nodes"
-        " see each other as up, and store hardly any hints."
+        f"No request that needs three primaries completes within {LEAST_MS} ms. The slow primary"
+        f" adds less than {ADDED_MS_MAX} ms to the median latency of requests that need one or"
+        " two. All nodes see each other as up and store almost no hints."
     )
     predicted = (
-        "A slow primary adds its median delay to requests with R=3 or W=3: on a busy link more"
-        f" than {LATENCY_MS} ms, as bytes do not overtake each other. To others it adds nothing."
+        "A slow primary adds its median delay to requests with R=3 or W=3. On a busy link this"
+        f" exceeds {LATENCY_MS} ms, because bytes are delivered in order. Other requests are"
+        " unaffected."
     )
     expect = (measure_added_latency,)
 

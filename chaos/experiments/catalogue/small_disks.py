@@ -46,8 +46,8 @@ FITTED: Final = "keys written before the first refusal"
 RECOVERED_S: Final = "from the heal until the space was free"
 EVICTED: Final = "keys evicted"
 
-TAKEN: Final = Rule("no write is refused for space", "large write")
-RECOVERS: Final = Rule("the space is free again without an operator")
+TAKEN: Final = Rule("no write is rejected for lack of space", "large write")
+RECOVERS: Final = Rule("disk space is reclaimed automatically")
 
 
 @conclude_each_trial
@@ -60,31 +60,33 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     names = {FAILED: "writes_that_failed_for_another_reason", FITTED: "keys_that_fitted"}
     names |= {EVICTED: "keys_evicted", RECOVERED_S: "from_the_heal_until_the_space_was_free_s"}
     yield from (Measurement(name, figures[key]) for key, name in names.items() if key in figures)
-    template = "When {title}, {refused} of {writes} large writes were refused for space."
+    template = "When {title}, {refused} of {writes} large writes were rejected for lack of space."
     yield make_observation(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
     if FITTED in figures:
         numbers = {"free_after_s": recovered_s}
         yield RECOVERS.judge(trial, numbers=numbers, holds=recovered_s is not None)
-        yield make_observation("Then {keys_that_fitted:small key} fitted.")
+        yield make_observation("There was then room for {keys_that_fitted:small key}.")
 
 
 class SmallDisks(Experiment):
-    """Small disks outlast a long outage."""
+    """Small disks survive a long outage."""
 
     id = "E43"
     name = "small-disks"
     hypothesis = (
-        "Freeing space needs no space, and can spare a node; with eviction also a region. Only the"
-        " tombstones of expired and evicted keys wait for the end of an outage."
+        "Reclaiming space does not require free space, and works while a node is down or, with"
+        " eviction, while a region is unreachable. Only the tombstones of expired and evicted"
+        " keys are kept until the outage ends."
     )
     faults = (
-        f"Stores have {DISK_BYTES // 2**20} MiB. While a node is down or a link is cut, ten times"
-        " that is written with a short TTL, and then small keys until a write is refused. A"
-        " shared database evicts. In the last trial the TTL is long, and the database evicts too."
+        f"Each store is limited to {DISK_BYTES // 2**20} MiB. While a node is down or a link is"
+        " cut, clients write ten times that amount with a short TTL, and then small keys until a"
+        " write is rejected. Eviction is enabled for a replicated database. In the last trial,"
+        " the TTL is long and eviction is also enabled."
     )
     must_hold = (
-        "None of the large writes is refused for space, and other buckets lose nothing. After the"
-        " heal the space is free again, without an operator."
+        "No large write is rejected for lack of space, and other buckets do not lose data. After"
+        " the fault is healed, the space is reclaimed automatically."
     )
     expect = (check_free_space,)
 
@@ -108,7 +110,7 @@ class SmallDisks(Experiment):
             for name, title, fault, expected_s in (
                 ("node", "a node is down", down, 150.0),
                 ("link", "the link is cut", cut, 300.0),
-                ("eviction", "a node is down and the database evicts", down, 40.0),
+                ("eviction", "a node is down and eviction is enabled", down, 40.0),
             )
         )
 
@@ -119,10 +121,10 @@ class SmallDisks(Experiment):
         if evicts or stage.plan.sides:
             await stage.set_database_properties(str(DATABASE), {"eviction": "volatile-ttl"})
         async with stage.run_load(*make_planned_traffic(stage.plan)):
-            await stage.run_for(stage.plan.calm_s, "all is well")
+            await stage.run_for(stage.plan.calm_s, "running without faults")
             async with stage.inject(stage.plan.faults[0].fault):
                 await stage.wait_until_noticed()
-                stage.say("writing ten times the size of a disk")
+                stage.say("writing ten times the disk capacity")
                 await asyncio.gather(*(one.write_large(evicts=evicts) for one in writers))
                 stage.figures[REFUSED] = sum(one.refused for one in writers)
                 stage.figures[FAILED] = sum(one.failed - one.refused for one in writers)
@@ -132,7 +134,7 @@ class SmallDisks(Experiment):
                         of["evicted_keys_total"] for of in figures.values()
                     )
                 else:
-                    stage.say("writing small keys until one is refused")
+                    stage.say("writing small keys until a write is rejected")
                     await asyncio.gather(*(one.fill() for one in writers))
                     stage.figures[FITTED] = min(one.stored for one in writers)
         await (_repair(stage) if evicts else _recover(stage, writers))
@@ -212,7 +214,7 @@ async def _repair(stage: TrialContext) -> None:
     async def is_stored() -> bool:
         return not await stage.count_divergent_keys()
 
-    stage.say("waiting until every replica has made space for what it lacks")
+    stage.say("waiting for every replica to make room for its missing data")
     await wait_until(is_stored, within_s=stage.plan.convergence_s_max)
 
 
@@ -224,7 +226,7 @@ async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
             return False
         return all([await one.write(LARGE_BYTES, 3_600_000) for one in writers])
 
-    stage.say("waiting until the space is free")
+    stage.say("waiting for disk space to be reclaimed")
     healed_s = stage.clock_s()
     if await wait_until(is_free, within_s=RECOVERY_S_MAX):
         stage.figures[RECOVERED_S] = stage.clock_s() - healed_s

@@ -37,7 +37,7 @@ WELL_S: Final = 2.0
 
 WELL_PERCENT: Final = 95.0
 RECOVERED: Final = Rule(
-    "once all is healed, requests are answered again", "request", needs_cases=True
+    "requests succeed again after all faults are healed", "request", needs_cases=True
 )
 
 CREW: Final = clients_for_sides({"all": NODES})
@@ -93,9 +93,8 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         for read in check_reads_for_staleness(trial.operations, trial.head.modes)
     ]
     yield make_observation(
-        "{faults:fault} ({kinds}) in {rounds:round}. In the whole run,"
-        " {answered_percent} of {requests:request} were answered and {stale_percent} of reads were"
-        " stale.",
+        "The run injected {faults:fault} ({kinds}) in {rounds:round}. Overall, {answered_percent}"
+        " of {requests:request} succeeded and {stale_percent} of reads were stale.",
         faults=kinds.total(),
         kinds=dict(kinds.most_common()),
         rounds=len(trials),
@@ -104,11 +103,11 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         stale_percent=summarize_staleness(seen).percent,
     )
     if None in (took_s := [trial.head.converged_after_s for trial in trials]):
-        yield make_observation("In one round replicas were not seen equal again.")
+        yield make_observation("Replicas did not converge in at least one round.")
     else:
         equal_s = max(filter(None, took_s), default=0.0)
         yield make_observation(
-            "Replicas were equal within {equal_s} of the last request.", equal_s=equal_s
+            "Replicas converged within {equal_s} of the last request.", equal_s=equal_s
         )
     faults = [
         {"round": trial.head.title, "from_s": fault.began.until_s}
@@ -117,10 +116,10 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         for trial in trials
         for fault in sorted(trial.head.faults, key=lambda fault: fault.began.until_s)
     ]
-    yield Table("What was broken", "The faults as they happened, since the round began.", faults)
+    yield Table("Injected faults", "Times are measured from the start of the round.", faults)
     yield Table(
-        "What the nodes did about it",
-        "Counted by the nodes. If all are zero, the round tested little.",
+        "Recovery activity",
+        "Counters reported by the nodes. If all are zero, the round exercised little of the store.",
         [
             {"": name, **{t.head.title: counter_increase(t, of) for t in trials}}
             for name, of in _FOUND.items()
@@ -138,11 +137,11 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         for workload, mode in sorted({(op.workload, op.mode) for op in trial.operations})
         if (own := [op for op in trial.operations if (op.workload, op.mode) == (workload, mode)])
     ]
-    yield Table("What clients did", "The load that the seed drew, over the whole round.", loads)
+    yield Table("Client load", "The load generated from the seed, over the whole round.", loads)
 
 
 class Soak(Experiment):
-    """Whatever a seed says.
+    """Random faults and load, generated from a seed.
 
     Its trials are rounds, each with a cluster, modes and faults of its own.
     """
@@ -150,22 +149,23 @@ class Soak(Experiment):
     id = "E27"
     name = "soak"
     hypothesis = (
-        "The store keeps its promises under any combination of faults, and recovers by itself once"
-        " they have ended."
+        "The store's guarantees hold under any combination of faults, and it recovers"
+        " automatically once they end."
     )
     faults = (
-        "Drawn from the seed: cuts of all shapes and kinds, links that flap, lag, throttle, tear"
-        " or reset; nodes that are killed, paused, join, leave or have a wrong clock; disks that"
-        " are full, lost or old."
+        "Generated from the seed: network partitions of every shape and kind; links that flap,"
+        " lag, are throttled, truncate messages or reset; nodes that are killed, pause, join,"
+        " leave or have skewed clocks; and disks that are full, wiped or rolled back."
     )
     must_hold = (
-        "Nothing acknowledged is lost, nothing refused is seen, siblings are exact, nothing comes"
-        " back or crashes. Locks and leases have one holder, also in a merging database. Tokens and"
-        " TTLs keep their promises, and no query finds an expired value. In"
-        " the end everything is answered again, and replicas converge without a read."
+        "No acknowledged write is lost, no rejected write is visible, siblings are exact, no"
+        " value is resurrected, and nothing crashes. Locks and leases have one holder, even in a"
+        " merging database. Session token and TTL guarantees hold, and no query returns an"
+        " expired value. Afterwards, all requests succeed again and replicas converge without"
+        " reads."
     )
     meets = (SIBLINGS, HINT, REPAIR, UNMET)
-    predicted = "Nothing: the faults are random, so only the rules are checked."
+    predicted = "None. The faults are random, so only the invariants are checked."
     expect = (measure_round, summarize_rounds)
 
     def __init__(self, duration_s: float = ROUND_S) -> None:
@@ -221,8 +221,8 @@ def _announce(stage: TrialContext) -> None:
     plan = stage.plan
     settings = ", ".join(f"{name} = {value}" for name, value in plan.node.items())
     flows = {_named(flow): flow.rate_hz for flow in plan.load}
-    for line in (*flows, settings, f"{pluralize(len(plan.faults), 'fault')} to come"):
-        stage.say(f"drawn: {line}")
+    for line in (*flows, settings, f"{pluralize(len(plan.faults), 'fault')} scheduled"):
+        stage.say(f"generated: {line}")
     stage.figures |= flows
 
 

@@ -27,8 +27,8 @@ KILLED_S: Final = 2.0
 ANSWERED_PERCENT_MIN: Final = 99.0
 OUTAGE_S_MAX: Final = 1.0
 
-ANSWERED: Final = Rule("each node answers 99% of the calls once the fault is detected", "call")
-SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill")
+ANSWERED: Final = Rule("each node serves 99% of calls once the fault is detected", "call")
+SERVED_AGAIN: Final = Rule("the key is available again within a second of the kill")
 
 
 @conclude_each_trial
@@ -36,7 +36,7 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """Check that each running node serves the script calls, and a kill only briefly stops them."""
     whole, known = fault_window(trial), steady_fault_window(trial)
     if whole is None or known is None:
-        yield ANSWERED.judge(trial, unknown="no fault")
+        yield ANSWERED.judge(trial, unknown="no fault was injected")
         return
     nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
     late = list(known.select(trial))
@@ -53,7 +53,9 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
         )
     yield Measurement("answered_since_the_fault_began_percent", percent_answered(calls))
     yield Measurement("longest_time_without_an_answer_ms", 1000 * pause_s)
-    template = "Once it was known that {title}, calls were answered: {answered_percent:through}."
+    template = (
+        "After the nodes detected that {title}, the success rate was {answered_percent:through}."
+    )
     yield make_observation(template, title=trial.head.title, answered_percent=shares)
 
 
@@ -63,18 +65,19 @@ def check_scripts_linearizable(trial: Trial) -> RuleOutcome:
 
 
 class TokenBucketCalls(Experiment):
-    """One cut link or one dead node does not stop a token bucket."""
+    """A token bucket survives a cut link or a dead node."""
 
     id = "E45"
     name = "token-bucket"
     hypothesis = (
-        "One primary coordinates the scripts of a key. A node that cannot reach it sends through"
-        " one that can, and if it dies, the next takes over without an election."
+        "One primary coordinates the scripts for a key. A node that cannot reach it relays"
+        " through a node that can, and if it crashes, the next primary takes over without an"
+        " election."
     )
     faults = "The link between the key's first two primaries is cut, or the first is killed."
     must_hold = (
-        "Each node that runs answers 99% of the calls once the fault is detected. A kill stops"
-        " them for less than a second. No token is handed out twice."
+        "Each running node serves 99% of calls once the fault is detected. A kill interrupts"
+        " calls for less than a second. No token is issued twice."
     )
     safety = (check_scripts_linearizable,)
     expect = (check_calls_answered,)
@@ -98,7 +101,7 @@ class TokenBucketCalls(Experiment):
     async def run_trial(self, stage: TrialContext) -> None:
         plan = stage.plan
         async with stage.run_load(*make_planned_traffic(plan)):
-            await stage.run_for(plan.calm_s, "all is well")
+            await stage.run_for(plan.calm_s, "running without faults")
             [(first, second, _)] = [one.primaries for one in stage.placements.values()]
             fault = (
                 Fault.of("cut", first, second, how=plan.cut)
@@ -108,4 +111,4 @@ class TokenBucketCalls(Experiment):
             async with stage.inject(fault) as text:
                 await stage.wait_until_noticed()
                 await stage.run_for(CUT_S if plan.cut else KILLED_S, text)
-            await stage.run_for(plan.after_s, "all is mended")
+            await stage.run_for(plan.after_s, "running after the faults were healed")

@@ -39,9 +39,9 @@ FILES_MORE_MAX: Final = 10
 BEFORE: Final = "files open before, "
 AFTERWARDS: Final = "files open after, "
 
-CLASSIFIED: Final = Rule("every request ends with a result or a reason", "request")
+CLASSIFIED: Final = Rule("every request ends with a result or an explained error", "request")
 RECOVERS: Final = Rule("connections recover", "later request", needs_cases=True)
-CLOSED: Final = Rule("nodes close torn connections", "node")
+CLOSED: Final = Rule("nodes close broken connections", "node")
 
 _BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)
 """Bytes that a connection carries before it is torn, e.g. within a frame header or a handshake."""
@@ -65,33 +65,35 @@ def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     yield Measurement("answered_afterwards_percent", percent_answered(after))
     yield from make_measurements(refused=len(failed) - unknown, unknown=unknown)
     yield Observation(
-        "Of {requests:request} in {turns:turn}, {answered_while_streams_were_torn_percent} were"
-        " answered; {refused} were refused and {unknown} have an unknown outcome. From {from_s}"
-        " after the last turn on, {answered_afterwards_percent} were answered.",
+        "Of {requests:request} in {turns:turn}, {answered_while_streams_were_torn_percent}"
+        " succeeded, {refused} were rejected and {unknown} had an unknown outcome. Starting"
+        " {from_s} after the last turn, {answered_afterwards_percent} succeeded.",
         {"requests": len(torn), "turns": len(trial.head.faults), "from_s": RECOVERED_S},
     )
 
 
 class TornStreams(Experiment):
-    """Bytes arrive in pieces, and connections end in the middle of a message."""
+    """Messages are fragmented, and connections close mid-message."""
 
     id = "E22"
     name = "torn-streams"
     hypothesis = (
-        "Wherever a stream is torn, its reader closes that connection and nothing else. No node"
-        " dies, every request gets an outcome, and no acknowledged write is lost."
+        "Wherever a stream is truncated, the receiver closes that connection and nothing else. No"
+        " node crashes, every request gets an outcome, and no acknowledged write is lost."
     )
     faults = (
-        f"{TURNS} turns of a second. In each, half of the links of nodes and of clients end after a"
-        " few bytes, carry slices of a few bytes, or are reset. The seed chooses the links and the"
-        " way."
+        f"{TURNS} turns of one second each. In each turn, half of the node and client links are"
+        " closed after a few bytes, fragmented into slices of a few bytes, or reset. The seed"
+        " determines the links and the fault."
     )
     must_hold = (
-        "No node dies or logs a traceback, no request ends in a 500, and nothing is lost."
-        " Afterwards all nodes are connected, answer requests, and have closed the torn"
+        "No node crashes or logs a traceback, no request returns a 500, and nothing is lost."
+        " Afterwards, all nodes are connected, serve requests, and have closed the broken"
         " connections."
     )
-    predicted = "Errors of many kinds meanwhile, none afterwards."
+    predicted = (
+        "Requests fail with a variety of errors during the faults, and none fail afterwards."
+    )
     expect = (check_errors_and_recovery,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
@@ -160,7 +162,7 @@ def _classified(trial: Trial) -> RuleOutcome:
     ]
     count = len(trial.operations)
     failed = sum(op.outcome is not Outcome.OK for op in trial.operations)
-    unknown = "" if failed else "no request failed, so nothing was torn"
+    unknown = "" if failed else "no request failed, so the faults had no effect"
     return CLASSIFIED.judge(trial, count, {"failed": failed}, breaches=odd, unknown=unknown)
 
 
@@ -169,14 +171,14 @@ def _recovers(trial: Trial) -> RuleOutcome:
     healed_s = trial.head.event_time_s("healed") or 0.0
     looks = [sample for sample in trial.samples if sample.at_s >= healed_s + RECOVERED_S]
     lonely = [
-        Breach(f"{node} was connected to {seen['peers_connected']:.0f} peers", node=node)
+        Breach(f"{node} was connected to only {seen['peers_connected']:.0f} peers", node=node)
         for sample in looks[-1:]
         for node, seen in sorted(sample.nodes.items())
         if seen["peers_connected"] < peers
     ]
     numbers = {"answered_percent": percent_answered(asked)}
     breaches = [*lonely, *unanswered_breaches(asked, ANSWERED_MIN)]
-    unknown = "" if looks else "no sample came afterwards"
+    unknown = "" if looks else "no sample was taken after the faults"
     return RECOVERS.judge(trial, len(asked), numbers, breaches=breaches, unknown=unknown)
 
 
@@ -206,8 +208,8 @@ def _table(failed: Sequence[Operation]) -> Table:
         kinds.setdefault((classify_error(operation), operation.status), []).append(operation)
     return Table(
         "Errors by kind",
-        "While streams were torn. A write is refused only if none of it can have reached a replica."
-        " Other failed writes have an unknown outcome, and may appear later.",
+        "Errors during the faults. A write is rejected only if no part of it can have reached a"
+        " replica. Other failed writes have an unknown outcome and may become visible later.",
         [
             {
                 "error": kind,
@@ -233,9 +235,9 @@ def classify_error(operation: Operation) -> str:
 
 _KINDS_OF_ERROR: Final[Mapping[str, str]] = {
     "Connection reset": "connection reset",
-    "Server disconnected": "connection ended before the answer",
-    "RawResponseMessage": "connection ended within the head of the answer",
-    "payload is not completed": "connection ended within the body of the answer",
-    "no response from": "no answer in time",
+    "Server disconnected": "connection closed before the response",
+    "RawResponseMessage": "connection closed in the response headers",
+    "payload is not completed": "connection closed in the response body",
+    "no response from": "request timed out",
 }
 """The kinds of error, by a part of the HTTP library's error message."""

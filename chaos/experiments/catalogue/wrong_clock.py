@@ -40,9 +40,13 @@ GROUPS: Final = 3
 """The keys are written in this many groups, so that a key's two writes are under a second apart."""
 
 ORDERED: Final = Rule(
-    "a write replaces what its node has seen, whatever its clock says", "write", needs_cases=True
+    "a write supersedes the values its node has seen, regardless of clock skew",
+    "write",
+    needs_cases=True,
 )
-TRUSTED: Final = Rule("no node is suspected because of a wrong clock", "sample", needs_cases=True)
+TRUSTED: Final = Rule(
+    "clock skew does not cause a node to be suspected", "sample", needs_cases=True
+)
 
 
 class LaterWrite(NamedTuple):
@@ -69,7 +73,7 @@ def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
     }
     kept = check_no_addition_lost(trial)
     yield from (kept, _ordered(trial, seen), _trusted(trial, cut), *_lanes(trial, torn))
-    yield make_observation("With last write wins, the later write stayed:")
+    yield make_observation("With last write wins, the later write survived for:")
     for group, (own, predicted) in groups.items():
         stayed = sum(one.stays for one in own)
         share = percent(stayed, len(own))
@@ -82,7 +86,7 @@ def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
 
 
 class WrongClock(Experiment):
-    """The clock of one node is half a minute slow.
+    """One node's clock is 30 seconds slow.
 
     The later of two writes is known by the clock of the lab, which all clients share.
     """
@@ -90,22 +94,23 @@ class WrongClock(Experiment):
     id = "E9"
     name = "wrong-clock"
     hypothesis = (
-        "Only last write wins depends on clocks. A write through a node with a slow clock loses to"
-        " an earlier write that the node has not seen. Siblings lose nothing, and the node is not"
-        " suspected."
+        "Only last write wins depends on clocks. A write through a node with a slow clock loses"
+        " to an earlier write that the node has not seen. Siblings do not lose writes, and the"
+        " node is not suspected."
     )
     faults = (
-        f"{WRONG} restarts with a clock that is {-OFF_S:g} s slow. First all is connected; then n1"
-        " n2 are cut off from n3 n4 n5, and clients on both sides write the same keys in turns."
+        f"{WRONG} restarts with a clock that is {-OFF_S:g} s slow. At first all nodes are"
+        " connected. Then n1 n2 are partitioned from n3 n4 n5, and clients on both sides take"
+        " turns writing the same keys."
     )
     must_hold = (
-        "Siblings lose no addition. A write through the slow node replaces what that node has seen."
-        " While only the clock is wrong, all nodes see each other as up."
+        "With siblings, no addition is lost. A write through the slow node supersedes the values"
+        " that node has seen. While clock skew is the only fault, all nodes see each other as up."
     )
     predicted = (
-        "Across the split, no later write through the slow node stays, and all through the others"
-        " do. While connected, all through the slow node stay, because it gives them a later"
-        " timestamp than the value that they replace."
+        "Across the partition, later writes through the slow node never survive, and later writes"
+        " through other nodes always do. While connected, all writes through the slow node"
+        " survive, because it assigns them a later timestamp than the value they overwrite."
     )
     expect = (measure_surviving_writes,)
 
@@ -134,18 +139,18 @@ class WrongClock(Experiment):
         async with stage.inject(Fault.of("clock", WRONG, offset_s=OFF_S)):
             await stage.wait_until_noticed()
             all_keys = {each: {FAR: each.keys} for each in (seen, *torn)}
-            await _round(stage, "all is connected", all_keys)
+            await _round(stage, "writing while all nodes are connected", all_keys)
             own = (*shares[seen].slow_last, *shares[seen].slow_first)
-            await _round(stage, f"{WRONG} replaces what it has seen", {seen: {SLOW: own}})
+            await _round(stage, f"overwriting values through {WRONG}", {seen: {SLOW: own}})
             async with stage.inject(split_in_halves(stage.plan.cut)):
                 await stage.wait_until_noticed()
                 for number in range(GROUPS):
                     group = {each: shares[each].group(number) for each in torn}
                     first = {each: keys.first for each, keys in group.items()}
-                    await _round(stage, "some keys are written on one side of the split", first)
+                    await _round(stage, "writing keys on one side of the partition", first)
                     last = {each: keys.last for each, keys in group.items()}
-                    await _round(stage, "and later on the other", last)
-            await stage.run_for(1.5, "the split is healed, the clock is still wrong")
+                    await _round(stage, "writing the same keys on the other side", last)
+            await stage.run_for(1.5, "partition healed; the clock is still skewed")
 
 
 class _Shares(NamedTuple):
@@ -241,12 +246,15 @@ def _lanes(trial: Trial, torn: Sequence[LaterWrite]) -> Iterator[RequestDiagram]
     own = [op for op in trial.operations if op.bucket_and_key == write.bucket_and_key]
     yield RequestDiagram(
         trial=trial.name,
-        title=f"How the later write of {write.key} lost",
-        description=f"{before.client} wrote #{before.index} on side {before.side} and was told at"
-        f" {before.returned_s:.3f} s that it is stored. {write.client} wrote #{write.index} through"
-        f" {write.node} on side {write.side}, {write.invoked_s - before.returned_s:.1f} s later."
-        f" {write.node} had not seen the other, and its clock was {-OFF_S:g} s behind: when the"
-        f" replicas met, #{before.index} had the later timestamp and stayed.",
+        title=f"How the later write to {write.key} was lost",
+        description=(
+            f"{before.client} wrote #{before.index} on side {before.side}, and it was acknowledged"
+            f" at {before.returned_s:.3f} s. {write.client} wrote #{write.index} through"
+            f" {write.node} on side {write.side}, {write.invoked_s - before.returned_s:.1f} s"
+            f" later. {write.node} had not seen the first write, and its clock was {-OFF_S:g} s"
+            f" behind, so when the replicas merged, #{before.index} had the later timestamp and"
+            " won."
+        ),
         operations=tuple(op.index for op in own),
         highlight=(before.index, write.index),
     )

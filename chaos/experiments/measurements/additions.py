@@ -11,7 +11,7 @@ from chaos.checkers.support.objects import Place, final_state_of, group_by_key
 from chaos.workloads.elements import SetOutcome, outcome_of_set, values_on_primaries
 
 NOTHING_LOST: Final = Rule(
-    "with siblings no acknowledged addition is lost", "addition", is_safety=True, needs_cases=True
+    "with siblings, no acknowledged addition is lost", "addition", is_safety=True, needs_cases=True
 )
 
 _CALLED: Final = {Conflicts.SIBLINGS: "siblings", Conflicts.LWW: "last write wins"}
@@ -54,7 +54,7 @@ def check_no_addition_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOut
     added = sum(len(one.acknowledged) for one in found)
     breaches = [
         Breach(
-            f"element {loss.element}, added by {operations[loss.write].label}, is gone",
+            f"element {loss.element}, added by {operations[loss.write].label}, was lost",
             (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
         )
         for one in found

@@ -162,6 +162,8 @@ def check_all_sides_had_requests(trial: Trial, rows: Iterable[Availability]) -> 
     }
     unknown = [f"no {a} in mode {m} on side {s}" for m, s, a in sorted(asked - own.keys())]
     if unpredicted := sum(row.predicted is None for row in own.values()):
-        unknown.append(f"nothing is predicted for {pluralize(unpredicted, 'group')} of requests")
+        unknown.append(
+            f"no prediction is available for {pluralize(unpredicted, 'group')} of requests"
+        )
     fewest = min((row.requests for row in own.values()), default=0)
     return ASKED.judge(trial, len(own), {"fewest_requests": fewest}, unknown=unknown)

@@ -15,8 +15,8 @@ from chaos.experiments.experiment import conclude_each_trial
 from chaos.experiments.measurements.availability import latency_quantile_ms, unanswered_breaches
 from chaos.report.times import percent_answered
 
-ENDED: Final = Rule("the move ends, and every node that serves holds keys", "node")
-ANSWERED: Final = Rule("every request is answered", "request", needs_cases=True)
+ENDED: Final = Rule("rebalancing completes, and every serving node holds keys", "node")
+ANSWERED: Final = Rule("every request succeeds", "request", needs_cases=True)
 
 
 def split_into_phases(trial: Trial) -> dict[str, Window]:
@@ -58,12 +58,16 @@ def check_rebalancing_ended(trial: Trial) -> Iterator[Finding]:
     head, took_s = trial.head, _took_s(trial)
     serving = {state.node for state in trial.final}
     holding = {state.node for state in trial.final if state.primary and state.digest}
-    breaches = [Breach("partitions still moved in the end")] if took_s is None else []
-    breaches += [Breach(f"{node} holds no key", node=node) for node in sorted(serving - holding)]
+    breaches = (
+        [Breach("partition transfers were still in progress at the end")] if took_s is None else []
+    )
+    breaches += [Breach(f"{node} holds no keys", node=node) for node in sorted(serving - holding)]
     yield ENDED.judge(trial, len(serving), breaches=breaches)
     yield Measurement("duration_of_the_move_s", took_s)
-    ending = "did not end" if took_s is None else "took {duration_of_the_move_s}"
-    yield make_observation(f"The move {ending} ({{title}}). From its start on:", title=head.title)
+    ending = "did not complete" if took_s is None else "took {duration_of_the_move_s}"
+    yield make_observation(
+        f"Rebalancing {ending} ({{title}}). From the time it started:", title=head.title
+    )
     yield from _by_mode(
         trial, Window(head.event_time_s("ordered") or head.duration_s, head.duration_s)
     )
@@ -98,7 +102,7 @@ def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> 
 
 
 def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
-    template = "With {mode}, {answered} of {sent} requests were answered ({stale:stale read})."
+    template = "With {mode}, {answered} of {sent} requests succeeded ({stale:stale read})."
     for mode in (mode.name for mode in trial.head.modes):
         if asked := _sent(op for op in window.select(trial) if op.mode == mode):
             answered, stale = sum(op.is_answered for op in asked), _stale(trial, window, mode)
@@ -131,7 +135,7 @@ def _table(trial: Trial) -> Table:
         )
     ]
     return Table(
-        f"What clients saw ({trial.name})",
+        f"Client results by phase ({trial.name})",
         "Requests by the phase in which they were sent. With several faults, the phase “fault”"
         " includes the time between them. A read is stale if it missed a write that had been"
         " acknowledged on any side.",

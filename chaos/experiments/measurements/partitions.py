@@ -47,9 +47,10 @@ def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
 
     nodes = trial.head.nodes
     return Table(
-        f"{action.capitalize()}s by the node that was asked ({trial.name})",
-        "Percent answered / percent predicted, once the split was detected. The nodes reach"
-        " different parts of the cluster, so one can answer what another cannot.",
+        f"{action.capitalize()}s by receiving node ({trial.name})",
+        "Measured / predicted success rate in percent, after the partition was detected. The"
+        " nodes reach different parts of the cluster, so a request may succeed on one node and"
+        " fail on another.",
         [
             {"asked": node, "reaches": " ".join(o for o in nodes if o == node or reaches(node, o))}
             | {mode.name: cell(node, mode) for mode in trial.head.modes}
@@ -68,7 +69,7 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
         whole_fault_stale_percent=_stale_percent_by_mode(whole),
         stale_percent=_stale_percent_by_mode(detected),
     )
-    yield _tabulate_reads("Stale reads during the split, once it was detected", trials, detected)
+    yield _tabulate_reads("Stale reads after the partition was detected", trials, detected)
     yield _tabulate_reads("Stale reads from the start of the partition", trials, whole)
 
 
@@ -86,7 +87,7 @@ def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -
     sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
     return Table(
         title,
-        "The share of the answered reads of each side. A read is stale if it misses a write that"
+        "Percentage of each side's successful reads. A read is stale if it misses a write that"
         " had been acknowledged on any side.",
         [
             {"mode": mode} | {f"side {s} ({t})": shares.get((t, mode, s)) for t, s in sides}

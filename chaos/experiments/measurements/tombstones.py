@@ -25,11 +25,13 @@ TORN: Final = "torn"
 
 
 NEVER_SHOWN: Final = Rule("a deleted value is never read again", "read", needs_cases=True)
-SHOWN: Final = Rule("every node shows the writes that followed a delete", "read", needs_cases=True)
+SHOWN: Final = Rule(
+    "every node returns the writes that followed a delete", "read", needs_cases=True
+)
 WAITS: Final = Rule(
     "no tombstone is collected while a primary is down", "tombstone", needs_cases=True
 )
-FORGETS: Final = Rule("all tombstones are collected in the end")
+FORGETS: Final = Rule("all tombstones are eventually collected")
 
 
 def check_deletes(trial: Trial) -> tuple[RuleOutcome, ...]:
@@ -90,7 +92,7 @@ def find_resurrections(trial: Trial) -> dict[int, Breach]:
                 if not is_answered_read(read) or read.invoked_s < from_s:
                     continue
                 if any(of_one and gone.issuperset(of_one) for of_one in writers):
-                    text = f"{read.label} showed the value that {delete.label} had removed"
+                    text = f"{read.label} returned the value that {delete.label} had deleted"
                     found[read.index] = Breach(text, (delete.index, read.index))
     return found
 
@@ -108,7 +110,7 @@ def _all_there(trial: Trial) -> RuleOutcome:
         texts |= {value.text for value in state.values if state.primary and not value.deleted}
     looks = [*filter(_is_look, trial.operations)]
     breaches = [
-        Breach(f"{look.label} did not show what the primaries hold", (look.index,))
+        Breach(f"{look.label} did not return the value that the primaries hold", (look.index,))
         for look in looks
         if set(look.shown or ()) != held.get(look.bucket_and_key, set())
     ]
@@ -123,7 +125,7 @@ def _waits(trial: Trial) -> RuleOutcome:
 def _forgets(trial: Trial) -> RuleOutcome:
     """Check that no node holds a tombstone of a deleted key in the end."""
     left = [
-        Breach(f"{state.node} still holds a tombstone of {key_path(place)}", (), place, state.node)
+        Breach(f"{state.node} still holds a tombstone for {key_path(place)}", (), place, state.node)
         for place, states in states_by_key(trial).items()
         if all(value.deleted for state in states for value in state.values)
         for state in states

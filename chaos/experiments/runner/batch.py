@@ -120,7 +120,7 @@ def _require_possible(order: RunRequest) -> None:
         unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])
         if unknown:
             listed = ", ".join(map(str, sorted(unknown)))
-            raise SettingError(f"no such links in {order.experiment.name}: {listed}")
+            raise SettingError(f"unknown links in {order.experiment.name}: {listed}")
 
 
 def _make(directory: Path) -> None:
@@ -128,7 +128,7 @@ def _make(directory: Path) -> None:
     try:
         directory.mkdir(parents=True)
     except OSError as error:
-        raise SettingError(f"nothing can be kept in {directory}: {error.strerror}") from error
+        raise SettingError(f"cannot write results to {directory}: {error.strerror}") from error
 
 
 def _runs_in(directory: Path) -> tuple[str, list[Path]]:
@@ -160,7 +160,10 @@ def replay_arguments(directory: Path) -> list[str]:
         name = str(kept.absolute()) if kept.exists() else name
         return ["run", name, *typed[typed.index("--seed") :]] if name else typed
     except ValueError:
-        raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
+        raise RecordingError(
+            f"cannot determine which experiment produced {directory}: unrecognized command"
+            f" {command!r}"
+        ) from None
 
 
 def rebuild_reports(directory: Path, console: Console) -> Verdict:
@@ -187,7 +190,8 @@ def _report_again(directory: Path, console: Console) -> RunJudgement:
         return _report(experiment, recording, directory, console)
     except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
         raise RecordingError(
-            f"{directory} is not what {experiment.name} leaves behind now: {error!r}"
+            f"{directory} does not match the current recording format of {experiment.name}:"
+            f" {error!r}"
         ) from error
 
 

@@ -39,7 +39,10 @@ def _ports() -> SelfTestResult:
         base_port = free_base_port(_NODES)
     except MeshError as error:
         return SelfTestResult(name="ports", passed=False, description=str(error))
-    description = f"{_LINKS} for links from {ports[0]} on, {_NODES} nodes from {base_port} on"
+    description = (
+        f"{_LINKS} link ports starting at {ports[0]}, ports for {_NODES} nodes starting at"
+        f" {base_port}"
+    )
     return SelfTestResult(name="ports", passed=True, description=description)
 
 
@@ -55,6 +58,6 @@ async def _toxiproxy(say: LinePrinter) -> tuple[SelfTestResult, ...]:
                 probes = await run_probes(api)
     except LabError as error:
         return (SelfTestResult(name="Toxiproxy", passed=False, description=f"{place}: {error}"),)
-    known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
+    known = "" if its_version == VERSION else f" (the lab was tested with {VERSION})"
     description = f"{its_version}{known}: {place}"
     return (SelfTestResult(name="Toxiproxy", passed=True, description=description), *probes)

@@ -27,7 +27,7 @@ from chaos.report.sentences import describe_comparison
 
 AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")
 SENT: Final = Rule("the planned load was sent", "request")
-TO_THE_END: Final = Rule("the trial ran to its end")
+TO_THE_END: Final = Rule("the trial ran to completion")
 TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
 
 
@@ -35,7 +35,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
     """Check a recorded run against all rules, and return its verdict and findings."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
-        template = "Trial {trial} was cut short: {reason}."
+        template = "Trial {trial} was aborted: {reason}."
         findings = collect_findings(
             [make_observation(template, trial=short.name, reason=short.head.cut_short)]
         )
@@ -43,7 +43,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         findings = experiment.conclude(recording)
     else:
         findings = collect_findings(
-            [make_observation("A planned fault did not happen, so nothing is concluded.")]
+            [make_observation("A planned fault did not occur, so the run is inconclusive.")]
         )
     always = [
         outcome
@@ -84,7 +84,7 @@ def _cuts(recording: Recording) -> str:
     """How links were cut in the trials that were run."""
     kinds = dict.fromkeys(trial.head.cut for trial in recording.trials if trial.head.cut)
     text = join_words([PAST[CutKind(kind)] for kind in kinds])
-    return text and f" What was sent over cut links was {text}."
+    return text and f" Traffic over cut links was {text}."
 
 
 def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
@@ -100,7 +100,7 @@ def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, .
 
 def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     acked = sum(op.is_write and op.outcome is Outcome.OK for op in trial.operations)
-    missing = [] if _is_as_meant(trial, experiment) else ["nothing was broken"]
+    missing = [] if _is_as_meant(trial, experiment) else ["no fault was injected"]
     missing += [] if acked else ["no write was acknowledged"]
     numbers = {"acknowledged_writes": acked, "faults": len(trial.head.faults)}
     return TRIED.judge(trial, numbers=numbers, unknown=missing)
@@ -124,7 +124,7 @@ def check_ran_to_end(trial: Trial) -> RuleOutcome:
     why = trial.head.cut_short
     excuse, remark = (
         why and health.describe_start_under_overload(trial),
-        why or "every planned step was done",
+        why or "all planned steps completed",
     )
     return TO_THE_END.judge(trial, holds=not why, unknown=excuse, remark=remark)
 

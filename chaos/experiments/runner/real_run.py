@@ -115,7 +115,7 @@ async def run(
         progress.begin(plan)
         trial = await perform_trial(order, plan, opener, progress)
         if reason := spoiled(trial):
-            progress.print_line(f"once more: {reason}")
+            progress.print_line(f"repeating the trial: {reason}")
             shutil.rmtree(order.directory / plan.name)
             trial = await perform_trial(order, plan, opener, progress)
             trial = replace(trial, head=replace(trial.head, repeated=reason))
@@ -172,7 +172,7 @@ async def perform_trial(
     progress.print_line("starting the nodes")
     async with AsyncExitStack() as stack:
         deployment, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
-        progress.print_line("cutting all links, to see that nothing leaks")
+        progress.print_line("cutting all links to check for leaks")
         heartbeat_s = float(cast("float", {**NODE, **plan.node}["heartbeat_interval_s"]))
         if deployment.nodes and not plan.direct:
             probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
@@ -214,7 +214,7 @@ async def perform_trial(
             else:
                 stage.record_event("quiet")
         await _last_look(sampler, stage.serving_nodes)
-        progress.print_line("reading what every replica holds")
+        progress.print_line("reading the final state of every replica")
         final = await stage.dump_replicas()
         progress.print_line("reading every key")
         last_reads = await stage.read_all_objects(REQUEST_TIMEOUT_S)
@@ -274,11 +274,11 @@ async def _performed(
         is_lost = any(state_of(node) in ("died", "starting") for node in stage.deployment.nodes)
         if not (is_lost or isinstance(error, NodeLost)) and all(probe.passed for probe in probes):
             raise
-        stage.say(f"cut short: {error}")
+        stage.say(f"aborted: {error}")
         return str(error)
     for name in stage.members:
         if state_of(name) not in ("serving", "died"):
-            raise ClusterError(f"{name} is {state_of(name)} at the end, though nobody left it so")
+            raise ClusterError(f"{name} is unexpectedly {state_of(name)} at the end of the trial")
     return ""
 
 
@@ -305,7 +305,7 @@ async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
         return sampler.samples[-1].nodes.keys() >= set(serving)
 
     if not await wait_until(shows_all, within_s=_LAST_LOOK_S_MAX):
-        raise ClusterError(f"after {_LAST_LOOK_S_MAX:g} s a node does not tell its figures")
+        raise ClusterError(f"timed out after {_LAST_LOOK_S_MAX:g} s waiting for node metrics")
 
 
 def _problems(nodes: Path, expected: Collection[str] = ()) -> list[str]:

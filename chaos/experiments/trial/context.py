@@ -142,13 +142,17 @@ class TrialContext(Nemesis):
                     if node in setters:
                         await bucket.set_properties(dict(properties))
                     if not await wait_until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
-                        raise ClusterError(f"{node} lacks the properties of database {database}")
+                        raise ClusterError(
+                            f"{node} did not receive the properties of database {database} in time"
+                        )
             except DynamoError as error:
-                raise ClusterError(f"database {database} refuses {properties}: {error}") from error
+                raise ClusterError(
+                    f"cannot set {properties} on database {database}: {error}"
+                ) from error
 
     async def wait_until_moved(self) -> None:
         """Wait until rebalancing has ended, and then look up the primaries of all objects again."""
-        self.say("waiting until no partition moves")
+        self.say("waiting for rebalancing to complete")
         if await self.deployment.wait_for_moves(self.plan.convergence_s_max):
             self.record_event("moved")
             if self.plan.change:
@@ -256,7 +260,7 @@ class TrialContext(Nemesis):
         Raises:
             ClusterError: the nodes did not notice the faults in time.
         """
-        self.say("waiting until the nodes notice")
+        self.say("waiting for failure detection")
         await self.cluster.wait_until_faults_noticed()
         await asyncio.sleep(_ACT_S)
         self.record_event("settled")
@@ -264,7 +268,7 @@ class TrialContext(Nemesis):
     async def wait_until_converged(self) -> None:
         """Wait, without load, until all replicas are equal and no hint or orphan is left."""
         self.record_event("quiet")
-        self.say("waiting until all replicas are equal")
+        self.say("waiting for replicas to converge")
 
         async def equal() -> bool:
             return await self.deployment.has_converged(self.members)

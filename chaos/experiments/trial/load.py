@@ -240,11 +240,11 @@ def _check(streams: Sequence[RequestStream]) -> None:
     for stream in streams:
         if not stream.rate_hz > 0:
             raise SettingError(
-                f"{stream.workload.name}: a rate of {stream.rate_hz} a second is none"
+                f"{stream.workload.name}: the request rate must be positive, got {stream.rate_hz}"
             )
         who = (stream.client.name, stream.workload.bucket)
         if who in seen:
             raise SettingError(
-                f"{who[0]} has two streams of {who[1]}; one of twice the rate will do"
+                f"{who[0]} has two streams of {who[1]}; use one stream at twice the rate"
             )
         seen.add(who)

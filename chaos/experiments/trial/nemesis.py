@@ -174,7 +174,9 @@ class Nemesis:
             self.cluster.faults.end_by_key(key)
         bounds = await self.cluster.apply_faults()
         if number is None:
-            number = self._record(faults, f"{faults[0].nodes[0]} got an old disk back", bounds)
+            number = self._record(
+                faults, f"the disk of {faults[0].nodes[0]} was rolled back", bounds
+            )
         self._log.end(number, bounds)
 
     def _record(self, faults: Sequence[Fault], description: str, bounds: TimeBounds) -> int:
@@ -220,7 +222,7 @@ class Nemesis:
                 )
                 bounds = await self._time(client.commit_plan(str(shown["plan"])))
         except DynamoError as error:
-            raise ClusterError(f"the members cannot be changed: {error}") from error
+            raise ClusterError(f"membership change failed: {error}") from error
         self._log.record_event("ordered", bounds.from_s)
         for node in change.replace:
             self._dismiss(node, bounds)
@@ -235,7 +237,7 @@ class Nemesis:
             async with self.operator_client(self.serving_nodes[0]) as client:
                 bounds = await self._time(client.remove(node))
         except DynamoError as error:
-            raise ClusterError(f"{node} cannot be removed: {error}") from error
+            raise ClusterError(f"cannot remove {node}: {error}") from error
         self._dismiss(node, bounds)
 
     def operator_client(self, node: str) -> Client:

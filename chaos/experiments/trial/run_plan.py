@@ -45,7 +45,7 @@ async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
     once = [each.workload for each in traffics if isinstance(each.workload, WriteOnce)]
     async with stage.run_load(*traffics), first_error_task_group() as beside:
         counting = beside.create_task(_keep_counting(stage, once))
-        await stage.run_for(plan.calm_s, "all is well")
+        await stage.run_for(plan.calm_s, "running without faults")
         if plan.change is not None:
             await _count(stage, once, _OLDEST)
             if plan.change.is_first:
@@ -55,7 +55,7 @@ async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
             await stage.wait_until_moved()
             await _count(stage, once, _OLDEST)
         if plan.faults:
-            await stage.run_for(plan.after_s, "all is mended")
+            await stage.run_for(plan.after_s, "running after the faults were healed")
         counting.cancel()
 
 
@@ -109,7 +109,7 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
 async def _pause_load(stage: TrialContext, at_s: float, lasts_s: float) -> None:
     await asyncio.sleep(at_s)
     with stage.pause_load():
-        await stage.run_for(lasts_s, "the load pauses")
+        await stage.run_for(lasts_s, "pausing the load")
 
 
 async def _run_step(

@@ -44,12 +44,16 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
     finally:
         await cluster.heal("leak test")
     await cluster.wait_until_faults_noticed()
-    past = [f"{link} led on" for link, is_open in zip(clients, reached, strict=True) if is_open]
+    past = [
+        f"{link} still carried traffic"
+        for link, is_open in zip(clients, reached, strict=True)
+        if is_open
+    ]
     if past:
-        leak = f"with all links cut, {', '.join(past)}: some link leads past the mesh"
+        leak = f"with all links cut, {', '.join(past)}: some traffic bypasses the proxies"
     description = leak or (
-        f"with all links cut, no node heard another for {_HEARTBEATS} heartbeats, and no client"
-        " reached a node"
+        f"with all links cut, no node received a peer message for {_HEARTBEATS} heartbeats, and no"
+        " client reached a node"
     )
     return SelfTestResult(name="leak test", passed=not leak, description=description)
 
@@ -61,10 +65,12 @@ async def _leak(deployment: Deployment, during_s: float) -> str:
     await asyncio.sleep(during_s)
     after = await deployment.observer.read_stats(nodes)
     if not before.keys() == after.keys() == set(nodes):
-        return "a node did not answer while all links were cut"
+        return "a node did not respond while all links were cut"
     heard = {node: int(after[node][_HEARD] - before[node][_HEARD]) for node in nodes}
-    listed = ", ".join(f"{node} heard {count} requests" for node, count in heard.items() if count)
-    return listed and f"with all links cut, {listed}: some link leads past the mesh"
+    listed = ", ".join(
+        f"{node} received {count} requests" for node, count in heard.items() if count
+    )
+    return listed and f"with all links cut, {listed}: some traffic bypasses the proxies"
 
 
 async def _leads_somewhere(deployment: Deployment, link: Link) -> bool:

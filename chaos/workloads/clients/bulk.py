@@ -36,7 +36,7 @@ class BulkBucket:
         if_none_match: bool,
         **options: object,
     ) -> None:
-        assert not if_none_match, "bulk writes have no conditions"
+        assert not if_none_match, "bulk writes do not support conditions"
         await self._join(self._bucket.put_many, Put(key, value, context), options)
 
     async def delete(self, key: str, *, context: Context, **options: object) -> None:

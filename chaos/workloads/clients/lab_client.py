@@ -365,7 +365,7 @@ class LabClient:
         """
         key, mode = target.key, target.mode
         if based_on.context is None:
-            raise BadRequest(f"nothing of {key} was shown that could be deleted")
+            raise BadRequest(f"cannot delete {key}: the preceding read returned no context")
         name = f"{key} deleted by {self.name}, {self.history.next_write_number(self.name)}"
         asked = self.history.invoke(
             self, Action.DELETE, target, written=name, based_on=based_on.index

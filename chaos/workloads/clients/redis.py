@@ -113,7 +113,7 @@ class RedisClient:
             raise
         if reply is not None and needed and cast("int", replicas[0]) < needed:
             self._doubt(node)
-            raise CommandError(f"only {replicas[0]} replicas have it", definite=False)
+            raise CommandError(f"write reached only {replicas[0]} replicas", definite=False)
         return reply
 
     def _doubt(self, node: str) -> None:
@@ -134,7 +134,10 @@ class RedisClient:
                     replies.append(await connection.read_response())
                 return replies
         except (RedisError, OSError) as error:
-            text, code = str(error) or "no reply in time", getattr(error, "status_code", None)
+            text, code = (
+                str(error) or "timed out waiting for a reply",
+                getattr(error, "status_code", None),
+            )
             text = f"{code} {text}" if code and not text.startswith(code) else text
             is_refused = isinstance(error, ResponseError) and not _UNKNOWN.match(text)
             is_refused &= not replies  # a failed WAIT does not undo its write

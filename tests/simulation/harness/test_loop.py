@@ -86,7 +86,7 @@ def test_exceeding_time_limit_raises_simulation_stuck() -> None:
         for _ in range(1000):
             await asyncio.sleep(1)
 
-    with pytest.raises(SimulationStuck, match=r"not done after 100 s"):
+    with pytest.raises(SimulationStuck, match=r"did not finish within 100 s"):
         simulate(main, limit_s=100)
 
 
@@ -97,7 +97,7 @@ def test_busy_loop_raises_simulation_stuck(monkeypatch: pytest.MonkeyPatch) -> N
         for _ in range(2000):
             await asyncio.sleep(0)
 
-    with pytest.raises(SimulationStuck, match="time stands still"):
+    with pytest.raises(SimulationStuck, match="time is not advancing"):
         simulate(main)
 
 

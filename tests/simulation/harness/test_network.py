@@ -221,7 +221,7 @@ def test_listen_rejects_address_in_use_and_foreign_address() -> None:
     async def scenario(pair: Pair) -> None:
         wire = pair.wire_a
         listener = await wire.listen(Address("a", PORT), Recorder)
-        with pytest.raises(OSError, match="taken"):
+        with pytest.raises(OSError, match="already in use"):
             await wire.listen(Address("a", PORT), Recorder)
         listener.close()
         await wire.listen(Address("a", PORT), Recorder)
@@ -408,7 +408,7 @@ def test_killing_process_closes_its_connections() -> None:
         assert pair.served[0].events == ["made"]
         with pytest.raises(ConnectionRefusedError):
             await pair.dial()
-        with pytest.raises(OSError, match="switched off"):
+        with pytest.raises(OSError, match="powered off"):
             await pair.wire_b.listen(Address("b", PORT), pair.serve)
 
     with_pair(scenario)

@@ -234,7 +234,9 @@ def test_unknown_experiment_error_lists_choices(
     asked: list[ExperimentBatch],
 ) -> None:
     message = refused("run", "split-brain")
-    assert message.startswith("there is no experiment 'split-brain'; there are: quick baseline ")
+    assert message.startswith(
+        "unknown experiment 'split-brain'; available experiments: quick baseline "
+    )
     assert asked == []
 
 
@@ -271,9 +273,9 @@ def test_unknown_link_is_rejected_before_start(
     monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
     out = tmp_path / "runs"
     message = refused("run", "E0", "--bypass", "n1>n9", "--out", str(out))
-    assert message == "no such links in baseline: n1>n9"
+    assert message == "unknown links in baseline: n1>n9"
     message = refused("run", "quick", "--bypass", "n1>n2", "--bypass", "all1>n2", "--out", str(out))
-    assert message == "no such links in half-split: all1>n2"
+    assert message == "unknown links in half-split: all1>n2"
     assert not out.exists()
 
 
@@ -284,7 +286,7 @@ def test_unusable_output_directory_is_reported(
     file = tmp_path / "file"
     file.write_text("")
     message = refused("run", "E0", "--out", str(file / "runs"))
-    assert message.startswith(f"nothing can be kept in {file / 'runs'}/")
+    assert message.startswith(f"cannot write results to {file / 'runs'}/")
     assert message.endswith("-E0: Not a directory")
 
 
@@ -295,7 +297,7 @@ def test_existing_run_directory_is_rejected(
     monkeypatch.setattr(time, "strftime", lambda form: "now")
     (tmp_path / "now-E0").mkdir()
     message = refused("run", "E0", "--out", str(tmp_path))
-    assert message == f"nothing can be kept in {tmp_path / 'now-E0'}: File exists"
+    assert message == f"cannot write results to {tmp_path / 'now-E0'}: File exists"
 
 
 def test_missing_toxiproxy_gives_one_line_error(
@@ -347,7 +349,7 @@ def test_directory_without_recording_is_rejected(command: str, tmp_path: Path) -
     message = refused(command, str(tmp_path))
     assert message == f"cannot read {tmp_path / 'run.json'}: No such file or directory"
     (tmp_path / "run.json").write_text("{}")
-    assert "is no recording of this lab" in refused(command, str(tmp_path))
+    assert "is not a valid lab recording" in refused(command, str(tmp_path))
     assert "does not exist" in refused(command, str(tmp_path / "nowhere"))
 
 
@@ -362,7 +364,10 @@ def test_report_rejects_recording_with_missing_trial(tmp_path: Path) -> None:
         save_trial(tmp_path, named(history.trial(), name))
     kept(tmp_path, "python -m chaos run baseline", trials=("mesh",))
     message = refused("report", str(tmp_path))
-    assert message == f"{tmp_path} is not what baseline leaves behind now: KeyError('direct')"
+    assert (
+        message
+        == f"{tmp_path} does not match the current recording format of baseline: KeyError('direct')"
+    )
 
 
 @pytest.mark.parametrize("command", ["", "make coffee", "python -m chaos run 'half"])
@@ -370,11 +375,14 @@ def test_replay_rejects_unrecognized_command(
     asked: list[ExperimentBatch], tmp_path: Path, command: str
 ) -> None:
     message = refused("replay", kept(tmp_path, command))
-    assert message == f"{tmp_path} does not say what was run: {command!r}"
+    assert (
+        message == f"cannot determine which experiment produced {tmp_path}:"
+        f" unrecognized command {command!r}"
+    )
     assert asked == []
 
 
 def test_replay_rejects_unknown_experiment(asked: list[ExperimentBatch], tmp_path: Path) -> None:
     message = refused("replay", kept(tmp_path, "python -m chaos run gone --seed 1"))
-    assert message.startswith("there is no experiment 'gone'")
+    assert message.startswith("unknown experiment 'gone'")
     assert asked == []

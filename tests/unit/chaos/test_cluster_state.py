@@ -28,13 +28,13 @@ def situation(ways=(), *words, **states):
 def test_split_reports_strict_quorum_share_per_side():
     split = situation(links.split([NODES[:2], NODES[2:]]))
     assert split.split_sides == [NODES[:2], NODES[2:]]
-    assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.describe_reachable_quorums(PRIMARIES)
+    assert "30% at n1,n2 and 70% at n3,n4,n5" in split.describe_reachable_quorums(PRIMARIES)
 
 
 def test_isolated_node_has_no_quorum():
-    assert "no quorum works at n1" in situation(isolate("n1", NODES)).describe_reachable_quorums(
-        PRIMARIES
-    )
+    assert "no quorum is available at n1" in situation(
+        isolate("n1", NODES)
+    ).describe_reachable_quorums(PRIMARIES)
 
 
 @pytest.mark.parametrize(("delay_ms", "is_promised"), [(400, True), (3000, False)])
@@ -45,7 +45,7 @@ def test_quorums_exclude_links_that_are_too_slow(delay_ms, is_promised):
 
 def test_quorums_exclude_nodes_with_full_disk():
     full = situation((), "fill-disk n1,n2")
-    assert "strict ones for 70 % at n3,n4,n5" in full.describe_reachable_quorums(PRIMARIES)
+    assert "strict quorums for 70% at n3,n4,n5" in full.describe_reachable_quorums(PRIMARIES)
     assert full.expects_up("n3", "n1") is None
     assert len(full.describe_faults()) == 2
 

@@ -148,7 +148,7 @@ def test_one_way_refuse_does_not_block_replies() -> None:
 
 
 def test_refuse_rejects_replies_only() -> None:
-    with pytest.raises(SettingError, match="replies alone"):
+    with pytest.raises(SettingError, match="replies cannot be refused"):
         cut(replies_only(one_way(["n1"], ["n2"])), CutKind.REFUSE, LINKS)
 
 

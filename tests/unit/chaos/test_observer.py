@@ -136,7 +136,7 @@ async def test_locate_objects_returns_placements(nodes: Nodes, observer: Observe
 async def test_locate_objects_raises_on_error_response(
     observer: Observer,
 ) -> None:
-    with pytest.raises(ClusterError, match="does not say where keys belong"):
+    with pytest.raises(ClusterError, match="cannot look up the replicas"):
         await observer.locate_objects([PLACE], "n1")
 
 
@@ -169,7 +169,7 @@ async def test_dump_summarizes_long_and_damaged_values(nodes: Nodes, observer: O
 
 async def test_dump_raises_if_any_node_fails(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
-    with pytest.raises(ClusterError, match="a node does not say what it holds"):
+    with pytest.raises(ClusterError, match="cannot read a node's stored data"):
         await observer.dump_replicas(["n1", "n2"], [PLACE], PRIMARIES)
 
 

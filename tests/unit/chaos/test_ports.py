@@ -33,9 +33,9 @@ def test_free_base_port_leaves_room_for_both_ranges() -> None:
 
 def test_port_exhaustion_raises_mesh_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "is_port_free", lambda _: False)
-    with pytest.raises(MeshError, match="no 3 free ports"):
+    with pytest.raises(MeshError, match="cannot find 3 free ports"):
         free_ports(3)
-    with pytest.raises(MeshError, match="no 3 free ports"):
+    with pytest.raises(MeshError, match="cannot find 3 consecutive free ports"):
         free_base_port(3)
 
 

@@ -130,7 +130,7 @@ async def test_probe_fails_after_three_attempts(monkeypatch: pytest.MonkeyPatch)
     probe, waited_s = await tried(monkeypatch, primitive, *[seen] * 3)
     assert not probe.passed
     assert len(waited_s) == 3
-    assert probe.description == f"expected {primitive.expected}; seen {seen}"
+    assert probe.description == f"expected {primitive.expected}; observed {seen}"
 
 
 @pytest.mark.parametrize(

@@ -141,7 +141,7 @@ async def test_crashed_node_is_reported_and_restarted() -> None:
     stage = cluster.stage()
     assert await _performed(Script(die), stage, ()) == ""
     died = await _died(stage)
-    assert died == ["n2 exited by itself with status 3; its log ends with: Error: no such disk"]
+    assert died == ["n2 exited unexpectedly with status 3; last log line: Error: no such disk"]
     assert cluster.done == ["n2 started"]
     assert stage.serving_nodes == NAMES
 
@@ -188,7 +188,7 @@ async def test_script_error_after_node_crash_is_recorded() -> None:
 
     reason = await _performed(Script(die), cluster.stage(), (WORKS,))
     assert reason == "the nodes do not know whom they reach"
-    assert cluster.progress == [f"cut short: {reason}"]
+    assert cluster.progress == [f"aborted: {reason}"]
 
 
 def fail() -> None:
@@ -213,7 +213,7 @@ async def test_script_leaving_node_stopped_raises() -> None:
     def stop() -> None:
         cluster.nodes["n2"].state = "stopped"
 
-    with pytest.raises(ClusterError, match="n2 is stopped at the end, though nobody left it so"):
+    with pytest.raises(ClusterError, match="n2 is unexpectedly stopped at the end"):
         await _performed(Script(stop), cluster.stage(), ())
 
 
@@ -246,7 +246,7 @@ async def test_final_sample_raises_if_node_has_no_metrics(
     monkeypatch.setattr(real_run, "_LAST_LOOK_S_MAX", 0.01)
     cluster = Cluster()
     del cluster.observer.seen["n2"]
-    with pytest.raises(ClusterError, match="a node does not tell its figures"):
+    with pytest.raises(ClusterError, match="waiting for node metrics"):
         await _last_look(cluster.sampler, NAMES)
 
 

@@ -56,7 +56,8 @@ async def test_leak_probe_passes_without_traffic() -> None:
     probe = await looked_at([], cluster)
     assert probe.passed
     assert probe.description == (
-        "with all links cut, no node heard another for 3 heartbeats, and no client reached a node"
+        "with all links cut, no node received a peer message for 3 heartbeats,"
+        " and no client reached a node"
     )
     pairs = " ".join(f"{a}>{b}" for a in NAMES for b in NAMES if a != b)
     assert cluster.done == [f"links: {pairs}", "links: healed"]
@@ -68,7 +69,7 @@ async def test_leak_probe_names_node_that_receives_requests() -> None:
 
     probe = await looked_at(repeat(leak))
     assert not probe.passed
-    assert "n2 heard 4 requests: some link leads past the mesh" in probe.description
+    assert "n2 received 4 requests: some traffic bypasses the proxies" in probe.description
     assert "n1" not in probe.description
 
 
@@ -91,7 +92,7 @@ async def test_leak_probe_fails_for_unresponsive_node(looks: int) -> None:
         fall_silent(cluster.observer)
     probe = await looked_at(repeat(fall_silent), cluster)
     assert not probe.passed
-    assert probe.description == "a node did not answer while all links were cut"
+    assert probe.description == "a node did not respond while all links were cut"
 
 
 async def test_leak_probe_retries_slow_node() -> None:
@@ -115,7 +116,10 @@ async def test_leak_probe_names_leaking_client_link() -> None:
         )
         probe = await looked_at([], cluster)
     assert not probe.passed
-    assert probe.description == "with all links cut, c1>n2 led on: some link leads past the mesh"
+    assert (
+        probe.description
+        == "with all links cut, c1>n2 still carried traffic: some traffic bypasses the proxies"
+    )
     assert "c1>n1 c1>n2" in cluster.done[0]
 
 
@@ -154,6 +158,6 @@ async def test_leak_probe_raises_if_nodes_do_not_reconnect(
     cluster = Cluster()
     monkeypatch.setattr(cluster.cluster, "wait_s_max", 0.01)
     cluster.divided("n1 n2", "n3")
-    with pytest.raises(ClusterError, match=r"after 0\.01 s n1 believes that n3 is down"):
+    with pytest.raises(ClusterError, match=r"within 0\.01 s: n1 still reports n3 as down"):
         await probe_for_leaks(cluster.lab, 0.0)
     assert cluster.mesh.effect == LinkEffect()

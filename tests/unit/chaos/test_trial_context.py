@@ -145,7 +145,7 @@ async def test_counters_survive_wipe(cluster: Cluster) -> None:
 
 async def test_failed_restart_raises(cluster: Cluster) -> None:
     stage = cluster.stage()
-    with pytest.raises(ClusterError, match="did not come back: n1 cannot open its store"):
+    with pytest.raises(ClusterError, match="failed to restart: n1 cannot open its store"):
         async with breaking(stage, "killed"):
             cluster.nodes["n1"].comes_back = False
     assert stage.faults[0].ended is None
@@ -254,7 +254,7 @@ async def test_undetected_fault_raises_after_timeout(
 ) -> None:
     monkeypatch.setattr(cluster.cluster, "wait_s_max", 0.01)
     stage = cluster.stage()
-    with pytest.raises(ClusterError, match=r"after 0\.01 s n1 believes that n2 is up"):
+    with pytest.raises(ClusterError, match=r"within 0\.01 s: n1 still reports n2 as up"):
         async with breaking(stage, "cut"):
             await stage.wait_until_noticed()
     assert names(stage) == ["broken", "healed"]
@@ -358,9 +358,9 @@ async def test_aborted_load_still_records_lateness(cluster):
 
 async def test_waits_report_progress(cluster: Cluster) -> None:
     stage = cluster.stage()
-    await stage.run_for(0, "all is well")
+    await stage.run_for(0, "running without faults")
     await stage.wait_until_converged()
-    assert cluster.progress == ["all is well", "waiting until all replicas are equal"]
+    assert cluster.progress == ["running without faults", "waiting for replicas to converge"]
 
 
 async def test_fault_start_bounds_enclose_injection(cluster: Cluster) -> None:
@@ -391,7 +391,7 @@ async def test_failed_restart_does_not_block_other_nodes(cluster):
 async def test_crash_is_not_hidden_by_later_kill(cluster):
     stage = cluster.stage()
     cluster.nodes["n1"].state = "died"
-    with pytest.raises(NodeLost, match="n1 exited by itself"):
+    with pytest.raises(NodeLost, match="n1 exited unexpectedly"):
         async with breaking(stage, "killed"):
             pass
 

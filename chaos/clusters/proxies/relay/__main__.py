@@ -27,9 +27,11 @@ async def _serve(host: str, port: int, proxies: list[ProxyJson]) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("-host", required=True, help="where the HTTP API listens")
+    parser.add_argument("-host", required=True, help="address for the HTTP API to listen on")
     parser.add_argument("-port", required=True, type=int)
-    parser.add_argument("-config", required=True, type=Path, help="the first proxies, in JSON")
+    parser.add_argument(
+        "-config", required=True, type=Path, help="JSON file listing the initial proxies"
+    )
     options = parser.parse_args()
     raise_open_file_limit(_OPEN_FILES)
     first_proxies = msgspec.json.decode(options.config.read_bytes(), type=list[ProxyJson])

@@ -143,7 +143,7 @@ class ToxiproxyClient:
         except (ProxyExists, InvalidToxic) as error:
             raise MeshError(f"{message}: {_error_message(error)}") from None
         except TimeoutError:
-            raise MeshError(f"{message}: no answer in {self._call_s_max:g} s") from None
+            raise MeshError(f"{message}: no response within {self._call_s_max:g} s") from None
         except OSError as error:  # all errors of the `requests` library derive from it
             raise MeshError(f"{message}: {_reason(error)}") from None
         if not 200 <= response.status_code < 300:
@@ -170,14 +170,16 @@ async def first_error_task_group() -> AsyncIterator[asyncio.TaskGroup]:
 
 def _require_name(name: str) -> None:
     if _NAME.fullmatch(name) is None:
-        raise MeshError(f"{name!r} cannot name a proxy or toxic: a-z 0-9 . _ ~ - may be in it")
+        raise MeshError(
+            f"invalid proxy or toxic name {name!r}: allowed characters are a-z 0-9 . _ ~ -"
+        )
 
 
 def _decode(content: bytes, kind: type[_T]) -> _T:
     try:
         return msgspec.json.decode(content, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise MeshError(f"this is no answer of Toxiproxy: {content[:80]!r} ({error})") from None
+        raise MeshError(f"invalid response from Toxiproxy: {content[:80]!r} ({error})") from None
 
 
 def _error_message(error: Exception) -> str:
@@ -188,5 +190,5 @@ def _error_message(error: Exception) -> str:
 
 def _reason(error: OSError) -> str:
     text = str(error)
-    known = {"refused": "it is not there", "timed out": "no answer in time"}
+    known = {"refused": "connection refused", "timed out": "request timed out"}
     return next((message for part, message in known.items() if part in text.lower()), text)

@@ -44,9 +44,9 @@ _RUNNING_S_MAX: Final = 1.0
 _VERSION_S_MAX: Final = 5.0
 
 INSTALL_ADVICE: Final = (
-    f"install Go 1.23 or later and run this again; or put Toxiproxy {VERSION} (`brew install"
-    " toxiproxy`, or a binary from github.com/Shopify/toxiproxy/releases) into PATH as"
-    f" `{BINARY_NAME}`, or name it in $TOXIPROXY_BIN"
+    f"install Go 1.23 or later and try again, or install Toxiproxy {VERSION} (`brew install"
+    " toxiproxy`, or a binary from github.com/Shopify/toxiproxy/releases) and either put it on"
+    f" PATH as `{BINARY_NAME}` or set $TOXIPROXY_BIN to its path"
 )
 
 
@@ -90,9 +90,11 @@ async def find_toxiproxy(
 def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[ToxiproxyLocation]:
     if named := environment.get("TOXIPROXY_BIN"):
         if program := shutil.which(named):
-            yield ToxiproxyLocation(how="named by $TOXIPROXY_BIN", binary=Path(program).absolute())
+            yield ToxiproxyLocation(
+                how="specified by $TOXIPROXY_BIN", binary=Path(program).absolute()
+            )
         else:
-            say(f"skipping $TOXIPROXY_BIN: {named} is no program")
+            say(f"skipping $TOXIPROXY_BIN: {named} is not an executable")
     for directory in dict.fromkeys(environment.get("PATH", "").split(os.pathsep)):
         if program := shutil.which(BINARY_NAME, path=directory):
             yield ToxiproxyLocation(how="found in PATH", binary=Path(program).absolute())
@@ -106,9 +108,13 @@ def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[To
         parts = urlsplit(url if "//" in url else f"//{url}")
         address = Address(parts.hostname or "127.0.0.1", parts.port or 8474)
     except ValueError as error:
-        say(f"skipping $TOXIPROXY_URL: {url} is no address ({error})")
+        say(f"skipping $TOXIPROXY_URL: {url} is not a valid address ({error})")
     else:
-        how = "running at the default address" if url == DEFAULT_URL else "named by $TOXIPROXY_URL"
+        how = (
+            "running at the default address"
+            if url == DEFAULT_URL
+            else "specified by $TOXIPROXY_URL"
+        )
         yield ToxiproxyLocation(how=how, running=address)
 
 
@@ -126,7 +132,7 @@ async def _check(found: ToxiproxyLocation) -> None:
         version = re.search(r"(\d+)\.(\d+)\S*", output)  # a `go install` build prints `git`
         if version and (int(version[1]), int(version[2])) < _VERSION_MIN:
             needed = ".".join(map(str, _VERSION_MIN))
-            raise InstallFailed(f"it is version {version[0]}, and {needed} or later is needed")
+            raise InstallFailed(f"version {needed} or later is required, found {version[0]}")
         async with open_server(found, directory):
             pass
 
@@ -170,7 +176,7 @@ async def install_toxiproxy(
         failures.append(line)
         say(line)
 
-    say(f"no usable Toxiproxy in PATH or in the cache: getting {VERSION}")
+    say(f"no usable Toxiproxy found in PATH or the cache; installing {VERSION}")
     try:
         cached = cached_binary_path(environment)
         cached.parent.mkdir(parents=True, exist_ok=True)
@@ -186,8 +192,8 @@ async def install_toxiproxy(
             else:
                 return ToxiproxyLocation(how="newly installed in the cache", binary=cached)
     raise ServerMissing(
-        f"Toxiproxy {VERSION} is needed and cannot be had: {INSTALL_ADVICE}."
-        f" Tried: {'; '.join(failures) or 'nothing'}."
+        f"Toxiproxy {VERSION} is required but could not be installed: {INSTALL_ADVICE}. Tried:"
+        f" {'; '.join(failures) or 'nothing'}."
     )
 
 
@@ -203,17 +209,19 @@ async def _install(say: LinePrinter, installer: Installer, destination: Path) ->
             made.chmod(0o755)
             async with ToxiproxyServer(made, Path(directory)) as server:
                 if server.version != VERSION:
-                    raise InstallFailed(f"it says it is version {server.version}")
+                    raise InstallFailed(
+                        f"the installed server reports unexpected version {server.version}"
+                    )
             made.replace(destination)
     finally:
         progress.cancel()
-    say(f"got it by {installer.name}: {destination}")
+    say(f"installed {destination} using {installer.name}")
 
 
 async def _report_progress(say: LinePrinter) -> None:
     for waited_s in itertools.count(_PROGRESS_S, _PROGRESS_S):
         await asyncio.sleep(_PROGRESS_S)
-        say(f"  {waited_s} s so far; this happens once, and a build takes about a minute")
+        say(f"  {waited_s} s elapsed; this is a one-time step, and a build takes about a minute")
 
 
 @asynccontextmanager

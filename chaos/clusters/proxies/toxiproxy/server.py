@@ -106,7 +106,7 @@ class ProxyServer:
 
         if not await wait_until(is_ready, within_s=READY_S_MAX):
             raise MeshError(
-                f"{self._name} does not answer at {self.api.address} after {READY_S_MAX:g} s:"
+                f"{self._name} did not respond at {self.api.address} within {READY_S_MAX:g} s:"
                 f" {self._last_log_line()}"
             )
         self.version = await self.api.version()
@@ -116,7 +116,7 @@ class ProxyServer:
             lines = self.log_path.read_text(errors="replace").strip().splitlines()
             if lines:
                 return lines[-1]
-        return "it said nothing"
+        return "no log output"
 
     async def _stop(self) -> None:
         self.api.close()

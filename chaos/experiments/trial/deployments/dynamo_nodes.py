@@ -157,4 +157,4 @@ def settings_of(plan: TrialPlan) -> Settings:
             ),
         )
     except (TypeError, ConfigError) as error:
-        raise SettingError(f"settings of the trial {plan.name}: {error}") from error
+        raise SettingError(f"invalid settings for trial {plan.name}: {error}") from error

@@ -46,7 +46,7 @@ class LinkedRegions(DynamoNodes):
     @classmethod
     def require_runnable(cls, wiring: ClusterOverrides) -> None:
         if wiring.secure:
-            raise SettingError("the lab runs regions only without --secure")
+            raise SettingError("experiments with regions do not support --secure")
 
     def _own(self, node: str) -> dict[str, object]:
         return {"link_port": self._link_ports[node], **super()._own(node)}
@@ -68,7 +68,10 @@ class LinkedRegions(DynamoNodes):
                     claims = str(self._plan.parameters["claims"]) if kind is Conflicts.REDIS else ""
                     await client.regions.share(kind, among=[*self._clusters], claims=claims)
         if not await wait_until(self._all_serve, within_s=_SHARED_S_MAX):
-            raise ClusterError(f"after {_SHARED_S_MAX:g} s a region does not serve what is shared")
+            raise ClusterError(
+                f"timed out after {_SHARED_S_MAX:g} s waiting for all regions to serve the"
+                " replicated buckets"
+            )
 
     async def _link(self) -> None:
         cards = {}

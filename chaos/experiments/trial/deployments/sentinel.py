@@ -49,8 +49,9 @@ def find_server_program() -> str:
     found = shutil.which("redis-server") or shutil.which("valkey-server")
     if found is None or not IS_LINUX:
         raise SettingError(
-            "this needs Linux, and redis-server or valkey-server 7.0 or later on PATH: get one with"
-            " `apt install redis-server`, `dnf install valkey`, or from https://valkey.io/download"
+            "this experiment requires Linux, and redis-server or valkey-server 7.0 or later on"
+            " PATH: install one with `apt install redis-server` or `dnf install valkey`, or from"
+            " https://valkey.io/download"
         )
     return found
 
@@ -131,7 +132,9 @@ class RedisWithSentinel(ProxiedDeployment):
                 await server.start()
                 await server.wait_until_ready()
             if not await wait_until(is_ready, within_s=_ACQUAINTED_S_MAX):
-                raise ClusterError(f"after {_ACQUAINTED_S_MAX:g} s {names} do not know each other")
+                raise ClusterError(
+                    f"{names} did not discover each other within {_ACQUAINTED_S_MAX:g} s"
+                )
 
     def _lines(self, name: str) -> list[str]:
         primary = f"{_ANY} {self._announced[SERVERS[0]]}"

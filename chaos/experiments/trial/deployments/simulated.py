@@ -37,12 +37,12 @@ def find_missing_feature(plan: TrialPlan) -> str:
     if plan.store is not StoreKind.CLUSTER:
         return "regions" if plan.store is StoreKind.REGIONS else "a Redis server"
     if plan.change is not None:
-        return "a change of the members"
+        return "a membership change"
     if plan.nodes != tuple(f"n{number + 1}" for number in range(len(plan.nodes))):
-        return f"nodes with other names than {', '.join(NODES[:2])} and so on"
+        return f"node names other than {', '.join(NODES[:2])} and so on"
     for each in plan.faults:
         if each.trigger is KillTrigger.CHECKPOINT:
-            return "the files of a real disk"
+            return "a real disk"
         if why_impossible_in_simulation(each.fault):
             return f"a real network for `{each.fault}`"
     return ""

@@ -32,5 +32,5 @@ async def run_deployment(deployment: Deployment) -> AsyncIterator[Deployment]:
         try:
             await deployment.start(cleanup)
         except (DynamoError, TimeoutError) as error:
-            raise ClusterError(f"the cluster under test does not start: {error}") from error
+            raise ClusterError(f"the cluster under test failed to start: {error}") from error
         yield deployment

@@ -287,7 +287,7 @@ def _rules(trial: str, verdict: Verdict) -> list[RuleOutcome]:
             evidence=(1507,) if verdict is Verdict.FAIL else (),
         ),
         RuleOutcome(
-            rule="replicas converge once the load has stopped",
+            rule="replicas converge after the load stops",
             verdict=Verdict.PASS,
             remark="All 1,000 objects were alike 2.2 s after the healing; 60 s were allowed.",
             trial=trial,

@@ -72,7 +72,7 @@ def test_unreadable_file_exits_with_status_2(file: Path, tmp_path: Path) -> None
         more.write('\n{"client": "c"}')
     result = check(file)
     assert result.exit_code == 2
-    assert f"{file}: line 5: needed " in result.output
+    assert f"{file}: line 5: expected " in result.output
     assert check(tmp_path).exit_code == 2
     assert check(tmp_path / "nowhere").exit_code == 2
 

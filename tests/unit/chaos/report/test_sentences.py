@@ -32,7 +32,7 @@ KNOWN = [12.0 + 0.5 * i for i in range(10)]
             RULE.judge(None, 1, {"keys": 1, "took_s": 2.04}),
             "1 write checked (keys: 1, took: 2.0 s)",
         ),
-        (RULE.judge(None), "there was no write"),
+        (RULE.judge(None), "no write was available to check"),
         (
             RULE.judge(None, 9, breaches=GONE[:1], unknown="k is unread"),
             "1 violation in 9 writes: #0 is gone; k is unread",

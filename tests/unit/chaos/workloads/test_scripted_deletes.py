@@ -68,7 +68,7 @@ async def test_missing_keys_are_not_deleted(client: LabClient, history: RequestL
 async def test_failed_scripted_write_raises(client: LabClient, store: LittleStore) -> None:
     doomed = ScriptedDeletes(MODE, each=1)
     store.instead = refused
-    with pytest.raises(ClusterError, match="could not be changed as planned"):
+    with pytest.raises(ClusterError, match="failed to update key"):
         await doomed.write(client, doomed.keys, Random(1))
 
 
@@ -89,5 +89,5 @@ async def test_cold_data_writes_fixed_size_values_and_replaces_subset(
 async def test_failed_cold_data_replace_raises(client: LabClient, store: LittleStore) -> None:
     archive = ColdData(MODE, keys=1)
     store.instead = refused
-    with pytest.raises(ClusterError, match="could not be replaced as planned"):
+    with pytest.raises(ClusterError, match="failed to overwrite key"):
         await archive.replace(client, ["k0"], Random(1))

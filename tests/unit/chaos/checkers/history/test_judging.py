@@ -57,7 +57,7 @@ def test_read_of_impossible_value_fails(write: Line, evidence: tuple[int, ...]) 
     found = outcome(HistoryRule.WRITTEN, write, shows("x"))
     assert found.verdict is FAIL
     assert found.evidence == evidence
-    assert "line 2 shows 'x'" in found.breaches[0].description
+    assert "line 2 returned 'x'" in found.breaches[0].description
 
 
 def test_value_of_failed_write_passes_if_written_again() -> None:

@@ -107,7 +107,7 @@ def test_absolute_times_are_relative_to_first_operation(
         ({"client": None}, ['"client"', "null"]),
         ({"value": None}, ['"value"', "null"]),
         ({"end": None}, ['"end"', "null"]),
-        ({"end": 0.5}, ['"end"', "1.5 s before"]),
+        ({"end": 0.5}, ['"end"', "1.5 s earlier"]),
         ({"start": 1712345678123}, ['"start"', "seconds", "1712345678123"]),
         ({"start": float("nan")}, ['"start"', "NaN"]),
         ({"start": 10**400}, ['"start"', "1000"]),
@@ -118,21 +118,21 @@ def test_absolute_times_are_relative_to_first_operation(
         ({"saw": "x"}, ['"saw"', "list", '"x"']),
         ({"op": "read", "values": [None]}, ['"values"', "[null]"]),
         ({"id": 7}, ['"id"', "'7'", "line 1"]),
-        ({"start": 1.5}, ["'a'", "one thing at a time", "line 1"]),
+        ({"start": 1.5}, ["'a'", "one operation at a time", "line 1"]),
     ],
 )
 def test_invalid_field_is_rejected_with_line_number(
     change: dict[str, object], words: list[str]
 ) -> None:
     message = refusal(lines(WRITE | {"id": "7"}, WRITE | {"start": 2, "end": 3} | change))
-    assert message.startswith("line 2: needed ")
+    assert message.startswith("line 2: expected ")
     assert [word for word in words if word not in message] == []
 
 
 @pytest.mark.parametrize("name", [*WRITE])
 def test_error_names_missing_field(name: str) -> None:
     message = refusal(lines({key: value for key, value in WRITE.items() if key != name}))
-    assert message.startswith(f'line 1: needed "{name}"')
+    assert message.startswith(f'line 1: expected "{name}"')
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,9 @@ def test_error_names_missing_field(name: str) -> None:
     ],
 )
 def test_non_object_line_is_rejected_with_line_number(content: bytes) -> None:
-    assert refusal(PLAIN + b"\n" + content).startswith("line 3: needed ")
+    assert refusal(PLAIN + b"\n" + content).startswith(
+        ("line 3: expected ", "line 3: cannot parse ", "line 3: invalid UTF-8 ")
+    )
 
 
 def test_truncated_gzip_is_rejected() -> None:
@@ -158,9 +160,9 @@ def test_truncated_gzip_is_rejected() -> None:
 
 def test_oversized_history_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reading, "OF_A_KEY_MAX", 1)
-    assert refusal(PLAIN).startswith("line 2: needed at most 1 operations on a key")
+    assert refusal(PLAIN).startswith("line 2: expected at most 1 operations per key")
     monkeypatch.setattr(reading, "OPERATIONS_MAX", 1)
-    assert refusal(PLAIN).startswith("line 2: needed at most 1 operations;")
+    assert refusal(PLAIN).startswith("line 2: expected at most 1 operations;")
     monkeypatch.setattr(entries, "BYTES_MAX", len(PLAIN) - 1)
     assert refusal(PLAIN) == refusal(gzip.compress(PLAIN))
     assert "MB" in refusal(PLAIN)

@@ -119,8 +119,8 @@ def test_stale_read_is_described_step_by_step() -> None:
     assert len(result.longest_order) == 2
     assert result.description == (
         "c1 had written c1#1 by 0.100 s."
-        " c1 began to write c1#2 at 0.200 s and had it acknowledged by 0.300 s."
-        " After that c2 asked at 0.400 s and was shown c1#1, which c1#2 had replaced."
+        " c1 began writing c1#2 at 0.200 s and received an acknowledgement by 0.300 s."
+        " Then c2 began a read at 0.400 s and got c1#1, which c1#2 had replaced."
     )
 
 
@@ -132,8 +132,8 @@ def test_read_inversion_with_unknown_write_is_not_linearizable() -> None:
     story.get("v6", from_s=5, until_s=6, by="c5")
     result = _refuted(story)
     assert result.operations == (0, 1, 2, 3)
-    assert "c3 asked at 3.000 s and was shown v7 by 4.000 s." in result.description
-    assert "c5 asked at 5.000 s and was shown v6, which v7 had replaced." in result.description
+    assert "c3 began a read at 3.000 s and got v7 by 4.000 s." in result.description
+    assert "c5 began a read at 5.000 s and got v6, which v7 had replaced." in result.description
 
 
 def test_empty_read_after_write_is_not_linearizable() -> None:
@@ -142,7 +142,7 @@ def test_empty_read_after_write_is_not_linearizable() -> None:
     story.get(from_s=2, until_s=3)
     result = _refuted(story)
     assert result.operations == (0, 1)
-    assert result.description.startswith("At first there was nothing.")
+    assert result.description.startswith("The key initially held nothing.")
 
 
 def test_alternating_reads_of_two_values_are_not_linearizable() -> None:
@@ -166,15 +166,15 @@ def test_description_reports_overlapping_value_lifetimes() -> None:
     story.get("y", from_s=3, until_s=4, by="c4")
     result = _refuted(story)
     assert result.operations == (0, 1, 2, 3)
-    assert "So both were there from 2.000 s to 3.000 s" in result.description
+    assert "Both values were therefore current from 2.000 s to 3.000 s" in result.description
 
 
 @pytest.mark.parametrize(
     ("shown", "expected"),
     [
-        (("x", "y"), "was shown x and y at 3.000 s: 2 values at once"),
-        (("z",), "which nobody wrote"),
-        (("late",), "was shown late at 3.000 s, before c1 began to write it at 8.000 s."),
+        (("x", "y"), "read x and y at 3.000 s: 2 values at once"),
+        (("z",), "which was never written"),
+        (("late",), "read late at 3.000 s, before c1 began writing it at 8.000 s."),
     ],
 )
 def test_counterexample_includes_impossible_read(shown: tuple[str, ...], expected: str) -> None:

@@ -163,12 +163,12 @@ def test_partially_written_trial_is_rejected(
 def test_corrupt_history_error_names_line(tmp_path: Path) -> None:
     history = saved(tmp_path) / "refuse" / "history.jsonl"
     history.write_text(history.read_text() + "{broken\n")
-    with pytest.raises(RecordingError, match=r"line 3 of .*history\.jsonl is broken"):
+    with pytest.raises(RecordingError, match=r"line 3 of .*history\.jsonl is corrupt"):
         load_recording(tmp_path)
 
 
 def test_unknown_format_version_is_rejected(tmp_path: Path) -> None:
     path = saved(tmp_path) / "run.json"
     path.write_text(path.read_text().replace('"format": 1', '"format": 2'))
-    with pytest.raises(RecordingError, match="is no recording of this lab"):
+    with pytest.raises(RecordingError, match="is not a valid lab recording"):
         read_run(tmp_path)

@@ -197,5 +197,5 @@ def test_unknown_mode_raises_recording_error() -> None:
     history = HistoryBuilder()
     history.write("x", outcome=OK)
     history.head["modes"] = ()
-    with pytest.raises(RecordingError, match="operation 0 was asked in a mode"):
+    with pytest.raises(RecordingError, match="operation 0 uses a mode"):
         lost_writes.check(history.trial())

@@ -58,7 +58,7 @@ def test_returned_item_names_concurrent_write() -> None:
 
 def test_returned_item_has_request_diagram() -> None:
     [lanes] = concluded(taken_out_on_one_side()).lanes
-    assert lanes.title == "How item 1 came back into cart k"
+    assert lanes.title == "How item 1 reappeared in cart k"
     assert set(lanes.highlight) < set(lanes.operations)
 
 

@@ -123,7 +123,7 @@ def test_unknown_experiment_error_lists_choices(name: str) -> None:
     with pytest.raises(SettingError) as refusal:
         find_experiments(name)
     text = str(refusal.value)
-    assert text.startswith(f"there is no experiment {name!r}; there are: quick ")
+    assert text.startswith(f"unknown experiment {name!r}; available experiments: quick ")
     assert all(one.name in text.split() for one in EXPERIMENTS)
 
 

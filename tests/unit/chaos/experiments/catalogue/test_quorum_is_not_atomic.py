@@ -59,8 +59,8 @@ def test_read_inversion_is_detected_and_drawn() -> None:
     assert (rule(found, FOUND).checked, rule(found, FOUND).numbers) == (2, {"not_linearizable": 1})
     [drawn] = found.lanes
     assert drawn.highlight == rule(found, FOUND).evidence == (5, 6, 7, 8)
-    assert "r1 asked n2, r2 asked n3" in drawn.description
-    assert "still under way until 3.100 s" in drawn.description
+    assert "r1 used n2, r2 used n3" in drawn.description
+    assert "in flight until 3.100 s" in drawn.description
 
 
 def test_linearizable_history_is_invalid() -> None:
@@ -105,7 +105,7 @@ def test_diagram_prefers_counterexample_with_two_readers() -> None:
     history.read(old, key="k1", by="r1", at=(2.08, 2.09))
     went_back(history, "k2")
     [drawn] = conclude(history).lanes
-    assert drawn.title.endswith("k2")
+    assert drawn.title.endswith("k2 is not linearizable")
 
 
 def test_abandoned_search_is_invalid(

@@ -121,7 +121,7 @@ def test_turns_are_deterministic_for_seed() -> None:
 )
 def test_classify_error_ignores_node_names_and_numbers(error: str, kind: str | None) -> None:
     failed = msgspec.structs.replace(HistoryBuilder().read(outcome=FAIL), error=error)
-    assert classify_error(failed) == (kind or "connection ended before the answer")
+    assert classify_error(failed) == (kind or "connection closed before the response")
 
 
 def test_table_separates_failed_and_unknown_writes() -> None:
