@@ -155,7 +155,7 @@ def _children_cpu_s():
 
 @asynccontextmanager
 async def redis_server(directory, port, ready, *options):
-    """A server whose log has said `ready`; yields its process id."""
+    """Start a Redis server, wait until its log contains `ready`, and yield its PID."""
     log = directory / "log"
     directory.mkdir()
     log.touch()

@@ -384,13 +384,13 @@ async def piles_up_overwrites(nodes: Nodes) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class Check:
-    """How a bug shows.
+    """A scenario that detects a planted bug.
 
     Attributes:
-        shows: whether it does.
-        nodes: how many it takes.
-        settings: what they are told beyond `QUICK`.
-        clocks_s: how far clocks are ahead, by node.
+        shows: runs the scenario and returns whether the bug was observed.
+        nodes: the number of nodes required.
+        settings: node settings to apply on top of `QUICK`.
+        clocks_s: how far each node's clock is ahead.
     """
 
     shows: Callable[[Nodes], Awaitable[bool]]

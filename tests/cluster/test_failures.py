@@ -23,7 +23,7 @@ async def five(tmp_path: Path) -> AsyncIterator[LocalCluster]:
 
 
 async def _write_until(client: Client, stop: asyncio.Event, name: str) -> set[str]:
-    """Write keys one after the other until told to stop; the keys acknowledged."""
+    """Write keys sequentially until `stop` is set, and return the acknowledged keys."""
     bucket = client.bucket("b")
     acknowledged = set()
     number = 0

@@ -88,7 +88,7 @@ async def test_acknowledged_writes_survive_repeated_kills(node: NodeProcess) -> 
     rng = random.Random("kills")
     writers = [Writer(f"w{number}", random.Random(number)) for number in range(WRITERS)]
     async with Client([node.url]) as client:
-        await client.bucket("b").set_properties({"allow_mult": True})  # a conflict would be told
+        await client.bucket("b").set_properties({"allow_mult": True})  # exposes any conflict
     for _ in range(KILLS):
         await _write_until_killed(node, writers, after_s=rng.uniform(0.001, 0.3))
         await node.start()

@@ -47,10 +47,10 @@ async def five_nodes(
 
 
 class Writer:
-    """Writes keys one after the other, each once, until it is told to stop.
+    """Writes keys sequentially, each one once, until it is stopped.
 
     Attributes:
-        acknowledged: the keys that were.
+        acknowledged: the keys whose writes were acknowledged.
     """
 
     def __init__(self, urls: list[str]) -> None:

@@ -1,6 +1,6 @@
-"""What schemathesis is told about this interface that a description cannot say.
+"""Schemathesis hooks for API constraints that the OpenAPI description cannot express.
 
-Choices are made by checksums of what was drawn: the same seed sends the same.
+Choices are derived from checksums of the generated data, so a seed always sends the same requests.
 """
 
 import json

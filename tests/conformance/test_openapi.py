@@ -143,7 +143,7 @@ def test_descriptions_are_sentences() -> None:
         assert description[0].isupper() or description[0] == "`", f"{where}: {description}"
 
 
-# -- what is said of properties ------------------------------------------------------------------
+# -- descriptions of properties ------------------------------------------------------------------
 
 _VALUES = st.one_of(
     st.none(),

@@ -149,7 +149,7 @@ async def test_import_detects_database_populated_while_running(at, old):
 @pytest.mark.parametrize("select", ["OK", Error("ERR only one"), Error("unsupported command")])
 @pytest.mark.parametrize("end", ["", "/0"])
 async def test_server_without_select_is_treated_as_single_database(at, old, select, end):
-    answers = {b"SELECT": select, b"DBSIZE": 0}  # as Kvrocks, until it is told to count
+    answers = {b"SELECT": select, b"DBSIZE": 0}  # like Kvrocks before a key count is requested
     done = await at.imports(await at.unlike(old, lambda name, *_: answers.get(name)), end=end)
     assert (done.exit_code, done.stderr) == (0, "")
     assert await at.new.pipeline(("GET", "k"), ("SELECT", 1), ("DBSIZE",)) == [b"old", "OK", 0]

@@ -72,9 +72,7 @@ async def totals_after(tab, kind, requests):
     return found
 
 
-async def test_the_tour_tells_the_cart_and_the_sign_up_on_the_real_nodes_and_can_be_repeated(
-    tab, demo
-):
+async def test_tour_runs_cart_and_sign_up_scenarios_twice_on_real_nodes(tab, demo):
     async def step(button, command, output=""):
         await tab.do(button)
         await tab.shows(command, ".terminal code")
@@ -239,7 +237,7 @@ async def test_page_works_after_a_click_on_a_link_on_another_site(tab, demo):
     await tab.shows("Quorum met", ".diagram")
 
 
-async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
+async def test_link_is_cut_by_click_and_restored_by_keyboard(tab, demo):
     link = tab.link("n1", "n3")
     await link.click()
     await expect(link).not_to_be_checked()
@@ -256,9 +254,7 @@ async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
     await expect(link).to_be_focused()
 
 
-async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy_ones_never(
-    tab, demo, monkeypatch
-):
+async def test_rejection_rates_match_predictions_during_partition(tab, demo, monkeypatch):
     monkeypatch.setattr(load, "REQUESTS_PER_S", 200)
     await tab.do("Resume load", "Split")
     await totals_after(tab, "strict", 1000)
@@ -292,7 +288,7 @@ async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy
     assert 2 <= max(len(one.siblings) for one in found) <= 6
 
 
-async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
+async def test_quorum_controls_apply_and_changing_n_requires_all_nodes(tab, demo):
     tab.excused.append("400")
     n, r, w = (tab.page.get_by_role("combobox", name=name, exact=True) for name in "NRW")
     for field in (n, r, w):
@@ -321,7 +317,7 @@ async def test_n_r_and_w_reach_the_nodes_and_a_new_n_needs_them_all(tab, demo):
     assert await wait_until(lambda: is_resized(3), within_s=60)
 
 
-async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab, demo):
+async def test_gossip_spreads_after_partition_heals_and_page_meets_wcag(tab, demo):
     await demo.cluster.inject(Fault.parse("split n1,n2"))
     await tab.shows("dynamo demo split n1,n2", ".terminal")
     await tab.do("Resume load", "Gossip a change")
@@ -344,7 +340,7 @@ async def test_gossip_crosses_a_split_when_it_heals_and_the_page_meets_wcag(tab,
     await expect(tab.page.locator("table")).not_to_contain_text("not yet")
 
 
-async def test_a_disk_can_be_filled_and_wiped_and_nothing_is_predicted_meanwhile(tab, demo):
+async def test_disk_controls_fill_and_wipe_and_predictions_are_hidden_while_full(tab, demo):
     await tab.do("Resume load", "fill-disk n2")
     await tab.shows("the disk of n2 is full", "h1")
     await expect(tab.row("n2")).to_contain_text("bad disk")
@@ -357,7 +353,7 @@ async def test_a_disk_can_be_filled_and_wiped_and_nothing_is_predicted_meanwhile
     await demo.cluster.recover()
 
 
-async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
+async def test_page_escapes_html_in_keys_and_values(tab, demo):
     key, value = "<img src=x>/?#%", "</td><img src=x onerror=alert(1)>"
     await tab.page.get_by_label("Key", exact=True).fill(f"<b>/{key}")
     await tab.page.get_by_label("through").select_option("n4")
@@ -375,7 +371,7 @@ async def test_markup_in_a_key_and_a_value_stays_text(tab, demo):
     await expect(tab.page.locator(".sibling bdi")).to_have_text(["plain"] * 3)
 
 
-async def test_a_put_to_a_consistent_bucket_needs_the_last_get(tab):
+async def test_consistent_put_is_rejected_if_key_changed_since_last_get(tab):
     await tab.page.get_by_label("Key", exact=True).fill("users/lee")
     mode = tab.page.get_by_role("combobox", name="as", exact=True)
     await mode.select_option("consistent")
@@ -391,7 +387,7 @@ async def test_a_put_to_a_consistent_bucket_needs_the_last_get(tab):
     await expect(tab.page.locator(".sibling bdi")).to_have_count(0)
 
 
-async def test_a_read_gives_the_tour_whole_values_to_merge_and_shows_short_ones(tab):
+async def test_get_returns_full_values_and_short_message_for_long_siblings(tab):
     where, values = {"bucket": "b", "key": "k", "node": "n1"}, [str(at) * 500 for at in range(8)]
     for value in values:
         await post(tab, "key", action="put", value=value, **where)
@@ -400,7 +396,7 @@ async def test_a_read_gives_the_tour_whole_values_to_merge_and_shows_short_ones(
     assert len(answer["message"]) < 500
 
 
-async def test_the_policy_is_that_of_the_console(tab, demo):
+async def test_content_security_policy_matches_console(tab, demo):
     answers = [
         await tab.page.request.get(url) for url in (demo.url, f"{demo.cluster.url('n1')}/console")
     ]
@@ -438,7 +434,7 @@ async def test_the_load_ends_when_the_page_is_closed(tab, demo):
         assert await wait_until(is_quiet, within_s=20)
 
 
-async def test_wrong_requests_are_refused_with_a_reason(tab):
+async def test_page_api_returns_400_with_error_for_invalid_requests(tab):
     for path, body in [
         ("load", {"n": 6}),
         ("load", {"r": 4}),

@@ -108,12 +108,12 @@ class Kubernetes:
         self.do(f"kubectl create --raw {path} -f -", json.dumps(eviction))
 
     def stopping(self):
-        """The pods that are told to stop."""
+        """Return the names of the pods that are marked for deletion."""
         pods = self.get("pods").items()
         return {name for name, pod in pods if "deletionTimestamp" in pod["metadata"]}
 
     def stop(self, pod):
-        """Wait until this pod alone is told to stop, and confirm that as a kubelet would."""
+        """Wait until only this pod is terminating, then confirm its deletion as a kubelet would."""
         assert until(self.stopping) == {pod}
         self.do(f"kubectl delete pod {pod} --force --wait=false")
 

@@ -48,7 +48,7 @@ def pytest_configure(config):
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node):
-    """A worker of xdist starts with the reset environment, so it is told the caller's."""
+    """Pass the caller's variables to an xdist worker, which inherits the reset environment."""
     node.workerinput["caller_variables"] = _CALLER_VARIABLES
 
 

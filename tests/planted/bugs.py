@@ -286,7 +286,7 @@ def forgets_what_heads_replaced() -> Iterator[None]:
 
 @contextmanager
 def calls_timeouts_definite() -> Iterator[None]:
-    """A write that too few replicas answered in time is said to have failed for certain."""
+    """A write that times out waiting for a quorum is reported as a definite failure."""
 
     def wrong(_: Wrong) -> Wrong:
         def error(

@@ -1,4 +1,4 @@
-"""How a cluster is told to run nodes with a bug: `LocalCluster(..., command=command_of(NAME))`."""
+"""Runs cluster nodes with a planted bug: `LocalCluster(..., command=command_of(NAME))`."""
 
 import sys
 

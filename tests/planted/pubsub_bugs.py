@@ -9,7 +9,7 @@ from tests.planted.replacing import replaced
 
 
 def subscriptions_are_confirmed_at_once():
-    """SUBSCRIBE is answered while the other nodes are still being told."""
+    """SUBSCRIBE is acknowledged before the other nodes have confirmed the subscription."""
 
     async def confirmed(_feed):
         pass
@@ -23,7 +23,7 @@ def messages_pass_their_confirmation():
 
 
 def subscriptions_outlive_their_node():
-    """What a node tells after its restart is added to what it has told before."""
+    """A restarted node's subscriptions are added to its old ones instead of replacing them."""
     return replaced(SubscriptionTable, "clear", lambda _right: lambda _table, _node: None)
 
 

@@ -104,6 +104,6 @@ def asks_only_whom_it_knows() -> Iterator[None]:
 
 @contextmanager
 def drops_whatever_is_there() -> Iterator[None]:
-    """Step 9: a node that is told to collect a key does not look at what it holds by then."""
+    """Step 9: a node collects a key on request without rechecking the key's current state."""
     with replaced(tombstone_answers, "_is_agreed", lambda _: lambda *_: True):
         yield

@@ -201,7 +201,7 @@ def test_briefly_active_type_cannot_be_redefined(seed: int) -> None:
         try:
             await create(world, "n2", 2)
         except BadRequest as refused:
-            assert "already active" in str(refused)  # noqa: PT017  it may have been told already
+            assert "already active" in str(refused)  # noqa: PT017  n2 may already know of it
         await activate(world, "n2")
         await watch.done()
         assert watch.used == {1}

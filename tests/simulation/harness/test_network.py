@@ -53,7 +53,7 @@ class Recorder(asyncio.Protocol):
 
 
 class Pair:
-    """Hosts a and b, and what they said to each other."""
+    """Two simulated hosts, a and b, with a record of the traffic between them."""
 
     def __init__(self, loop: VirtualLoop, weather: LatencyProfile) -> None:
         self.trace = Trace(loop.time)

@@ -125,7 +125,7 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
 
 
 def agrees(account: QuorumTrace, world: World, key: Key) -> None:
-    """Whoever is said to have stored the write holds it, in that version, and nobody else."""
+    """Assert that exactly the nodes listed as storing the write hold it, in the traced version."""
     reported = {
         (answer.node, answer.stands_in_for): account.version
         for answer in (*account.replicas, *account.hints)

@@ -152,7 +152,10 @@ class Accidents:
         return await self._restart(lambda: self._go_back(old[0]))
 
     async def _snapshot(self, lasts_s):
-        """What half of the others do not know to be old cannot be told from a crash."""
+        """Restore a snapshot, but only once at least half of the other nodes know it is outdated.
+
+        Before that, the restore would be indistinguishable from a crash.
+        """
         loser, snapshot = self._loser, snapshot_of(self._loser)
         lineage = snapshot[1].read()
         if lineage is None:

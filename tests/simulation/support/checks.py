@@ -1,30 +1,30 @@
-"""What must hold of a history: no acknowledged write is lost, and siblings are exactly right.
+"""History invariants: no acknowledged write is lost, and the siblings are exactly as expected.
 
-Judged from the clients' side alone. A write comes after another if it was submitted with a context
-whose reply showed that other, or something after it; the servers' clocks are never asked. Let F be
-the values of a key in the end, when everything is healed and quiet, and Max(S) those of S that come
-before no other of S. Then:
+The checks use only what clients observed, never the servers' clocks. Write B follows write A if B
+was submitted with the context of a response that contained A, or a write that follows A. Let F be
+the final values of a key, once all faults are healed and the cluster is idle. Let Max(S) be the
+writes in S that precede no other write in S. Then:
 
-    lost          each acknowledged write is in F, or comes before one in F
+    lost          each acknowledged write is in F, or precedes a write in F
     siblings      F = Max(acknowledged + (unknown and in F))
-    resurrected   nothing in F comes before an acknowledged write, or before what anybody ever read
-    failed        a write that was said to have failed for certain is never seen
+    resurrected   nothing in F precedes an acknowledged write, or a value that any client read
+    failed        a write that was reported as a definite failure is never read
     stranger      every value read was written to that key
 
-An unknown outcome (a timeout, a lost coordinator) may turn out either way. Values are unique: each
-names the write that made it.
+A write with an unknown outcome (a timeout, a lost coordinator) may or may not take effect. Values
+are unique, so each value identifies the write that produced it.
 
-A delete is a write of nothing. Tombstones are anonymous, and gone once they were collected, so F
-holds values only, and whether a delete is "in F" has to be concluded: an acknowledged one happened;
-one of unknown outcome is taken to have happened unless something that comes before it is in F. That
-is no more lenient than the equation allows: a delete takes away and never adds, so the more of
-them happened the less must be in F, and each of those may have happened.
+A delete is a write without a value. Tombstones are anonymous and disappear when collected, so F
+contains only values, and whether a delete is "in F" must be inferred. An acknowledged delete took
+effect. A delete with an unknown outcome is assumed to have taken effect unless F contains a value
+that precedes it. This is no more lenient than the equation allows: deletes only remove values, so
+the more deletes took effect, the fewer values F must contain, and each of them may have done so.
 
-Where a machine lost its disk (`copies_may_go`) a value that somebody read may have been on that
-disk alone. Then only what was acknowledged by several machines supersedes anything for certain;
-whoever calls passes the other writes as unknown.
+If a machine lost its disk (`copies_may_go`), a value that a client read may have existed only on
+that disk. In that case, only writes acknowledged by several machines are certain to supersede
+anything, and the caller passes the other writes as unknown.
 
-These are the rules of buckets that keep siblings; `newest` has those of the others.
+These rules apply to buckets that keep siblings. See `newest` for the other buckets.
 """
 
 import enum
@@ -43,17 +43,17 @@ class Outcome(enum.Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Write:
-    """A write as its client knows it.
+    """A write as observed by its client.
 
     Attributes:
-        key: what it wrote to.
-        value: unique in its history.
-        saw: the values that came with the context it was submitted with; empty for a blind write.
-        outcome: how it ended.
-        deletes: it wrote nothing; `value` is only its name, and nobody is ever shown it.
-        began_s: when it was invoked.
-        ended_s: when nothing more could come of it; infinite if that is not known.
-        stamp_ms: what the clock on the wall said that dated it.
+        key: the key that was written.
+        value: unique within the history.
+        saw: the values returned with the context that the write used; empty for a blind write.
+        outcome: how the write ended.
+        deletes: whether this is a delete. If so, `value` only identifies it and is never read.
+        began_s: when the write was invoked.
+        ended_s: the latest time at which it could take effect; infinite if unknown.
+        stamp_ms: the wall-clock timestamp assigned to the write.
     """
 
     key: str

@@ -1,8 +1,8 @@
-"""Clients of the Redis port in a world of the swarm. `reference.py` judges what they are told.
+"""Redis clients for swarm simulations. `reference.py` checks the replies that they receive.
 
-A world draws some *styles*. Each has a key, which is given up for a new one after a few commands,
-because each unknown outcome makes the rules for a key weaker. Commands come in bursts through
-several nodes, and some have a primary of their key paused in their middle.
+Each simulation chooses some *styles* at random. Each style uses one key and switches to a new key
+after a few commands, because every unknown outcome weakens the checks for that key. Commands are
+sent in bursts through several nodes. During some commands, a primary of the key is paused.
 """
 
 import asyncio
@@ -330,7 +330,7 @@ class _Key:
 
 
 class RedisClients:
-    """All of them, with what they were told."""
+    """All Redis clients of a simulation, and the replies that they received."""
 
     def __init__(self, world, commands):
         self.counts = Counter()

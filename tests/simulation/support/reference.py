@@ -1,17 +1,18 @@
-"""What a client may see of one key, from what all clients were told and from the true time.
+"""Checks the reads of one key against the replies to all clients and the true time.
 
-Each change adds or removes *items*, which no two changes share: a member, a field, a text, or an
-increment by a power of 4. So a read tells exactly which changes it shows. A change takes effect at
-some instant between its request and its answer; one with an unknown outcome at any later instant,
-or never. But a removal takes only what it has read, and it has read once: before its deadline, and
-before the first answer that shows its effect. The rules accuse only by what is certain:
+Each change adds or removes *items* that are unique to it: a member, a field, a string, or an
+increment by a power of 4. A read therefore identifies exactly which changes it reflects. A change
+takes effect at some instant between its request and its reply. If its outcome is unknown, it may
+take effect at any later instant, or never. However, a removal affects only the items that it read,
+and it reads once: before its deadline, and before the first reply that shows its effect. Only
+certain violations are reported:
 
-    definite      nothing is shown that was refused, or that nobody has asked for yet
-    lost          an acknowledged item is shown, unless it may have been removed or have expired
-    resurrected   an item is not shown after a removal that began when it was acknowledged
-    immortal      an item is not shown after an expiry that nothing can have changed
-    torn          the items of one change are shown together
-    holders       the leases that were won fit one after the other into the time that there was
+    definite      no read returns an item that was rejected or has not been submitted yet
+    lost          reads return an acknowledged item, unless it may have been removed or expired
+    resurrected   no read returns an item after a removal that began once the item was acknowledged
+    immortal      no read returns an item after an expiry that nothing could have changed
+    torn          the items of one change appear together
+    holders       the granted leases fit into the elapsed time without overlapping
     taken         at most one client takes an item
 """
 

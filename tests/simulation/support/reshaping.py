@@ -181,7 +181,10 @@ class Reshaper:
         return await self._die("auto") and await self._change(MembershipChanges(dead=[self._loser]))
 
     async def _die(self, join):
-        """Returns whether the cluster has yet to be told. A new machine keeps enough for N."""
+        """Retire the node, and add a new machine so that there are still enough nodes for N.
+
+        Returns whether the retired node has yet to be removed from the cluster's membership.
+        """
         if self._loser in self._world.names:
             self._world.retire(self._loser)
             self._successor = await self._new(join)

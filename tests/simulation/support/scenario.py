@@ -40,7 +40,7 @@ def in_world(
         try:
             return await scenario(worlds[0])
         finally:
-            complaints.close()  # whatever is said while nodes are torn down does not count
+            complaints.close()  # ignore messages that nodes log during teardown
 
     logging.getLogger("dynamo").addHandler(complaints)
     try:

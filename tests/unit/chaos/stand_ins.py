@@ -1,7 +1,7 @@
-"""A cluster, its mesh and its observer that do as they are told, and note what was asked of them.
+"""Fakes of a cluster, its mesh and its observer. Tests control them, and they record each call.
 
 cluster = Cluster()
-cluster.divided("n1", "n2 n3")  # as the nodes themselves see it
+cluster.divided("n1", "n2 n3")  # the partition as the nodes see it
 stage = cluster.stage()
 ...
 assert cluster.done == ["links: n1>n2 ...", ...]
@@ -57,7 +57,7 @@ class Clock:
 
 @dataclass
 class Node:
-    """A process; what it is told goes into `done`."""
+    """A fake node process that records each operation in `done`."""
 
     name: str
     done: list[str]
@@ -118,7 +118,7 @@ class Node:
 
 @dataclass
 class MeshStandIn:
-    """Notes what links are told. `effect` is what they were told last."""
+    """A fake mesh that records the link effects applied to it. `effect` is the most recent one."""
 
     done: list[str]
     clock_s: Clock
@@ -197,10 +197,10 @@ class Eyes:
 
 
 class Cluster:
-    """Three nodes that are well, until they are told otherwise.
+    """Three fake nodes that are healthy until a test changes their state.
 
     Attributes:
-        done: what was done to nodes and links, in order.
+        done: the operations applied to nodes and links, in order.
         progress: the progress messages that were reported.
     """
 

@@ -47,7 +47,7 @@ def write_in_turn(history, times):
     ("shown", "expected"),
     [("", True), ("milk", True), ("tea", True), ("milk tea", False), ("merged", False)],
 )
-def test_a_read_is_stale_unless_it_shows_each_sibling_or_what_replaced_it(shown, expected):
+def test_read_is_stale_unless_it_returns_every_sibling_or_its_successor(shown, expected):
     history = KeyHistory()
     record(history, 1, written="milk")
     record(history, 2, written="tea", shown=("milk", "tea"))
@@ -55,7 +55,7 @@ def test_a_read_is_stale_unless_it_shows_each_sibling_or_what_replaced_it(shown,
     assert is_stale(history, 3, *shown.split(), until_s=5) == expected
 
 
-def test_a_read_may_miss_a_write_that_was_not_acknowledged_when_it_was_sent():
+def test_read_is_not_stale_if_missed_write_was_unacknowledged_at_invocation():
     history = KeyHistory()
     record(history, 1, math.inf, written="milk", outcome=Outcome.INFO)
     assert not is_stale(history, 2)
@@ -64,7 +64,7 @@ def test_a_read_may_miss_a_write_that_was_not_acknowledged_when_it_was_sent():
     assert is_stale(history, 4)
 
 
-def test_a_history_stays_small_and_that_makes_no_read_stale():
+def test_key_history_bounds_memory_without_false_stale_reads():
     history = KeyHistory()
     record(history, 0, 150.7, written="slow")
     record(history, 1, shown=("slow",))
@@ -79,7 +79,7 @@ def test_a_history_stays_small_and_that_makes_no_read_stale():
     assert used_bytes < 2000 * OPERATIONS_KEPT
 
 
-def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
+def test_scoreboard_plots_but_does_not_total_requests_sent_before_reset():
     score = Scoreboard()
     score.add("n1", 100.1, REFUSED)
     score.reset_totals(100.5)
@@ -121,7 +121,7 @@ def test_only_the_plotted_seconds_are_kept():
         ("--help", ["--node", "n1", "--", "b", "k", "--help"]),
     ],
 )
-def test_a_value_stays_one_argument_of_the_shown_command(value, words):
+def test_displayed_command_passes_value_as_one_argument(value, words):
     request = KeyRequest(bucket="b", key="k", action="put", node="n1", value=value)
     assert shlex.split(request.command) == ["dynamo", "put", *words]
 

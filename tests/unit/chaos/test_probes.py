@@ -81,8 +81,9 @@ async def test_closing_with_unread_bytes_resets_connection(read: bool, ends: Pro
 async def tried(
     monkeypatch: pytest.MonkeyPatch, primitive: LinkFaultProbe, *found: ProbeResult
 ) -> tuple[SelfTestResult, list[float]]:
-    """What is said of a primitive that looks so in one try after the other, and how long each was
-    waited for.
+    """Run a probe whose successive attempts observe the results in `found`.
+
+    Returns the self-test result and the timeout of each attempt.
     """
     left, waited_s = list(found), []
 

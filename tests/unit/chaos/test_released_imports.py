@@ -1,7 +1,7 @@
 from chaos.testing import breakable
 
 
-def test_the_released_import_of_the_real_cluster_works():
+def test_breakable_cluster_is_importable_from_released_path():
     import chaos.breakable.cluster
     from chaos.breakable.cluster import BreakableCluster
 

@@ -109,7 +109,7 @@ def test_node_data_is_removed_and_logs_are_kept(directory: Path) -> None:
 
 
 class Script(Baseline):
-    """Does as it is told in place of a script."""
+    """An experiment that calls the given function instead of running a trial script."""
 
     def __init__(self, do: Callable[[], None]) -> None:
         self._do = do

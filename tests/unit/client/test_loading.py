@@ -10,7 +10,7 @@ from tests.unit.client.scripted import MISSING, STORED, node, shows
 
 
 class Source:
-    """Answers when it is told to."""
+    """A loader that counts its calls and blocks until the test resolves `answer`."""
 
     def __init__(self):
         self.calls = 0

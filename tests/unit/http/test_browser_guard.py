@@ -97,7 +97,7 @@ def test_loopback_node_allows_only_known_hosts(settings, host, answered):
 @pytest.mark.parametrize("header", [("Origin", "https://other.example"), ("Host", "other.example")])
 async def test_cross_site_requests_are_rejected_on_every_route(header):
     name, text = header
-    # Who may not ask is not told either whether the node has joined.
+    # A rejected request must not reveal whether the node has joined a cluster.
     async with (
         running(joins=False) as node,
         serving(node) as server,

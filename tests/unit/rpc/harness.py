@@ -99,7 +99,7 @@ def answer_done(_node: NodeId, _request: Request, _deadline_s: float, respond: R
 
 
 class Held:
-    """A handler that keeps what it was asked until told to answer."""
+    """A handler that records requests and delays its replies until `answer_all` is called."""
 
     def __init__(self) -> None:
         self.requests: list[tuple[NodeId, Request, float]] = []

@@ -29,7 +29,7 @@ from tests.unit.core.chunks.building import chunked_hash
 
 
 class SteppedEngine(MemoryEngine):
-    """Ends each batch when it is told to."""
+    """An engine that queues batches and completes one on each call to `end_one`."""
 
     def __init__(self, disk):
         super().__init__(disk)

@@ -71,7 +71,7 @@ def keys_in(bucket_type):
 
 
 class DatatypeClients:
-    """All of them, with what they were told."""
+    """All data type clients of a simulation, and the responses that they received."""
 
     def __init__(self, world, plan):
         self._world, self._plan = world, plan

@@ -1,4 +1,4 @@
-"""What clients of a simulated cluster tried and were told, and what follows for the next read."""
+"""The requests and responses of a simulation's clients, and what they imply for later reads."""
 
 import math
 from collections import Counter
@@ -34,15 +34,15 @@ class _Strict:
 
 
 class History:
-    """What all clients tried and were told.
+    """The requests and responses of all clients.
 
     Attributes:
-        reads: what they were shown.
-        violations: what they noticed at once.
-        siblings: the most values that one of them was shown at once.
-        refusals: by the names of errors, how often a write was told one.
-        bulk_keys: how many keys they took in bulk requests.
-        copies_may_go: a machine may lose what it holds, so some of what follows is not promised.
+        reads: the results of their reads.
+        violations: the violations that clients detected immediately.
+        siblings: the largest number of values in one response.
+        refusals: the number of failed writes, by error name.
+        bulk_keys: the number of keys used in bulk requests.
+        copies_may_go: whether a machine may lose its data, which voids some of the guarantees.
     """
 
     def __init__(

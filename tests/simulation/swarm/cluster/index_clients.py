@@ -49,12 +49,12 @@ def draw_keys(seed: int, bucket_type: str) -> list[str]:
 
 @dataclass(slots=True, kw_only=True)
 class _Change:
-    """A put or delete that may have happened.
+    """A put or delete that may have taken effect.
 
     Attributes:
-        entries: fields and terms, with the key's own name as the term of the field "".
-        saw: the values that its context covers, which was read from `read_s` on.
-        acknowledged_s: never, if its client was not told so.
+        entries: index fields and terms. The key's name is included as the term of the field "".
+        saw: the values covered by its context, which came from a read that began at `read_s`.
+        acknowledged_s: when the client received the acknowledgement; infinite if it never did.
     """
 
     value: str

@@ -22,7 +22,7 @@ from tests.simulation.swarm.cluster.last_write_wins_checks import check_newest
 from tests.simulation.swarm.cluster.workload import CHANGING
 
 LABELS = ("label_a", "label_b", "label_c")
-"""Properties that mean nothing to the store: it keeps them, and their values can be told apart."""
+"""Custom properties that the store keeps without interpreting. Their values are distinguishable."""
 
 ALONE = WriteQuorum(n=1, w=1)
 """A change is acknowledged by one node, and can be lost with its disk (limits.md, "Buckets")."""

@@ -76,7 +76,7 @@ class _Register:
 
 
 class ScriptClients(RedisClients):
-    """All of them, with what they were told."""
+    """All scripting clients of a simulation, and the replies that they received."""
 
     def __init__(self, world, commands):
         super().__init__(world, commands)

@@ -56,12 +56,12 @@ LAST_READS_MAX = 20
 
 
 class ConsistentKey:
-    """The key. It offers an `OrderingTrial` what a `JudgedKey` does.
+    """A key in a consistent bucket. It has the same interface for `OrderingTrial` as `JudgedKey`.
 
     Attributes:
-        kinds: its mix.
-        flushes: of its bucket, which are part of its history too.
-        on_reply: is told each call, when it began by the loop's clock, and why it failed, if so.
+        kinds: the mix of operations for this key.
+        flushes: the flushes of its bucket, which are also part of its history.
+        on_reply: called with each call, its start time on the loop's clock, and its failure if any.
     """
 
     def __init__(self, world, ports, key, mix, ttls_s, flushes, on_reply):

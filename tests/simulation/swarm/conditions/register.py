@@ -1,13 +1,14 @@
-"""The rules for one key of a consistent bucket, by what its clients were told and the true time.
+"""Invariants for one key of a consistent bucket, checked against responses and the true time.
 
-linearizable  One order of the requests explains every answer, as of a compare-and-set register. An
-              answered request has its place between its start and its answer, and a 412 is a read.
-              A definite failure has no place. An unknown outcome has one at any later time, or
-              none. A value expires once, and when its TTL says so. A restore makes a new version.
+linearizable  A single order of the requests explains every response, as for a compare-and-set
+              register. A completed request takes effect between its start and its response, and a
+              412 counts as a read. A definite failure never takes effect. A request with an unknown
+              outcome takes effect at any later time, or never. A value expires once, at the time
+              set by its TTL. A restore creates a new version.
 unstable      A value keeps its ETag and its context.
-returned      An ETag or a context never names a second value.
+returned      An ETag or a context never identifies a second value.
 
-Each write has a value of its own. The search is the lab's.
+Each write uses a unique value. The check uses the lab's linearizability search.
 """
 
 import math
@@ -23,7 +24,7 @@ ANY_VALUE = "*"
 
 
 class Version(NamedTuple):
-    """What a read shows. The ETag and the context are None where no answer has told them."""
+    """The result of a read. The ETag and the context are None if no response included them."""
 
     value: int | None = None
     etag: str | None = None

@@ -15,13 +15,13 @@ from tests.simulation.support.redis_clients import Error, send
 
 
 class FeatureClients:
-    """Clients of one feature, with the rules for what they are told.
+    """Clients that exercise one feature and check the responses against its invariants.
 
     Attributes:
-        share: of the worlds with Redis clients that draw them.
-        excused: errors that nodes may log because of them.
-        keys: each `Key` whose replicas must become equal before `judge` is called.
-        counts: what happened, by names that the swarm prints.
+        share: the fraction of simulations with Redis clients that include these clients.
+        excused: errors that nodes may log because of these clients.
+        keys: each `Key` whose replicas must converge before `judge` is called.
+        counts: event counts, under the names that the swarm prints.
     """
 
     share = 0.3

@@ -1,11 +1,11 @@
-"""Publishers and subscribers in the swarm, and the rules for what they are told.
+"""Publishers and subscribers for swarm simulations, and the invariants for message delivery.
 
 arrives     a message reaches each confirmed subscription, if the two nodes are connected
-once        and in the order of its publisher, whatever fails
-subscribed  only between the confirmation of a subscription that covers it, and that of its end
-late        never long after its PUBLISH was answered
-refused     never if its command, MULTI or script was answered with an error
-count       PUBLISH counts each subscription that it must reach, and in a healthy cluster no other
+once        a message arrives at most once and in its publisher's order, regardless of failures
+subscribed  it arrives only between the confirmations of a matching subscribe and its unsubscribe
+late        it never arrives long after the reply to its PUBLISH
+refused     it never arrives if its command, MULTI or script returned an error
+count       PUBLISH counts every subscription that it must reach, and no others in a healthy cluster
 """
 
 import asyncio

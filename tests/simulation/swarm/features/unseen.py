@@ -1,12 +1,12 @@
-"""Clients that act on keys whose values they have never been shown.
+"""Clients that operate on keys whose values they have never read.
 
-    absent     a key that exists is never said to be absent, unless the answer says that no primary
-               was reached
-    hidden     a write on the condition that a key is absent hides no value
-    foreign    a write, delete or removal with the context of another key replaces nothing, and such
-               a delete does not claim to have found a value
+    absent     an existing key is never reported as absent, unless the response indicates that no
+               primary was reached
+    hidden     a write that is conditional on the key being absent does not hide a value
+    foreign    a write, delete or removal with another key's context does not replace anything, and
+               such a delete does not report that it found a value
 
-Each key gets its first value on all primaries before the faults begin, and must keep it.
+Each key's initial value is written to all primaries before the faults begin, and must survive.
 """
 
 import asyncio

@@ -56,14 +56,14 @@ LAST_READS_MAX = 20
 
 
 class JudgedKey:
-    """The key.
+    """A key whose commands are recorded and checked.
 
     Attributes:
-        kinds: its mix. That of a collection begins with the command that adds members.
-        first: its value before `history`.
-        flushes: of its database, which are part of its history too.
-        evicts_from_s: from then on it may be evicted.
-        on_reply: is told each invocation, when it began by the loop's clock, and its error if any.
+        kinds: the mix of commands for this key. For a collection, the first one adds members.
+        first: the key's value before `history`.
+        flushes: the flushes of its database, which are also part of its history.
+        evicts_from_s: the time from which the key may be evicted.
+        on_reply: called with each invocation, its start time on the loop's clock, and any error.
     """
 
     def __init__(self, world, database, name, mix, ttls_s, on_reply):
@@ -173,7 +173,7 @@ class JudgedKey:
         self.on_reply(one, one.sent_s, None)
 
     def observe(self, kind, began_s, reply):
-        """Enter what a reply has just told of the key, as a plain read."""
+        """Record the key's state, as revealed by a reply that just arrived, as a plain read."""
         self.history.append(_plain_read(kind, began_s, self._world.true_time_s(), reply))
 
     def _unused(self, members=0):

@@ -1,21 +1,22 @@
-"""The rules for the history of one key, by what its clients were told and by the true time.
+"""Invariants for the history of one key, checked against the replies and the true time.
 
-linearizable  One order of the commands explains every reply. An acknowledged command has its place
-              between its request and its reply; one with an unknown outcome at any later time, or
-              nowhere. A value expires once, and when its TTL says so. A flush, a rename and a
-              restore have one place too. A later DEL or flush can rule an unknown outcome out.
-              A command of a pipeline comes after the one before it, if that was acknowledged.
-fresh         A plain GET shows what such an order gives after all commands that were acknowledged
-              before it began. Each GET may have an order of its own, so it may show a write that
-              is not acknowledged, and the next GET the older value.
+linearizable  A single order of the commands explains every reply. An acknowledged command takes
+              effect between its request and its reply. A command with an unknown outcome takes
+              effect at any later time, or never. A value expires once, at the time set by its TTL.
+              A flush, a rename and a restore also take effect at a single point. A later DEL or
+              flush can rule out an unknown outcome. A pipelined command follows the previous
+              command, if that command was acknowledged.
+fresh         A plain GET returns the result of such an order that includes all commands
+              acknowledged before the GET began. Each GET may use a different order, so one GET may
+              return an unacknowledged write, and the next GET the older value.
 
-While a database merges, only these hold:
+While a database merges concurrent updates instead of ordering them, only these invariants hold:
 
-lost          Only a SET that is concurrent or later replaces an acknowledged write.
-definite      No refused write has an effect, and none has two.
+lost          Only a concurrent or later SET replaces an acknowledged write.
+definite      A rejected write has no effect, and no write takes effect twice.
 winners       At most one SET NX succeeds.
 
-The search is the lab's, with the model of `operations.py`.
+The check uses the lab's linearizability search, with the model in `operations.py`.
 """
 
 import math

@@ -4,10 +4,10 @@ import asyncio
 
 
 class Application:
-    """Redis clients of one kind, with the rules for what they are told.
+    """Redis clients of one kind, and the invariants that their replies must satisfy.
 
     Attributes:
-        keys: those of database 0 that `judge` reads, so their replicas must be equal by then.
+        keys: the keys in database 0 that `judge` reads. Their replicas must converge first.
     """
 
     def __init__(self, history, is_over):

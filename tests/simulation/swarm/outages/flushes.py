@@ -32,7 +32,7 @@ class Attempt:
 
 
 class FlushHistory:
-    """What clients were told, and what a read may show therefore."""
+    """The flushes that clients observed, which determine the writes that a read may return."""
 
     def __init__(self):
         self.flushes = []

@@ -1,7 +1,8 @@
-"""What Redis clients asked and were told in a world of long outages, and what follows from it.
+"""The requests and replies of Redis clients during long outages, and what they imply.
 
-Clients work at a *site*: a region, or one node of a loose database. What a node knew when it
-answered lies between two bounds, `must_know` and `may_know`. Rules accuse only by these.
+Clients run at a *site*: a region, or one node of a loose database. `must_know` and `may_know` are
+the lower and upper bounds on the requests that a node had seen when it replied. Violations are
+reported only on the basis of these bounds.
 """
 
 import math

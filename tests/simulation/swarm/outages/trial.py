@@ -1,8 +1,9 @@
-"""One world of long outages, with or without regions, from its birth to the judgement.
+"""Runs one simulation of long outages, with or without regions, from startup to the final checks.
 
-Applications work through the Redis port while `Outages` go on. Then regions wait for each other,
-or the replicas of a single cluster become equal, and each application applies its rules. They know
-what clients were told and what the manual promises, and nothing of how the store works.
+Applications use the Redis port while `Outages` injects faults. Afterwards, the regions catch up
+with each other, or the replicas of a single cluster converge, and each application checks its
+invariants. The checks rely only on the replies to clients and the guarantees in the manual, not on
+the store's implementation.
 """
 
 import asyncio

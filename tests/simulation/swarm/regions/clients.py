@@ -46,12 +46,12 @@ class Deeds:
 
 
 class Clients:
-    """One client at a time in each region. Contexts and tokens travel between them.
+    """Runs one client at a time in each region. The clients share contexts and tokens.
 
     Attributes:
-        sure_until_s: for a region that was lost, the time before which its lag said that all had
-            crossed.
-        broken: the promises that do not hold.
+        sure_until_s: for each lost region, the time before which all writes had been replicated,
+            according to its reported lag.
+        broken: the guarantees that were violated.
     """
 
     def __init__(self, globe, rng, *, claims: str, must_succeed: bool):

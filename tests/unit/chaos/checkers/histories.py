@@ -154,7 +154,7 @@ class HistoryBuilder:
             )
 
     def trial(self) -> Trial:
-        """All of it. Keys of which nothing was said are held by nobody."""
+        """Build the trial. A replica whose final state was not specified does not hold the key."""
         keys = sorted({o.key for o in self.operations} | {key for key, _ in self.states})
         for key in keys:
             for node in NODES:

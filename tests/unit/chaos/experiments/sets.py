@@ -49,7 +49,7 @@ CLIENTS = {f"c{n}": Client("A" if n < 3 else "B", f"n{n}") for n in range(1, 6)}
 
 @dataclass(kw_only=True)
 class Sets:
-    """A trial that is being made up; an operation lasts 10 ms and begins when it is told to."""
+    """Builds a synthetic trial. Each operation starts at the given time and lasts 10 ms."""
 
     modes: tuple[ConsistencyMode, ...]
     clients: Mapping[str, Client] = field(default_factory=lambda: CLIENTS)

@@ -30,7 +30,7 @@ for number in range(int(first), 10**9):
 
 
 def life(path, copies, first, *, sync, commits, then_s):
-    """A process that commits numbers, until it is killed. Returns the last one that it told of."""
+    """Run a process that commits numbers, kill it, and return the last number that it printed."""
     command = (sys.executable, "-c", WRITER, str(path), str(first), str(sync))
     with subprocess.Popen(
         command_with_sync_tracking(command, path, copies), stdout=subprocess.PIPE

@@ -37,7 +37,7 @@ PASS, FAIL, INVALID = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
 
 
 class Concluding(Experiment):
-    """Concludes what it is told to."""
+    """An experiment that returns the findings passed to its constructor."""
 
     id = "E99"
     name = "concluding"
