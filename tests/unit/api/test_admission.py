@@ -125,7 +125,7 @@ def test_overload_onset_does_not_build_long_queue(times):
     assert len(in_time) > 0.85 * len(node.answered)
 
 
-def test_limit_tracks_node_capacity():
+def test_admission_limit_follows_node_capacity():
     node = Node(per_s=4000)
     node.run(20, per_s=8000)
     assert node.admission.limit == pytest.approx(2000, rel=0.05)
@@ -151,7 +151,7 @@ def test_slow_node_keeps_minimum_limit():
 # -- what is no queue ----------------------------------------------------------------------------
 
 
-def test_waiting_requests_do_not_lower_limit_without_loop_lag():
+def test_slow_requests_do_not_lower_limit_if_event_loop_is_idle():
     # A replica has died: a thousand writes wait two seconds for it, and the node has time.
     admission = AdmissionControl(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):

@@ -23,6 +23,6 @@ def test_only_losing_cells_are_bold():
 @pytest.mark.parametrize(
     ("runs", "requests", "is_shown"), [(3, 33_334, True), (3, 33_333, False), (2, 50_000, False)]
 )
-def test_p999_requires_100_000_requests_in_three_runs(runs, requests, is_shown):
+def test_p999_is_shown_only_with_enough_runs_and_requests(runs, requests, is_shown):
     both = [run_of(requests, 0.004)] * runs, [run_of(50_000, 0.005)] * runs
     assert (cells_of(open_loop_table({"calm": both}, 500))[3] == "4.0 ms; 5.0 ms") == is_shown

@@ -197,7 +197,7 @@ async def test_connection_close_header_closes_after_response() -> None:
     assert len(made.wire.written) == 1
 
 
-async def test_leave_waits_for_in_flight_request() -> None:
+async def test_graceful_close_waits_for_in_flight_request() -> None:
     made = rig(READ_0, READ_1)
     made.connection.leave = True
     assert not made.wire.aborted

@@ -192,7 +192,7 @@ async def test_stalled_preload_reports_cause() -> None:
         await run_benchmark(plan, environment(), ())
 
 
-async def test_dead_node_fails_dials_but_not_requests() -> None:
+async def test_dead_node_causes_connection_errors_but_no_failed_requests() -> None:
     async with server(Store()) as node:
         dead = NodeAddress(host="127.0.0.1", port=unused_port())
         summary = await run_benchmark(a_plan(dead, node), environment(), ())
@@ -425,7 +425,7 @@ async def test_direct_run_sends_each_key_to_first_primary(rate):
         assert len(store.requests) > len(store.held)
 
 
-async def test_direct_run_requires_placement():
+async def test_direct_run_requires_placement_endpoint():
     async with server(Store()) as node:
         with pytest.raises(ConfigError, match="/admin/placement"):
             await run_benchmark(replace(a_plan(node), direct=True), environment(), ())

@@ -15,7 +15,7 @@ from dynamo.bench.schedule import (
 )
 
 
-def test_closed_loop_is_always_due_until_end() -> None:
+def test_closed_loop_sends_without_delay_until_end_time() -> None:
     pace = ClosedLoop(end_s=10.0)
     assert [pace.next(now_s) for now_s in (3.0, 3.0, 9.9, 10.0, 11.0)] == [
         3.0,
@@ -44,7 +44,7 @@ def test_late_request_is_timed_from_scheduled_time() -> None:
     assert [pace.next(100.25) for _ in range(4)] == [100.0, 100.1, 100.2, None]
 
 
-def test_request_sent_within_a_tick_early_is_timed_from_sending() -> None:
+def test_slightly_early_request_is_timed_from_actual_send_time() -> None:
     pace = OpenLoop(rate=10.0, start_s=100.0, end_s=101.0)
     pace.next(100.0)
     early_s = 100.1 - TICK_S / 2

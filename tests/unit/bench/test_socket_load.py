@@ -35,7 +35,7 @@ def one_client(answer):
         server.join(10)
 
 
-def test_stall_latency_starts_at_scheduled_time():
+def test_latency_during_stall_is_measured_from_scheduled_time():
     resumed = threading.Event()
 
     def answer():

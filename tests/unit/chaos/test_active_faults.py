@@ -39,13 +39,13 @@ def test_ending_already_healed_fault_is_noop():
     assert not list(faults)
 
 
-def test_unkeyed_split_replaces_earlier_cuts():
+def test_partition_without_fault_key_replaces_earlier_link_faults():
     faults = in_force("cut n2 n3", "delay n2", "split n1", has_keys=False)
     assert faults.cut_directions()["drop"] == isolate("n1", NODES)
     assert faults.faults_by_direction(["delay"])
 
 
-def test_healing_node_keeps_only_faults_that_stop_it():
+def test_healing_a_node_ends_only_its_network_faults():
     words = "cut n1 n2 --only replies", "tear n1", "fill-disk n1,n2", "wipe n1", "delay n2 n3"
     faults = in_force(*words)
     faults.end_between("n1", "", NODES)
@@ -60,7 +60,7 @@ def test_newer_delay_replaces_older_and_zero_removes_it():
     assert [toxic.attributes["latency"] for toxic in effect.toxics["n3", "n1"].values()] == [9, 9]
 
 
-def test_lose_replies_resets_only_client_downstream():
+def test_lose_replies_fault_resets_only_responses_to_client():
     faults = ActiveFaults()
     faults.begin(None, Fault.parse("lose-replies n2"), NODES, ["c1"])
     [(link, toxics)] = faults.link_effect(links.all_links(NODES, ["c1"])).toxics.items()

@@ -117,7 +117,7 @@ def test_duplicate_cut_option_is_deduplicated(asked: list[ExperimentBatch]) -> N
     assert order.command == "dynamo chaos run half-split --seed 3 --cut stall"
 
 
-def test_set_runs_each_experiment_in_own_directory(asked: list[ExperimentBatch]) -> None:
+def test_experiment_set_uses_one_directory_per_experiment(asked: list[ExperimentBatch]) -> None:
     typed("run", "quick", "--seed", "5", "--out", "runs")
     [wanted] = asked
     assert wanted.directory.parent == Path("runs")
@@ -203,7 +203,7 @@ def test_replay_repeats_run(
     assert [repeated(order) for order in second] == [repeated(order) for order in first]
 
 
-def test_replay_repeats_whole_set(asked, tmp_path):
+def test_replay_repeats_whole_experiment_set(asked, tmp_path):
     typed("run", "quick", "--secure")
     first = orders(asked)
     kept(first[0].directory, first[0].command)

@@ -25,7 +25,7 @@ def situation(ways=(), *words, **states):
     return ClusterState.of({name: ("", states.get(name, "serving")) for name in NODES}, faults)
 
 
-def test_split_reports_strict_quorum_share_per_side():
+def test_partition_reports_strict_quorum_availability_for_each_group():
     split = situation(links.split([NODES[:2], NODES[2:]]))
     assert split.split_sides == [NODES[:2], NODES[2:]]
     assert "30% at n1,n2 and 70% at n3,n4,n5" in split.describe_reachable_quorums(PRIMARIES)
@@ -50,7 +50,7 @@ def test_quorums_exclude_nodes_with_full_disk():
     assert len(full.describe_faults()) == 2
 
 
-def test_bridge_joins_sides_only_while_serving():
+def test_bridge_node_connects_groups_only_while_it_is_serving():
     ways = bridge(NODES[:2], "n3", NODES[3:])
     assert situation(ways).split_sides == [NODES]
     assert situation(ways, n3="paused").split_sides == [NODES[:2], NODES[3:]]

@@ -47,7 +47,7 @@ def write_in_turn(history, times):
     ("shown", "expected"),
     [("", True), ("milk", True), ("tea", True), ("milk tea", False), ("merged", False)],
 )
-def test_read_is_stale_unless_it_returns_every_sibling_or_its_successor(shown, expected):
+def test_read_must_return_each_sibling_or_a_value_that_supersedes_it(shown, expected):
     history = KeyHistory()
     record(history, 1, written="milk")
     record(history, 2, written="tea", shown=("milk", "tea"))
@@ -55,7 +55,7 @@ def test_read_is_stale_unless_it_returns_every_sibling_or_its_successor(shown, e
     assert is_stale(history, 3, *shown.split(), until_s=5) == expected
 
 
-def test_read_is_not_stale_if_missed_write_was_unacknowledged_at_invocation():
+def test_read_need_not_return_write_acknowledged_after_it_began():
     history = KeyHistory()
     record(history, 1, math.inf, written="milk", outcome=Outcome.INFO)
     assert not is_stale(history, 2)
@@ -79,7 +79,7 @@ def test_key_history_bounds_memory_without_false_stale_reads():
     assert used_bytes < 2000 * OPERATIONS_KEPT
 
 
-def test_scoreboard_plots_but_does_not_total_requests_sent_before_reset():
+def test_requests_sent_before_reset_are_plotted_but_excluded_from_totals():
     score = Scoreboard()
     score.add("n1", 100.1, REFUSED)
     score.reset_totals(100.5)
@@ -95,7 +95,7 @@ def test_scoreboard_plots_but_does_not_total_requests_sent_before_reset():
     ]
 
 
-def test_total_since_change_includes_requests_before_detection():
+def test_total_since_last_fault_includes_requests_before_detection():
     score = Scoreboard()
     score.add("n1", 99, REFUSED)
     score.record_change(100)

@@ -87,7 +87,7 @@ async def test_triggered_kill_waits_for_acknowledged_write(cluster):
     assert cluster.done[:2] == ["n1 killed", "n2 killed"]
 
 
-async def test_checkpoint_kill_pauses_load_until_store_is_written(cluster):
+async def test_kill_at_checkpoint_pauses_load_until_store_is_written(cluster):
     stage = cluster.stage()
     killing = asyncio.create_task(broken_once(stage, "kill n1", KillTrigger.CHECKPOINT))
     await some_turns()
@@ -100,7 +100,7 @@ async def test_checkpoint_kill_pauses_load_until_store_is_written(cluster):
     )
 
 
-async def test_kill_proceeds_without_trigger_label_after_timeout(cluster, monkeypatch):
+async def test_kill_proceeds_if_trigger_times_out(cluster, monkeypatch):
     monkeypatch.setattr(nemesis, "_TRIGGER_S_MAX", 0.0)
     stage = cluster.stage()
     await broken_once(stage, "kill n1", KillTrigger.CHECKPOINT)
@@ -115,7 +115,9 @@ async def test_load_pause_is_not_recorded_as_fault(cluster):
 
 
 @pytest.mark.parametrize("refuses", [True, False])
-async def test_old_disk_fault_restarts_node_on_old_then_empty_disk(cluster, monkeypatch, refuses):
+async def test_old_disk_fault_restarts_node_with_old_disk_and_then_empty_disk(
+    cluster, monkeypatch, refuses
+):
     monkeypatch.setattr(clusters, "_REFUSAL_S_MAX", 0.01)
     monkeypatch.setattr(disks, "set_disk_faults", lambda *_, **__: None)
     stage, node, found = cluster.stage(), cluster.nodes["n1"], []
@@ -132,7 +134,7 @@ async def test_old_disk_fault_restarts_node_on_old_then_empty_disk(cluster, monk
     assert [fault.kind for fault in stage.faults] == ["kill", "wipe"]
 
 
-async def test_holder_count_finds_hint_delivered_between_responses(cluster):
+async def test_key_holders_include_hint_delivered_while_nodes_are_polled(cluster):
     stage, nothing = cluster.stage(), (False, False)
     answers = [dict.fromkeys(cluster.nodes, nothing), {"n1": (True, False), "n2": nothing}]
 

@@ -123,7 +123,7 @@ def test_invalid_fault_error_names_cause(words, named):
         ("kill n1", set()),
     ],
 )
-def test_fault_directions(words, directions):
+def test_fault_reports_affected_directions(words, directions):
     assert Fault.parse(words).directions(NODES, ["c1"]) == directions
 
 

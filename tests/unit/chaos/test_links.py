@@ -112,7 +112,7 @@ def test_drop_affects_one_stream_of_each_link() -> None:
     }
 
 
-def test_requests_only_and_replies_only_affect_one_link() -> None:
+def test_cutting_only_requests_or_only_replies_affects_one_link() -> None:
     ways = one_way(["n1"], ["n2"])
     requests = cut(requests_only(ways), CutKind.STALL, LINKS)
     replies = cut(replies_only(ways), CutKind.STALL, LINKS)
@@ -127,7 +127,7 @@ def test_full_cut_affects_both_streams_of_both_links() -> None:
     assert all(len(toxics) == 2 for toxics in effect.toxics.values())
 
 
-def test_refuse_closes_outgoing_links() -> None:
+def test_refuse_fault_closes_outgoing_links() -> None:
     assert cut(between("n1", "n2"), CutKind.REFUSE, LINKS) == LinkEffect(
         refused=frozenset({Link("n1", "n2"), Link("n2", "n1")})
     )
@@ -142,12 +142,12 @@ def test_cut_of_either_stream_leaves_request_unanswered() -> None:
         assert unanswered_pairs(replies_only(ways), kind) == {("n2", "n1")}
 
 
-def test_one_way_refuse_does_not_block_replies() -> None:
+def test_refusing_connections_in_one_direction_does_not_block_replies() -> None:
     assert unanswered_pairs(one_way(["n1"], ["n2"]), CutKind.REFUSE) == {("n1", "n2")}
     assert unanswered_pairs(between("n1", "n2"), CutKind.REFUSE) == {("n1", "n2"), ("n2", "n1")}
 
 
-def test_refuse_rejects_replies_only() -> None:
+def test_refuse_fault_cannot_be_limited_to_replies() -> None:
     with pytest.raises(SettingError, match="replies cannot be refused"):
         cut(replies_only(one_way(["n1"], ["n2"])), CutKind.REFUSE, LINKS)
 
@@ -158,7 +158,7 @@ def test_client_cut_affects_single_link(kind: CutKind) -> None:
     assert effect.links == {Link("c1", "n2")}
 
 
-def test_direction_to_client_is_reply_stream() -> None:
+def test_direction_toward_client_maps_to_reply_stream() -> None:
     effect = cut([Direction("n2", "c1")], CutKind.DROP, CLIENT_LINKS)
     assert effect.toxics == {Link("c1", "n2"): {"drop_downstream": timeout(DOWN, 0)}}
 
@@ -259,7 +259,7 @@ def test_incompatible_toxic_is_replaced() -> None:
     )
 
 
-def test_stall_is_added_last() -> None:
+def test_stall_toxic_is_added_last() -> None:
     assert plan_proxy_changes(LinkState(), with_toxics(stall=STALL, wan=SLOW)) == (
         AddToxic("wan", SLOW),
         AddToxic("stall", STALL),

@@ -146,7 +146,7 @@ async def test_sequential_steps_do_not_overlap_and_keep_intended_times(
     assert running.overdue > 0, "arrivals whose turn never came are counted"
 
 
-async def test_arrival_over_limit_is_recorded_as_unsent(
+async def test_request_over_concurrency_limit_is_recorded_as_unsent(
     history: RequestLog,
 ) -> None:
     answered = asyncio.Event()
@@ -233,7 +233,7 @@ async def test_hung_steps_are_cancelled_after_request_timeout(
 
 
 @pytest.mark.parametrize("sequential", [False, True])
-async def test_step_exception_ends_block_and_propagates(
+async def test_exception_in_step_interrupts_with_block_and_propagates(
     history: RequestLog, sequential: bool
 ) -> None:
     async def fail(client: LabClient) -> None:
@@ -251,7 +251,7 @@ async def test_step_exception_ends_block_and_propagates(
         await wait_for_it()
 
 
-async def test_block_exception_stops_load_and_propagates(
+async def test_exception_in_with_block_stops_load_and_propagates(
     history: RequestLog,
 ) -> None:
     steps = Steps()

@@ -187,7 +187,7 @@ async def test_unresponsive_primary_is_not_divergent(nodes: Nodes, observer: Obs
     assert await observer.count_divergent_objects([PLACE], PRIMARIES) == 0
 
 
-async def test_replicas_equal_without_hints_and_with_matching_trees(
+async def test_replicas_are_equal_if_trees_match_and_no_hints_remain(
     nodes: Nodes, observer: Observer
 ) -> None:
     nodes.compared()

@@ -7,7 +7,7 @@ from tests.planted.bugs import BUGS
 from tests.planted.expected_verdicts import FOUND_BY, FOUND_BY_SOAK, SOAK_S, SOAK_SEED
 
 
-def test_the_table_names_bugs_and_experiments_that_exist():
+def test_table_refers_only_to_existing_bugs_and_experiments():
     assert FOUND_BY.keys() | FOUND_BY_SOAK.keys() <= BUGS.keys()
     for experiment, _ in FOUND_BY.values():
         assert find_experiments(experiment)

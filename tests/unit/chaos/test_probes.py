@@ -29,7 +29,7 @@ COME_S_MAX = 5.0
 
 
 @pytest.mark.parametrize("primitive", PRIMITIVES, ids=lambda primitive: primitive.name)
-def test_primitive_matches_expected_result(primitive: LinkFaultProbe) -> None:
+def test_probe_matches_only_its_expected_result(primitive: LinkFaultProbe) -> None:
     assert primitive.matches(primitive.expected)
     assert not primitive.matches(replace(primitive.expected, done=9))
 
@@ -49,7 +49,7 @@ def test_delayed_close_must_end_connection(answer: ProbeAnswer) -> None:
     assert not CLOSES_LATE.matches(replace(CLOSES_LATE.expected, busy=answer))
 
 
-def test_close_and_reset_are_distinct_for_other_primitives() -> None:
+def test_other_probes_distinguish_close_from_reset() -> None:
     for name in ("refuse", "torn requests"):
         primitive = PRIMITIVE[name]
         assert not primitive.matches(replace(primitive.expected, busy=ProbeAnswer.RESET))
@@ -145,7 +145,7 @@ async def test_probe_fails_after_three_attempts(monkeypatch: pytest.MonkeyPatch)
         ("refuse", {"connecting": ProbeAnswer.OK, "fresh": ProbeAnswer.SILENCE}),
     ],
 )
-async def test_leak_fails_probe_without_retry(
+async def test_leaked_traffic_fails_probe_without_retry(
     monkeypatch: pytest.MonkeyPatch, name: str, through: dict[str, Any]
 ) -> None:
     primitive = PRIMITIVE[name]

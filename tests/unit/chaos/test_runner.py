@@ -155,7 +155,7 @@ async def test_routine_log_line_is_not_quoted_as_exit_cause(level, is_quoted):
     assert ("slow request" in problem) == is_quoted
 
 
-async def test_starting_node_aborts_trial_but_is_not_dead():
+async def test_node_that_is_still_starting_aborts_trial_but_is_not_reported_dead():
     cluster = Cluster()
     cluster.nodes["n2"].state = "starting"
     stage = cluster.stage()

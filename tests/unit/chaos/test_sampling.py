@@ -63,7 +63,7 @@ async def test_sample_tolerates_missing_link_bytes(cluster: Cluster) -> None:
     assert cluster.sampler.samples[0].nodes.keys() == set(NAMES)
 
 
-async def test_background_sampling_stops_with_block(
+async def test_background_sampling_stops_on_context_exit(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sampling, "INTERVAL_S", 0.0)
@@ -80,14 +80,14 @@ async def test_background_sampling_stops_with_block(
     assert len(sampler.samples) == seen
 
 
-async def test_sampling_error_ends_block_and_propagates(cluster: Cluster) -> None:
+async def test_sampling_error_interrupts_with_block_and_propagates(cluster: Cluster) -> None:
     cluster.observer.broken = Rotten("a figure that is none")
     with pytest.raises(Rotten, match="a figure that is none"):
         async with asyncio.timeout(5), cluster.sampler.run_in_background():
             await asyncio.Event().wait()
 
 
-async def test_block_exception_propagates(cluster: Cluster) -> None:
+async def test_exception_in_with_block_propagates(cluster: Cluster) -> None:
     with pytest.raises(Rotten, match="the script"):
         async with cluster.sampler.run_in_background():
             raise Rotten("the script")

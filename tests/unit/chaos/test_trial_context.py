@@ -118,7 +118,7 @@ async def test_wipe_is_recorded_as_instantaneous(cluster: Cluster) -> None:
     assert stage.expected_errors == {"some keys may have been lost with the disk"}
 
 
-async def test_clock_fault_restarts_node_at_both_ends(cluster: Cluster) -> None:
+async def test_clock_fault_restarts_node_when_injected_and_when_healed(cluster: Cluster) -> None:
     async with breaking(cluster.stage(), "clock n2 +5"):
         during = list(cluster.done)
     assert during == ["n2 stopped", "n2 is +5 s off", "n2 started"]
@@ -268,7 +268,9 @@ async def test_convergence_waits_until_replicas_are_equal(cluster: Cluster) -> N
     assert names(stage) == ["quiet", "converged"]
 
 
-async def test_convergence_counts_from_the_later_of_healed_and_quiet(cluster: Cluster) -> None:
+async def test_convergence_is_timed_from_healing_or_end_of_load_whichever_is_later(
+    cluster: Cluster,
+) -> None:
     stage = cluster.stage()
     async with breaking(stage, "cut"):
         pass
@@ -328,7 +330,7 @@ async def test_watched_objects_are_capped(cluster: Cluster) -> None:
     assert len(await stage.dump_replicas()) == 3 * 50
 
 
-async def test_load_runs_during_block_and_counts_arrivals(cluster: Cluster) -> None:
+async def test_load_runs_within_context_and_counts_arrivals(cluster: Cluster) -> None:
     stage, workload = cluster.stage(), Steps()
     async with stage.run_load(Traffic(workload=workload, rate_hz=500)) as load, asyncio.timeout(5):
         await workload.begun.wait()

@@ -31,7 +31,9 @@ async def test_sibling_resolution_command_can_be_run_as_printed(node):
         ("an administrator can allow it with `dynamo grant`", False),
     ],
 )
-async def test_command_in_error_gets_node_option_only_for_same_cluster(node, advice, is_for_here):
+async def test_suggested_command_includes_node_option_only_for_same_cluster(
+    node, advice, is_for_here
+):
     node.says(VALUE, status=400, body=advice.encode())
     assert (f" --node {node.url}`" in (await run("get b k", node.url)).stderr) is is_for_here
 

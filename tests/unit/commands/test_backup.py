@@ -81,7 +81,7 @@ def test_backup_rejects_invalid_data_directory(tmp_path: Path) -> None:
     assert not (tmp_path / "copy").exists()
 
 
-def test_backup_of_rejected_directory_requires_detach(tmp_path, node):
+def test_directory_rejected_by_cluster_must_be_detached_before_backup(tmp_path, node):
     LineageFile(node).write(Lineage(directory=bytes(8), shut_out="b knows a by newer data"))
     refused = backup(tmp_path / "copy", "--data-dir", node)
     assert refused.exit_code == 1

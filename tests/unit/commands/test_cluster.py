@@ -59,7 +59,7 @@ async def test_change_commits_plan_by_id(node):
     assert json.loads(done.output) == msgspec.to_builtins(PREVIEW)
 
 
-async def test_abort_cancels_move(node):
+async def test_abort_cancels_rebalance(node):
     answers(node, ABORT, move_status_of(surveyed(FOUR)))
     assert (await run(node, "abort")).exit_code == 0
 
@@ -127,7 +127,7 @@ async def test_status_wait_exit_code_reflects_pending_work(node, survey, exit_co
     assert (await run(node, "status --wait-s 0")).exit_code == exit_code
 
 
-async def test_cluster_is_unsettled_while_node_refills(node):
+async def test_status_wait_reports_pending_work_while_node_rebuilds(node):
     now = move_status_of(surveyed(FOUR))
     nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
     answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
@@ -135,7 +135,7 @@ async def test_cluster_is_unsettled_while_node_refills(node):
     assert (done.exit_code, "rebuilding" in done.stdout) == (ExitStatus.UNSETTLED, True)
 
 
-async def test_status_wait_returns_when_move_finishes(node, monkeypatch):
+async def test_status_wait_returns_when_rebalance_finishes(node, monkeypatch):
     monkeypatch.setattr(cluster, "POLL_S", 0.001)
     answers(node, STATUS, move_status_of(surveyed(LEAVING)))
     waiting = asyncio.create_task(run(node, "status --wait-s 60"))

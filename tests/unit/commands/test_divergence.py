@@ -28,7 +28,7 @@ DIVERGENCE = {
 }
 
 
-async def test_divergence_lists_differences_and_exits_unsettled(node):
+async def test_divergence_lists_differences_and_exits_with_unsettled_status(node):
     node.reports("/admin/divergence", DIVERGENCE)
     done = await run("divergence --keys 7", node.url)
     assert done.exit_code == ExitStatus.UNSETTLED

@@ -187,7 +187,7 @@ async def test_restore_rejects_properties_that_would_hide_siblings():
         assert await target.names() == {"k"}
 
 
-async def test_restore_validates_pipe_like_file():
+async def test_restore_applies_same_validation_to_pipe_and_file():
     async with served(NAMES) as source, served() as target:
         page = source.node.dump_reader.read_page
 

@@ -25,7 +25,7 @@ def reaches(node, *reports):
     node.reports("/admin/each/gossip", {one["node"]: one for one in reports})
 
 
-async def test_gossip_combines_reports_from_both_sides_of_split(node):
+async def test_gossip_combines_reports_from_both_sides_of_partition(node):
     reaches(node, report(1, {1, 2}, learned_ms=1040), report(2, {1, 2}, learned_ms=1000))
     assert "No report from n3,n4" in (await run("gossip", node.url)).stdout
     async with fake_node() as other, fake_node() as broken:

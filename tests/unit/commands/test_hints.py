@@ -56,7 +56,7 @@ async def test_wait_timeout_lists_remaining_hints_and_unresponsive_nodes(node):
     ]
 
 
-async def test_wait_survives_node_startup_and_ignores_later_hints(node):
+async def test_wait_tolerates_starting_node_and_ignores_newer_hints(node):
     knows(node, 3)
     node.says(f"GET {EACH}", status=503, body=b"joining\n")
     waiting = asyncio.create_task(run("hints wait", node.url))

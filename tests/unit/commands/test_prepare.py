@@ -84,7 +84,7 @@ def test_each_secret_is_stored_in_one_private_file(shop):
 
 
 @pytest.mark.parametrize("words", [["10.0.0.4"], [*FIRST, "10.0.0.4"]])
-def test_adding_node_changes_only_node_lists(shop, words):
+def test_adding_node_changes_only_files_that_list_nodes(shop, words):
     before = contents(shop)
     prepare(shop, *words)
     after = contents(shop)
@@ -132,7 +132,7 @@ def test_new_balancer_requires_reissued_certificates(shop):
         assert {"10.0.0.10", "10.0.0.11"} <= set(hosts_in_certificate(shop / node))
 
 
-def test_hostnames_ipv6_zones_and_ports_appear_in_all_files(tmp_path):
+def test_custom_addresses_and_zones_appear_in_generated_files(tmp_path):
     words = "DB1.example.=a fd00:0::2=b n1=c --balancer fd00::9 --partitions 8 --http-port 6379"
     prepare(shop := tmp_path / "a shop/shop", *words.split(), status=1)
     shop.parent.mkdir()

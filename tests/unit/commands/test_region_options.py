@@ -13,7 +13,7 @@ from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
 
 
 @pytest.mark.parametrize("names", [("carts", ""), ("", "b")])
-def test_share_rejects_empty_name(names):
+def test_share_command_rejects_empty_name(names):
     words = ["share", "--type", names[0], "--bucket", names[1], "--among", "eu,us"]
     result = CliRunner().invoke(region, words)
     assert result.exit_code == 2

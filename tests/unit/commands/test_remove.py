@@ -34,7 +34,7 @@ async def test_remove_warns_about_partitions_that_lose_keys(node, options, n, go
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-async def test_lossless_remove_warns_only_if_status_is_unknown(node, is_known):
+async def test_removal_without_data_loss_warns_only_if_status_is_unknown(node, is_known):
     if is_known:
         says_status(node, surveyed(born(5), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node, "--yes")

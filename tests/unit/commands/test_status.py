@@ -80,7 +80,7 @@ async def test_starting_node_fails_check_and_is_queried_last(node):
         assert (await run("status --check", node.url, other.url)).exit_code == 0
 
 
-async def test_wait_returns_when_refill_finishes(node, monkeypatch):
+async def test_wait_returns_when_rebuild_finishes(node, monkeypatch):
     monkeypatch.setattr(status, "POLL_S", 0.001)
     is_in(node, situation(3, n2={"refills": True}))
     assert (await run("status --wait-s 0", node.url)).exit_code == 5
@@ -91,7 +91,7 @@ async def test_wait_returns_when_refill_finishes(node, monkeypatch):
     assert (await waiting).exit_code == 0
 
 
-async def test_can_wait_advice_from_older_node_is_hidden(node):
+async def test_urgency_advice_from_older_node_is_hidden(node):
     now = situation(3, down=["n3"])
     old = replace(judge_health(now), can_wait="Until morning, yes.", next_failure=None)
     is_in(node, now, verdict=old, level=None)
@@ -120,7 +120,7 @@ async def test_duplicate_node_is_reported_with_both_addresses(node):
     assert [len(member["runs_twice_at"]) for member in members] == [0, 0, 2]
 
 
-async def test_pending_expired_keys_are_reported_with_escaped_obstacle(node):
+async def test_expired_key_backlog_is_reported_with_escaped_reason(node):
     expired = ExpiredKeys(
         keys=12_000, size_bytes=14 * 10**6, obstacle="n3\x1b[2J cannot be reached"
     )
@@ -141,7 +141,7 @@ async def test_status_fails_if_no_node_responds(line):
     assert (await run(line, f"http://127.0.0.1:{unused_port()}")).exit_code == 1
 
 
-async def test_hidden_writes_are_reported_with_remedies_and_pass_check(node):
+async def test_hidden_writes_are_reported_without_failing_check(node):
     is_in(node, situation(3, n2={"hidden_writes": 7}))
     count = NodeHiddenWrites(name=("default", "carts", "\x1b[red]alice"), writes=7, age_ms=0)
     report = add_up_hidden_writes({"n2": [count]}, NOW_MS)

@@ -112,7 +112,7 @@ async def test_import_skips_expired_values(at, file):
     assert await texts(at) == {"b": ["new"]}
 
 
-async def test_bad_line_aborts_whole_file_but_only_rest_of_pipe(at, file):
+async def test_invalid_line_aborts_file_import_but_keeps_earlier_lines_from_pipe(at, file):
     text = "key,value\na,1\nb,2,3\nc,4\n"
     done = await run(at, "import", "b", file(text))
     assert (done.exit_code, "line 3" in done.stderr, await texts(at)) == (1, True, {})
@@ -180,7 +180,7 @@ async def test_value_with_maximum_index_entries_round_trips(tmp_path):
             assert len((await client.bucket("b").get("k")).value.indexes) == 4096
 
 
-async def test_import_counts_keys_that_get_bucket_ttl(at, file):
+async def test_import_reports_how_many_keys_inherit_bucket_ttl(at, file):
     await at.client.bucket("b").set_properties({"ttl_s": 60})
     done = await run(at, "import", "b", file("key,value,expires_at\na,1,\nb,1,never\n"))
     assert "1 key without an expiry" in done.stdout

@@ -282,7 +282,7 @@ def test_ambiguous_input_is_rejected_with_line_number(text, line):
     rest=st.text('{}[]":,;\n\r\0\\ud8 1akeyvlu') | st.text(),
     layout=st.sampled_from([None, KeyValueFields("key", None)]),
 )
-def test_arbitrary_text_raises_only_bad_line(start, rest, layout):
+def test_arbitrary_text_is_parsed_or_rejected(start, rest, layout):
     with suppress(BadLine):
         entries(start + rest, layout)
 

@@ -58,7 +58,7 @@ async def test_each_type_round_trips_with_expiry(at, tmp_path, name):
     assert await at.ask("INCR", "count") == 6
 
 
-async def test_csv_imports_strings_unless_objects_is_set(at, tmp_path):
+async def test_csv_rows_become_redis_strings_unless_objects_flag_is_given(at, tmp_path):
     await imported(at, tmp_path, "key,value\na,1\n", "--ttl", "60")
     await imported(at, tmp_path, "key,value\nb,1\n", "--objects")
     assert [await at.ask("INCR", "a"), await at.ask("TTL", "a")] == [2, 60]

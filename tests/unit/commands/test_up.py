@@ -113,7 +113,7 @@ def test_table_counts_nodes_that_do_not_fit(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("pids", [(None, 7), (None, None)])
-def test_first_steps_omit_exited_nodes(pids):
+def test_getting_started_hints_omit_exited_nodes(pids):
     nodes = {
         name: SimpleNamespace(
             node_id=name, url=f"http://{name}", log_path="log", pid=pid, config=config

@@ -37,7 +37,7 @@ DURING = report(n1=(256, 128), n2=(0, 128))
 AFTER = report(n1=(128, 128), n2=(128, 128))
 
 
-def test_move_reports_start_progress_and_end():
+def test_rebalance_is_reported_from_start_to_end():
     lines = MoveReporter()
     assert lines.take_new_progress_lines(BEFORE, 0) == []
     assert "128 of 256" in lines.take_new_progress_lines(DURING, 0)[0]
@@ -56,13 +56,13 @@ def test_move_reports_start_progress_and_end():
     assert lines.take_new_progress_lines(AFTER, 200) == []
 
 
-def test_unobserved_move_is_reported_when_finished():
+def test_rebalance_between_polls_is_reported_as_finished():
     lines = MoveReporter()
     lines.take_new_progress_lines(BEFORE, 0)
     assert len(lines.take_new_progress_lines(AFTER, 1)) == 1
 
 
-def test_status_names_unresponsive_node_that_may_block_leave(capsys):
+def test_status_reports_unresponsive_node_that_may_block_leave(capsys):
     leaver = replace(share("n1", 0, 0), state="leaving")
     silent = replace(share("n2", 256, 256), bytes_now=None)
     print_move_status(replace(AFTER, nodes=[leaver, silent]))

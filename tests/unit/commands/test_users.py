@@ -153,7 +153,7 @@ def test_node_commands_share_login_options_without_password_flag():
     assert asking > 30
 
 
-async def test_login_before_first_user_reports_no_users(run):
+async def test_login_error_explains_that_no_users_exist_yet(run):
     write_login_file("early", "admin", "prepared ahead")
     assert "no users exist" in (await run("status --login-file early", 1)).stderr
     await run("user add other --config node.toml")

@@ -71,7 +71,7 @@ def config(http_host="127.0.0.1", **settings):
         ({"Host": "[FE80::1]"}, True),
     ],
 )
-def test_loopback_node_allows_programs_and_same_origin(headers, answered):
+def test_loopback_node_allows_non_browser_and_same_origin_requests(headers, answered):
     assert (refusal_reason(headers, allowed_hosts_of(config())) is None) == answered
 
 

@@ -32,7 +32,9 @@ def in_doubt(error):
         (CommitFailed("disk full"), 500, 0, "false"),
     ],
 )
-def test_write_error_includes_acks_and_definite_headers(error, status, acks, definite):
+def test_write_error_headers_report_acks_and_whether_failure_is_definite(
+    error, status, acks, definite
+):
     reply = reply_for_error(error, "PUT")
     assert reply.status == status
     assert str(error) in reply.body.decode()

@@ -82,7 +82,9 @@ async def test_headers_that_clients_and_proxies_always_send_get_no_warning(clien
         ("PUT", "", {"If-None-Match": "{tag}"}, 412),
     ],
 )
-async def test_restricted_write_leaves_the_value_unchanged(client, method, query, headers, status):
+async def test_write_with_unmet_condition_leaves_the_value_unchanged(
+    client, method, query, headers, status
+):
     stale = (await client.put(f"{K}?returnbody=true", b"old")).headers["x-riak-vclock"]
     tag = (await client.put(f"{K}?returnbody=true", b"new", X_Riak_Vclock=stale)).headers["etag"]
     headers = {name: text.format(stale=stale, tag=tag[1:-1]) for name, text in headers.items()}

@@ -164,7 +164,7 @@ async def test_remote_clients_need_tls_and_cannot_be_local_admin(
 
 
 @pytest.mark.parametrize("logins", ["off", "trial"])
-async def test_only_user_admin_is_protected_without_required_logins(logins, caplog):
+async def test_only_user_management_is_protected_when_authentication_is_optional(logins, caplog):
     async with front_end(logins) as at:
         nobody = await at.user()
         for login in ({}, nobody, basic("app", "wrong")):
@@ -187,7 +187,7 @@ async def test_password_is_hashed_once_and_invalid_after_change(quick_scrypt):
         assert await at.status("GET", OBJECT, basic("app", "the next one")) == 401
 
 
-async def test_guesses_are_throttled_without_locking_out_active_login(quick_scrypt):
+async def test_password_guesses_are_throttled_without_locking_out_active_user(quick_scrypt):
     async with front_end() as at:
         working = await at.user((Permission.GET,), name="app", password="a chosen one")
         assert await at.status("GET", OBJECT, working) == 404

@@ -71,7 +71,7 @@ def test_gzip_is_used_when_ranked_at_least_as_high_as_identity(accept_encoding, 
         ("identity, *;q=0", False),
     ],
 )
-def test_rejects_every_encoding(accept_encoding, refused):
+def test_header_that_rejects_every_encoding_is_detected(accept_encoding, refused):
     assert rejects_every_encoding(accept_encoding) is refused
 
 

@@ -159,7 +159,7 @@ def test_error_for_many_invalid_terms_is_bounded():
     assert len(str(refused.value)) < 20_000
 
 
-def test_long_field_name_counts_once_per_term():
+def test_long_field_name_counts_toward_size_limit_for_each_term():
     terms = ", ".join(map(str, range(4096)))
     assert len(indexes_of({"a" * 252 + "_bin": terms})) == 4096
     with pytest.raises(BadRequest, match="shorter"):

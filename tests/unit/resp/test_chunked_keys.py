@@ -36,7 +36,7 @@ def stored(at):
     return at.node.stores.objects.get(encode_key(KEY))
 
 
-async def test_bulk_read_returns_members_and_counts_their_size(monkeypatch):
+async def test_bulk_read_returns_members_and_counts_them_toward_size_limit(monkeypatch):
     monkeypatch.setattr(bulk, "BYTES_MAX", 3000)
     async with front_end() as at, serving(at.node) as server:
         await at.client.ask("SADD", "k", *NAMES)

@@ -108,7 +108,7 @@ async def test_info_counts_connections_and_commands():
     ("assign", "add"),
     [(("SET", "a"), ("INCRBY", "a")), (("HSET", "a", "f"), ("HINCRBY", "a", "f"))],
 )
-async def test_multi_increments_may_sum_beyond_64_bits(assign, add):
+async def test_increments_in_transaction_may_sum_beyond_64_bits(assign, add):
     most = 2**63 - 1
     async with front_end() as at:
         await at.client.ask(*assign, -most)
@@ -147,7 +147,7 @@ async def test_tryagain_is_returned_only_without_side_effects(errors, commands, 
             assert await at.client.ask("KEYS", "*") == [b"old"]
 
 
-async def test_flush_below_level_4_deletes_per_key_and_reports_failures():
+async def test_flush_deletes_keys_individually_below_feature_level_4():
     async with front_end() as at:
         at.node.view.level = 3
         assert await at.client.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == [
@@ -174,7 +174,7 @@ async def test_invalid_key_rejects_whole_command():
         assert await at.client.ask("DBSIZE") == 0
 
 
-async def test_pipeline_runs_keys_concurrently_and_each_key_in_order():
+async def test_pipeline_is_concurrent_across_keys_and_ordered_within_a_key():
     async with front_end() as at:
         held = HeldUpdates(at)
         at.client.send(*[("INCR", f"k{number % 10}") for number in range(30)])
@@ -255,14 +255,14 @@ async def test_flushall_empties_only_redis_databases():
             assert (await at.api.objects.get(key, NO_OPTIONS, 5)).exists
 
 
-async def test_key_commands_are_rejected_at_level_1():
+async def test_key_commands_are_rejected_at_feature_level_1():
     async with front_end() as at:
         at.node.view.level = 1
         assert "dynamo cluster upgrade" in await at.client.ask("SET", "a", 1)
         assert await at.client.ask("PING") == "PONG"
 
 
-async def test_sorted_sets_and_pops_are_rejected_at_level_2():
+async def test_sorted_sets_and_pops_are_rejected_at_feature_level_2():
     async with front_end() as at:
         at.node.view.level = 2
         writes = ("ZADD", "a", 1, "m"), ("ZREM", "a", "m"), ("ZPOPMIN", "a"), ("SPOP", "a")
@@ -278,7 +278,7 @@ async def test_node_reports_loading_before_join():
         assert b"loading:1" in await at.client.ask("INFO")
 
 
-async def test_existing_redis_type_is_used_only_if_strict(monkeypatch):
+async def test_existing_redis_bucket_type_is_used_only_with_strict_quorums(monkeypatch):
     monkeypatch.setitem(BUCKET_TYPES, "redis", {})
     async with front_end() as at:
         assert "user-defined" in await at.client.ask("FLUSHALL")

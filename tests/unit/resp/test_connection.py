@@ -84,7 +84,7 @@ async def test_client_may_send_whole_pipeline_before_reading():
         assert all([await at.client.read() == VALUE for _ in range(48)])
 
 
-async def test_non_reading_client_has_bounded_memory_and_is_closed(monkeypatch):
+async def test_client_that_does_not_read_uses_bounded_memory_and_is_disconnected(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.3)
     async with front_end(**SMALL) as at:
         await at.client.ask("SET", "k", bytes(50_000))
@@ -119,7 +119,7 @@ async def test_oversized_reply_is_rejected(command):
         assert await at.client.ask("GET", "k") == VALUE
 
 
-async def test_write_without_reply_memory_reports_unknown_outcome():
+async def test_write_reports_unknown_outcome_if_reply_memory_is_exhausted():
     async with front_end(**SMALL) as at:
         await at.client.ask("SET", "k", VALUE)
         assert at.api.large_answers.reserve(4 * MIB)

@@ -97,7 +97,7 @@ async def test_srandmember_is_uniform_and_spop_takes_each_member_once():
         assert sorted(name.decode() for some in popped for name in some) == sorted(NAMES)
 
 
-async def test_commands_split_by_member_return_same_replies(monkeypatch):
+async def test_commands_processed_in_batches_return_correct_replies(monkeypatch):
     monkeypatch.setattr(bulk, "PLAIN_AT_ONCE_MAX", 10)
     async with front_end() as at:
         pushes = ("RPUSH", "l", *NAMES[:30]), ("LPUSH", "l", *NAMES[:30]), ("LRANGE", "l", 28, 31)
@@ -129,7 +129,7 @@ async def test_large_keys_cannot_grow_in_sloppy_database():
         assert await at.client.pipeline(("SREM", "k", "a"), ("SCARD", "k")) == [1, 101]
 
 
-async def test_error_below_level_4_suggests_upgrade():
+async def test_error_below_feature_level_4_suggests_upgrade():
     async with front_end() as at:
         at.node.view.level = 3
         assert "cluster upgrade" in await at.client.ask("SADD", "k", *NAMES, "more")

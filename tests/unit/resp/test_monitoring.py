@@ -151,7 +151,7 @@ async def test_client_list_describes_each_connection_while_it_is_open():
             assert (await at.client.ask("CLIENT", "LIST", *wrong)).code == "ERR"
 
 
-async def test_client_list_shows_other_users_only_to_an_observer():
+async def test_client_list_shows_other_users_only_with_observe_grant():
     async with front_end(logins="required") as at, at.another() as other, at.another():
         await other.ask("AUTH", *await user(at, "prometheus", [Permission.OBSERVE]))
         await at.client.ask("AUTH", *await user(at, "web", [Permission.GET]))

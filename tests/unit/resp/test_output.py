@@ -18,7 +18,7 @@ async def test_repeated_key_counts_toward_reply_size_each_time():
         assert at.api.large_answers.reserved_bytes == 0
 
 
-async def test_expensive_reply_is_rejected_and_reports_possible_write(monkeypatch):
+async def test_expensive_reply_is_rejected_with_unknown_outcome_after_write(monkeypatch):
     monkeypatch.setattr(output, "REPLY_STEPS_MAX", 10_000)
     scans = [("SSCAN", "k", 0, "MATCH", "none")] * 100
     async with front_end() as at:

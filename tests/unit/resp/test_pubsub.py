@@ -87,7 +87,7 @@ async def test_exec_with_failed_reply_reports_unknown_outcome(monkeypatch):
         assert replies[-1].startswith("ERR outcome unknown")
 
 
-async def test_only_sentinel_subscriptions_work_below_level_4():
+async def test_only_sentinel_subscriptions_work_below_feature_level_4():
     async with front_end() as at:
         at.node.view.level = 3
         for words in (
@@ -125,7 +125,7 @@ async def test_grants_cover_channel_or_prefix():
         assert await at.client.ask("PSUBSCRIBE", "chat:[12]*") == [b"psubscribe", b"chat:[12]*", 1]
 
 
-async def test_misscoped_channel_grants_are_rejected_or_warn():
+async def test_channel_grant_with_wrong_scope_causes_error_or_warning():
     async with front_end() as at:
         for scope in (("default",), ("redis", "a*b")):
             with pytest.raises(BadRequest):
@@ -186,7 +186,7 @@ async def test_subscriptions_are_limited_and_end_on_disconnect(monkeypatch, comm
         assert (await at.client.ask(command, "b*", "c*"))[2] == 1
 
 
-async def test_publish_is_rejected_above_unconfirmed_limit(monkeypatch):
+async def test_publish_is_rejected_if_too_many_messages_are_unconfirmed(monkeypatch):
     monkeypatch.setattr(broker, "UNCONFIRMED_BYTES_MAX", 0)
     async with front_end() as at:
         assert (await at.client.ask("PUBLISH", "c", "m")).code == "TRYAGAIN"

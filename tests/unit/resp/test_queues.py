@@ -164,7 +164,7 @@ async def test_update_waiting_for_script_is_applied_once(length):
         assert replies[-2:] == [[b"0", length, 1], length]
 
 
-async def test_cross_key_moves_and_pops_in_multi_are_unsupported():
+async def test_cross_key_move_and_multi_key_pop_in_transaction_are_unsupported():
     async with front_end() as at:
         await at.client.ask("RPUSH", "a", 1)
         assert (await at.client.ask("BLMOVE", "a", "b", "LEFT", "LEFT", 0)).code == "UNSUPPORTED"

@@ -107,7 +107,7 @@ async def test_script_is_limited_by_user_grants():
         assert await call("get", "k", name="EVAL_RO") == b"1"
 
 
-async def test_scripts_and_script_grant_are_rejected_at_level_2():
+async def test_scripting_is_rejected_at_feature_level_2():
     async with front_end() as at:
         at.node.view.level = 2
         for words in (("EVAL", COUNT, 0), ("EVALSHA", sha(COUNT), 0), ("SCRIPT", "LOAD", COUNT)):

@@ -86,7 +86,7 @@ async def test_default_info_omits_role_for_ioredis():
         assert b"role:master" in await at.client.ask("info", "replication")
 
 
-async def test_clients_are_spread_and_only_those_of_failed_node_move(monkeypatch):
+async def test_clients_are_balanced_and_reassigned_only_if_their_node_fails(monkeypatch):
     async with sentinel() as at:
         everyone = at.api.readiness.redis_nodes() | N2 | N3
 
@@ -108,7 +108,7 @@ async def test_clients_are_spread_and_only_those_of_failed_node_move(monkeypatch
         assert moved == {b"2"}
 
 
-async def test_switch_master_is_repeated_until_no_node_is_left():
+async def test_switch_master_event_repeats_until_no_node_is_available():
     async with sentinel() as at, at.another() as by_pattern:
         assert await at.client.ask("SUBSCRIBE", "+switch-master") == [b"subscribe", SWITCH, 1]
         assert await by_pattern.ask("PSUBSCRIBE", "*") == [b"psubscribe", b"*", 1]
@@ -196,13 +196,13 @@ async def test_starting_node_closes_sentinel_connection():
         assert await at.client.ask(*ADDRESS) == CLOSED
 
 
-async def test_sentinel_suggests_upgrade_at_level_1():
+async def test_sentinel_suggests_upgrade_at_feature_level_1():
     async with sentinel() as at:
         at.node.view.level = 1
         assert "dynamo cluster upgrade" in await at.client.ask(*ADDRESS)
 
 
-async def test_node_reaching_half_of_members_keeps_clients():
+async def test_node_keeps_clients_while_half_the_members_are_reachable():
     async with sentinel(n_val=3) as at:
         add_members(at.node, n2=(1, 2), n3=(3, 4), n4=(5, 6))
         at.node.view.reachable.add("n3")

@@ -106,7 +106,7 @@ async def test_linearizable_reads_property_requires_redis_database():
                 await change(bucket, {"linearizable_reads": True})
 
 
-async def test_merging_database_rejects_ordered_commands():
+async def test_sloppy_database_rejects_commands_that_require_ordering():
     commands = [("WATCH", "k"), ("SET", "k", 1, "IFEQ", 2), ("INCRBYFLOAT", "k", 1), ("GET", "k")]
     async with front_end() as at:
         await at.node.bucket_properties.change(DATABASES[0], LOOSE | {"linearizable_reads": True})

@@ -47,7 +47,7 @@ def verdict_of(*requests):
         [put(4, "gone", 1, action=Action.DELETE), put(6, "b"), get(8, "b")],
     ],
 )
-def test_single_winner_per_value_passes(requests):
+def test_one_successful_compare_and_set_per_value_passes(requests):
     assert verdict_of(*requests) is Verdict.PASS
 
 

@@ -42,7 +42,7 @@ def test_baseline_trial_has_same_load_and_no_faults(read):
     assert len(read(f"report = []\n{TEMPLATE}").plan_trials(["drop"], 1)) == 1
 
 
-def test_new_writes_valid_file_and_never_overwrites(tmp_path):
+def test_new_command_writes_valid_file_and_never_overwrites(tmp_path):
     path = tmp_path / "mine.toml"
     assert CliRunner().invoke(main, ["new", str(path)]).exit_code == 0
     assert (
@@ -67,7 +67,7 @@ def test_nodes_that_are_killed_together_restart_together(read):
     assert len({(each.at_s, each.lasts_s) for each in faults}) == 1
 
 
-def test_clients_avoid_dead_nodes_unless_their_side_has_no_other(read):
+def test_clients_use_dead_nodes_only_if_no_live_node_is_reachable(read):
     plan = plan_of(read(f'{TEMPLATE}[[faults]]\nfault = "kill n1,n2,n3"'))
     assert {(one.side, one.nodes) for one in plan.clients} == {
         ("A", ("n1", "n2")),
@@ -76,7 +76,7 @@ def test_clients_avoid_dead_nodes_unless_their_side_has_no_other(read):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_windows_file_gives_same_plan(read, encoding):
+def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encoding):
     assert plan_of(read(TEMPLATE.replace("\n", "\r\n"), encoding)) == plan_of(read(TEMPLATE))
 
 
@@ -183,7 +183,7 @@ def test_every_workload_builds_in_each_allowed_mode(read, workload):
         assert (len(load.make_workload().keys), load.mode.conflicts) == (7, conflicts)
 
 
-def test_file_configures_settings_clients_triggers_and_members(read):
+def test_optional_fields_are_applied_to_plan(read):
     top = """
     clients = ["n1,n2"]
     before_s = 1
@@ -198,7 +198,7 @@ def test_file_configures_settings_clients_triggers_and_members(read):
 
 
 @pytest.mark.parametrize(("refusals", "verdict"), [(1, Verdict.PASS), (0, Verdict.FAIL)])
-def test_old_disk_fault_requires_rejection_by_node(read, refusals, verdict):
+def test_old_disk_fault_passes_only_if_node_rejects_the_disk(read, refusals, verdict):
     [check] = read(TEMPLATE.replace(SPLIT, '"old-disk n1"')).safety
     assert (
         check(HistoryBuilder(head={"figures": {OLD_DISKS_REFUSED: refusals}}).trial()).verdict
@@ -206,6 +206,6 @@ def test_old_disk_fault_requires_rejection_by_node(read, refusals, verdict):
     )
 
 
-def test_expectations_are_checked_with_empty_report(read):
+def test_expectations_are_checked_even_if_report_list_is_empty(read):
     trial = HistoryBuilder(head={"faults": (fault("cut", 1.0, 5.0, "n1->n3"),)}).trial()
     assert len(read(f"report = []\n{TEMPLATE}").conclude(recording(trial)).rules) == 4

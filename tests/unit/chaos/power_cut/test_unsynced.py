@@ -312,7 +312,7 @@ def test_random_writes_and_syncs_match_disk_model(machine, seed):
         }
 
 
-def test_foreign_copies_directory_is_rejected(machine):
+def test_rollback_rejects_missing_or_unrecognized_backup_directory(machine):
     machine["f"] = OLD
     with pytest.raises(PowerError):
         roll_back_unsynced_writes(machine.data, machine.copies)
@@ -330,7 +330,7 @@ def test_missing_preload_library_is_detected(machine):
         machine.cut()
 
 
-def test_process_exits_if_copies_cannot_be_saved(machine):
+def test_process_exits_if_original_data_cannot_be_backed_up(machine):
     ended = machine.run("import os; os.rmdir('../copies'); open('f', 'wb'); print('goes on')")
     assert ended.returncode == 1
     assert ended.stdout == ""

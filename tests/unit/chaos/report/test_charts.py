@@ -89,7 +89,7 @@ def test_timeline_omits_rows_without_data() -> None:
     assert not any("silent" in title for title in titles(draw_timeline(unseen, Anomalies())))
 
 
-def test_fault_spans_merge_overlaps_and_extend_open_faults() -> None:
+def test_overlapping_faults_are_merged_and_unhealed_faults_last_until_end() -> None:
     trial = with_faults(fault("kill", 8, None), fault("cut", 2, 4), fault("latency", 3, 5))
     early, late = fault_spans(trial)
     assert (early.from_s, early.until_s) == (2, 5)
@@ -144,7 +144,7 @@ def cap_columns(chart: Chart) -> dict[float, list[Line2D]]:
     return columns
 
 
-def test_cap_map_has_column_per_cost_and_mark_per_point() -> None:
+def test_cap_map_plots_every_point_in_each_cost_column() -> None:
     dots = cap_dots(random.Random(5))
     chart = draw_cap_map(dots)
     assert chart is not None
@@ -245,7 +245,7 @@ def silent_links(trial):
     return dict(zip(names, axes.collections[0].get_array() > 0, strict=True))
 
 
-def test_silent_links_show_split_and_single_leaked_byte():
+def test_silent_link_chart_shows_partition_and_any_leaked_byte():
     shown = silent_links(TRIAL)
     across = [(a, b) for a in ("n1", "n2") for b in ("n3", "n4", "n5")]
     assert set(shown) == {link for a, b in across for link in (f"{a}>{b}", f"{b}>{a}")}
@@ -277,7 +277,7 @@ def test_timeline_reports_repair_duration():
         )
 
 
-def test_confidence_interval_widens_with_few_reads_and_caps_at_100() -> None:
+def test_confidence_interval_widens_with_few_reads_but_never_exceeds_100() -> None:
     few = confidence_interval(StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10))
     many = confidence_interval(
         StalenessPoint(after_ms=1, measured=100, predicted=100, reads=10_000)

@@ -78,7 +78,7 @@ def test_active_fault_is_not_reported_as_ended():
     assert "earlier: end of" not in one.facts["faults at this request"]
 
 
-def test_breach_without_request_uses_detection_time():
+def test_violation_without_request_is_reported_at_detection_time():
     def found_in_the_move(trial):
         breach = Breach("a copy is gone", place=("b", "k62"), node="n3", at_s=5.0)
         return Rule("copies stay").judge(trial, breaches=[breach])
@@ -127,7 +127,7 @@ def test_page_and_terminal_show_failed_rule_and_counterexample():
     assert any("b/k62" in line for line in lines)
 
 
-def test_banner_omits_failure_explained_by_spoiled_trial():
+def test_banner_omits_failure_caused_by_unreliable_trial():
     rules = (
         RuleOutcome(rule="sent", verdict=Verdict.INVALID, remark="", trial="t"),
         RuleOutcome(rule="quick", verdict=Verdict.FAIL, remark="", trial="t"),

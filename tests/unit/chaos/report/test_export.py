@@ -62,7 +62,7 @@ def counts(suite: ElementTree.Element) -> tuple[int, ...]:
     return declared
 
 
-def test_junit_has_case_per_verdict_rule_and_prediction() -> None:
+def test_junit_has_test_cases_for_overall_result_and_each_check() -> None:
     suite = suite_of(judged(Verdict.PASS, RuleOutcome(rule="r", verdict=Verdict.PASS, remark="s")))
     assert counts(suite) == (4, 0, 0, 0)
     assert [case.attrib["name"] for case in suite.findall("testcase")] == [
@@ -124,7 +124,7 @@ def test_summary_field_names_are_stable():
     assert all([found["observed"], table["said"], found["lanes"][0]["said"]])
 
 
-def test_summary_reports_exceeded_limit_as_one_breach():
+def test_summary_reports_exceeded_limit_as_one_violation():
     slow = Rule("quick").judge(None, numbers={"p99_ms": 70}, holds=False)
     [rule] = json.loads(encode_summary(judged(Verdict.FAIL, slow)))["findings"]["rules"]
     assert (rule["breached"], rule["breaches"]) == (1, [{"said": rule["said"]}])

@@ -106,7 +106,7 @@ def test_page_starts_with_cap_map(page: str) -> None:
     assert "simulated" not in page.partition("</style>")[2].lower()
 
 
-def test_simulated_page_without_comparison_starts_with_labeled_timeline():
+def test_simulated_report_without_cap_map_starts_with_labeled_timeline():
     recording, _ = recording_of(rate=5)
     judgement = msgspec.structs.replace(nothing_found(recording, Verdict.PASS), simulated=True)
     page = page_alone(recording, judgement)
@@ -122,7 +122,7 @@ def test_page_has_no_external_references(page: str) -> None:
     assert not re.search(r"url\((?!#)", page)
 
 
-def test_ten_thousand_operations_stay_below_three_megabytes(page: str) -> None:
+def test_page_for_ten_thousand_operations_is_under_three_megabytes(page: str) -> None:
     assert len(page.encode()) < 3_000_000
 
 

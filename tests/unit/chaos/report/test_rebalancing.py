@@ -6,7 +6,7 @@ from chaos.report.rebalancing import ADDED, LOST, compute_moved_percentages
 
 
 @pytest.mark.parametrize(("change", "larger"), [(ADDED, 11), (LOST, 10)])
-def test_the_ring_moves_one_nodes_share_and_modulo_most_replicas(change, larger):
+def test_ring_transfers_minimal_data_while_modulo_hashing_transfers_most(change, larger):
     found = compute_moved_percentages(10)[change]
     assert found.least == pytest.approx(100 / larger, abs=0.2)
     assert found.ring == pytest.approx(found.least, abs=0.2)

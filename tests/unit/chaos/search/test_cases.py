@@ -35,7 +35,7 @@ def test_generated_cases_are_valid_and_replayable(nodes):
         assert all(fault.fault.resolve_nodes(nodes) == fault.fault for fault in one.faults)
 
 
-def test_faults_are_aimed_at_the_requests():
+def test_generated_faults_target_recorded_requests():
     faults = [fault for seed in range(200) for fault in draw_case(seed, WORK, NODES, KINDS).faults]
     lost = [fault for fault in faults if fault.fault.kind == "lose-replies"]
     assert all(WORK[one.at_request - 1].is_write for one in lost)
@@ -58,7 +58,7 @@ def test_shrinking_removes_unnecessary_faults():
     assert shrink(drawn, fails) == case("kill n2 at 4 for 0.5s")
 
 
-def test_shrinking_on_real_time_keeps_the_durations():
+def test_shrinking_keeps_fault_durations_in_real_time_runs():
     drawn = case("pause-caller at 1 for 15s; kill n2,n3 at 4 for 8s")
     assert shrink(drawn, lambda one: len(one) == 2, times=False) == case(
         "pause-caller at 1 for 15s; kill n3 at 4 for 8s"
@@ -84,7 +84,7 @@ def test_shrinking_keeps_two_faults_that_only_fail_together():
         ("split n4,n5 n1,n2,n3", 1.5, False),
     ],
 )
-def test_fault_affects_requests_that_overlap_in_time_and_nodes(fault, sent_s, meets):
+def test_fault_affects_only_requests_to_its_nodes_while_it_is_active(fault, sent_s, meets):
     assert (
         FaultInterval(Fault.parse(fault), 1.0, 2.0).affects_request(request(sent_s=sent_s)) is meets
     )

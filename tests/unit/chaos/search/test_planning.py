@@ -56,7 +56,7 @@ def singles(texts, kinds=SEARCHED_KINDS, nodes=NODES, **fields):
 
 @pytest.mark.parametrize("kind", [*POSSIBLE_KINDS, CallerFault.KILL.kind])
 @pytest.mark.parametrize("nodes", [NODES[:4], NODES])
-def test_each_kind_is_tried_at_each_request_and_can_be_replayed(kind, nodes):
+def test_each_fault_kind_is_tried_at_each_request_and_can_be_replayed(kind, nodes):
     placements = singles(["n1 GET a", "n1 PUT a", "n4 GET a"], [kind], nodes)
     assert {each[0].fault.kind for each in placements} == {kind}
     assert {each[0].at_request for each in placements} >= {1, 2, 3}
@@ -64,14 +64,14 @@ def test_each_kind_is_tried_at_each_request_and_can_be_replayed(kind, nodes):
         assert parse_replay(str(FaultCase(0, each)), nodes)[0].faults == each
 
 
-def test_splits_follow_the_primaries_and_the_next_reader():
+def test_partitions_are_derived_from_primaries_and_next_reader():
     splits = [each[0] for each in singles(["n4 PUT a", "n2 GET a"], ["split"])]
     sides = {one.fault.groups[0] for one in splits if one.at_request == 1}
     assert sides == {("n1", "n4"), ("n4", "n5"), ("n4",), ("n2", "n5")}
     assert any(one.at_request == 0 for one in splits)
 
 
-def test_equivalent_placements_are_omitted():
+def test_equivalent_fault_placements_are_omitted():
     assert "lose-replies" not in {each[0].fault.kind for each in singles(["n1 GET a"])}
     assert singles(["n1 PUT a"] * 5, sent_s=0) == singles(["n1 PUT a"])
 
@@ -94,7 +94,7 @@ def search(model, **settings):
     return found, found.find_failure()
 
 
-def test_fallback_request_is_tried_with_every_fault():
+def test_faults_are_also_tried_at_requests_caused_by_earlier_fault():
     def model(case):
         faults = [str(one.fault) for one in case.faults]
         texts = ["n1 PUT a", "n2 PUT a"] if "kill n1" in faults else ["n1 PUT a"]
@@ -123,7 +123,7 @@ def test_search_finds_a_race_that_needs_two_context_switches():
     assert not done.coverage.pairs.done
 
 
-def test_interleavings_are_reported_and_do_not_displace_other_pairs():
+def test_interleavings_are_reported_and_do_not_displace_fault_pairs():
     done, _ = search(two_callers, budget_s=9999, seeds=0, pairs=3, faults=["pause-caller"])
     assert done.coverage.interleavings.done == done.coverage.pairs.done == 3
     assert " caller interleavings, 3 of " in format_coverage(done.coverage, 9999)

@@ -130,7 +130,7 @@ def test_complete_set_has_no_losses() -> None:
     assert outcome.lost_percent == 0.0
 
 
-def test_lost_addition_names_missing_read_and_hiding_write() -> None:
+def test_lost_addition_is_traced_to_stale_read_and_overwriting_write() -> None:
     story = Story()
     start = story.write("1")
     one, other = story.read(start), story.read(start)
@@ -178,7 +178,7 @@ def test_empty_set_has_zero_loss() -> None:
     assert outcome.lost_percent == 0.0
 
 
-def test_cart_distinguishes_lost_and_returned_items() -> None:
+def test_cart_distinguishes_lost_and_resurrected_items() -> None:
     story = Story()
     start = story.write("1 2 3 4")
     one, other = story.read(start), story.read(start)

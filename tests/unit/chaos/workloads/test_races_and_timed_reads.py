@@ -48,7 +48,7 @@ def of(history: RequestLog, action: Action) -> list[Operation]:
     return [o for o in history.operations() if o.action is action and o.note != PRELOAD]
 
 
-async def test_race_writes_once_and_reads_other_primaries(
+async def test_race_workload_writes_once_and_reads_from_other_primaries(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     races = ReadWriteRaces(MODE, readers=("r1", "r2"), written_at="n2", keys=2)
@@ -75,7 +75,7 @@ async def test_race_without_suitable_placement_is_rejected(clients: dict[str, La
         races.set_placements(placed(races.bucket, {"k0": ("n1", "n3", "n4")}))
 
 
-async def test_timed_reads_use_other_node_once_per_lag(
+async def test_each_write_is_read_through_another_node_after_each_delay(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
     looks = TimedReads(MODE, readers={"r2": 0.01, "r1": 0.002}, keys=2)

@@ -41,7 +41,7 @@ async def refused(_: web.Request) -> web.Response:
     return web.Response(status=503, headers={"X-Dynamo-Definite": "true"}, text="no")
 
 
-async def test_key_groups_are_equal_and_rewrites_use_delete_context(
+async def test_key_groups_have_equal_size_and_rewrites_use_delete_context(
     client: LabClient, history: RequestLog
 ) -> None:
     doomed, rng = ScriptedDeletes(MODE, each=2), Random(1)
@@ -72,7 +72,7 @@ async def test_failed_scripted_write_raises(client: LabClient, store: LittleStor
         await doomed.write(client, doomed.keys, Random(1))
 
 
-async def test_cold_data_writes_fixed_size_values_and_replaces_subset(
+async def test_cold_data_workload_writes_fixed_size_values_and_can_replace_some(
     client: LabClient, store: LittleStore, history: RequestLog
 ) -> None:
     archive = ColdData(MODE, keys=4, value_bytes=100)

@@ -12,7 +12,7 @@ from tests.unit.chaos.little_store import little_store
 MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 
 
-async def test_round_ends_after_all_client_turns() -> None:
+async def test_round_ends_when_every_client_has_written_its_keys() -> None:
     turns, history = ScriptedSetAdds(MODE, keys=3), RequestLog(itertools.count(0.0, 0.5).__next__)
     async with (
         little_store() as store,

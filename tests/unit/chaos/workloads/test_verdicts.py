@@ -175,7 +175,7 @@ async def test_each_key_is_written_once_and_then_read(trial):
     assert trial.broken(once) == set()
 
 
-async def test_key_lists_are_recorded_as_keys_change(trial):
+async def test_key_listings_are_recorded_as_keys_change(trial):
     lists = KeyLists(MODE, keys=2)
     await trial.run(lists, steps=40)
     assert {len(one.keys) for one in trial.history.lists} >= {1, 2}

@@ -176,7 +176,7 @@ async def test_lanes_share_client_context(
     assert [op.based_on for op in history.operations()] == [None, 0, 1]
 
 
-async def test_unknown_writes_per_key_are_bounded(
+async def test_indeterminate_writes_per_key_are_bounded(
     clients: dict[str, LabClient], history: RequestLog, store: LittleStore
 ) -> None:
     async def no_answer(request: web.Request) -> web.StreamResponse:

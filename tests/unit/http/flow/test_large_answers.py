@@ -95,7 +95,7 @@ async def test_disconnected_waiter_is_removed_from_queue():
         await until(lambda: reserved(server) == 0)
 
 
-async def test_write_without_response_budget_applies_once_and_is_indefinite():
+async def test_write_reports_unknown_outcome_if_response_memory_is_exhausted():
     async with holding(room_for=1) as (server, client):
         with deaf(server):
             await until(lambda: reserved(server) == len(BODY))
@@ -147,7 +147,7 @@ async def test_reservations_are_granted_in_order(monkeypatch):
     assert room.reserved_bytes == 100
 
 
-async def test_idle_connection_releases_sent_response():
+async def test_idle_connection_does_not_retain_last_response():
     async with holding(room_for=1) as (server, client):
         tracemalloc.start()
         try:
@@ -161,7 +161,7 @@ async def test_idle_connection_releases_sent_response():
 
 
 @pytest.mark.parametrize(("others_bytes", "status"), [(0, 200), (50_000, 503)])
-async def test_value_grown_during_wait_reserves_new_size(node, others_bytes, status):
+async def test_reservation_uses_new_size_if_value_grows_while_waiting(node, others_bytes, status):
     async with serving(node) as server, connected(server) as client, connected(server) as writer:
         room = server.dispatcher.large_answers = LargeAnswerBudget(200_000)
         await writer.put(K, bytes(100_000))

@@ -15,7 +15,7 @@ async def create(client, path, document):
     return await client.ask("PUT", path, {}, json.dumps(document).encode())
 
 
-async def test_create_show_activate_and_use_type(client):
+async def test_bucket_type_lifecycle(client):
     assert (await create(client, CARTS, {"props": {"r": "one"}})).status == 204
     assert (await client.put("/types/carts/buckets/b/keys/k")).status == 404
     assert (await client.get("/types/carts/props")).status == 404
@@ -74,7 +74,7 @@ async def test_unknown_type_returns_404(client, name):
         assert response.status == 404
 
 
-async def test_unaware_nodes_are_listed_and_block_activation(node, client):
+async def test_nodes_unaware_of_type_are_listed_and_block_activation(node, client):
     add_members(node, n3=(0,))
     await create(client, CARTS, {"props": {}})
     assert list(json.loads((await client.get(CARTS)).body)["unaware"]) == ["n3"]

@@ -24,7 +24,7 @@ async def planned(client, **changes):
     return json.dumps({"plan": preview["plan"]}).encode()
 
 
-async def test_plan_applies_only_on_commit_and_invalidates_others(client):
+async def test_plan_takes_effect_only_on_commit_and_invalidates_other_plans(client):
     before = await status(client)
     heavy, zoned = await planned(client, weight={"n1": 2}), await planned(client, zone={"n1": "a"})
     assert (await status(client))["epoch"] == before["epoch"]

@@ -55,7 +55,7 @@ async def test_bulk_put_of_existing_key_returns_412_with_reason(client):
     assert "current context" in taken["error"]
 
 
-async def test_rejection_keeps_session_token_and_read_counts_as_get(node, client):
+async def test_rejected_write_returns_session_token_and_requests_are_counted(node, client):
     await client.put(K)
     assert "x-dynamo-session" in (await client.put(K, X_Dynamo_Session="new")).headers
     await client.get(K)

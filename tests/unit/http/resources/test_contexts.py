@@ -44,14 +44,14 @@ async def test_delete_with_foreign_context_warns_and_has_no_effect(client, path)
 
 
 @pytest.mark.parametrize(("key_hash", "statuses"), [(b"", (204, 200)), (b"anothers", (409, 200))])
-async def test_context_applies_unless_bound_to_other_key(client, key_hash, statuses):
+async def test_context_is_honoured_unless_it_belongs_to_another_key(client, key_hash, statuses):
     dots = decode_context(base64.b64decode(await stored(client, ANN)))
     context = base64.b64encode(bind_context_to_key(encode_context(dots), key_hash)).decode()
     response = await client.put(ANN, X_Riak_Vclock=context, X_Riak_If_Not_Modified=context)
     assert (response.status, (await client.get(ANN)).status) == statuses
 
 
-async def test_short_context_keeps_type_after_binding(node):
+async def test_short_context_keeps_its_type_when_bound_to_key(node):
     key, heads = Key(b"t", b"b", b"k"), ShortContext({b"an actor": 7})
     encoded = ContextBinder(node).bind_to_key(key, encode_context(heads))
     covered = context_for_key(key, decode_context(encoded))
@@ -74,7 +74,7 @@ async def test_context_from_before_flush_does_not_replace_later_write(client):
     assert (await client.get(ANN)).status == 300
 
 
-async def test_client_warns_of_foreign_context_in_bulk_and_datatypes(node):
+async def test_client_warns_about_context_from_another_key(node):
     async with serving(node) as server, Client([f"http://127.0.0.1:{server.port}"]) as client:
         carts = client.bucket("carts")
         await carts.put_many({"ann": b"milk", "bob": b"beer"})

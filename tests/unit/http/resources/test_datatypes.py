@@ -204,7 +204,7 @@ async def test_legacy_counter_requires_allow_mult_and_integer():
         assert answers[-1].body == b"5"
 
 
-async def test_delete_with_context_leaves_ordinary_tombstone_on_plain_object():
+async def test_delete_of_plain_object_keeps_concurrent_write():
     async with running() as node, serving_client(node) as client:
         path = "/buckets/b/keys/k"
         await client.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
@@ -219,7 +219,7 @@ async def test_delete_with_context_leaves_ordinary_tombstone_on_plain_object():
         assert (await client.get(path)).status == 404
 
 
-def test_long_field_name_counts_once_per_nested_update():
+def test_long_field_name_counts_toward_size_limit_for_each_nested_update():
     def below_a_long_name(count):
         fields = {f"{number}_counter": 1 for number in range(count)}
         document = {"update": {"a" * 100_000 + "_map": {"update": fields}}}

@@ -137,7 +137,7 @@ async def test_response_includes_session_token_when_request_has_one(client):
     assert SESSION not in (await client.get(K)).headers
 
 
-async def test_feature_level_1_rejects_ttls_and_tokens_and_ignores_bucket_ttl(node, client):
+async def test_ttls_and_session_tokens_are_unavailable_at_feature_level_1(node, client):
     await set_properties(client, ttl_s=5)
     node.view.level = 1
     refused = [

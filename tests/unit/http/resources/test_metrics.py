@@ -111,7 +111,7 @@ async def test_metrics_are_available_before_join():
         assert (await client.ask("PUT", "/metrics", body=b"")).status == 405
 
 
-async def test_cannot_wait_gauge_marks_urgent_warnings(node, client, monkeypatch):
+async def test_cannot_wait_gauge_is_set_only_for_urgent_warnings(node, client, monkeypatch):
     async def watched():
         families = await _scraped(client)
         return [families[f"dynamo_{name}"].samples[0].value for name in ("verdict", "cannot_wait")]

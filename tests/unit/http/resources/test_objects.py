@@ -397,7 +397,7 @@ async def test_unacceptable_encoding_returns_406_and_stores_nothing(client):
 
 
 @pytest.mark.parametrize("primaries", [0, 1])
-async def test_stand_in_only_response_has_primaries_header(node, client, primaries):
+async def test_response_from_stand_ins_only_has_primaries_header(node, client, primaries):
     if not primaries:
         add_members(node, n2=tuple(range(7)))  # and it is down
     other = "/buckets/b/keys/other"
@@ -557,7 +557,7 @@ async def test_request_parameters_set_quorum_and_timeout(client, asked):
     ]
 
 
-async def test_conditional_read_and_write_share_timeout_below_level_6(node, client, asked):
+async def test_conditional_put_has_one_overall_timeout_below_feature_level_6(node, client, asked):
     node.view.level = 5
     await client.put(f"{K}?timeout=5000", b"x", If_None_Match="*")
     (read, _, whole_s), (write, _, rest_s) = asked
@@ -632,7 +632,7 @@ async def test_trace_is_returned_only_when_requested(client):
     assert halves(response) == ["write"], "what a context covers need not be read"
 
 
-async def test_failed_precondition_traces_only_read(client):
+async def test_trace_of_failed_precondition_contains_only_the_read(client):
     response = await client.put(f"{K}?trace=true", If_Match="*")
     assert (response.status, halves(response)) == (412, ["read"])
     response = await client.put(f"{K}?trace=true", If_None_Match="*")

@@ -15,7 +15,7 @@ SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1
     ("grants", "shown"),
     [([], ""), ([("riak_kv.list_keys", "default")], ""), ([("riak_kv.list_keys",)], SLOW.key)],
 )
-async def test_slow_key_name_requires_grant_on_any(monkeypatch, grants, shown):
+async def test_name_of_slow_key_is_shown_only_with_unrestricted_grant(monkeypatch, grants, shown):
     async def status(_operating):
         return Regions(name="eu", regions=[RegionStatus(name="us", state="linked", slow_key=SLOW)])
 

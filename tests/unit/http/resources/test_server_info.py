@@ -112,7 +112,7 @@ async def test_isolated_node_is_ready_but_fails_quorum_check():
             node.view.reachable.discard("n2")
 
 
-async def test_quorum_check_allows_best_rebuilding_node_but_not_stopping_node(node, client):
+async def test_quorum_check_may_pass_while_rebuilding_but_not_while_stopping(node, client):
     assert (await client.get("/ready?quorum=http")).status == 200
     assert "redis_port" in (await client.get("/ready?quorum=redis")).text
     add_members(node, n2=(0,))

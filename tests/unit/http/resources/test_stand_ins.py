@@ -82,7 +82,7 @@ async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
     assert not await bucket.get("k")
 
 
-async def test_update_succeeds_with_siblings_or_existing_value(python_client):
+async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_client):
     assert (
         await python_client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
     )

@@ -69,7 +69,7 @@ async def test_repeated_metadata_and_link_lines_are_joined(client):
     )
 
 
-async def test_same_headers_are_revalidated_for_other_bucket(client):
+async def test_repeated_headers_are_validated_again_for_another_bucket(client):
     up = '</buckets/b>; rel="up"'
     assert (await client.put(K, Link=up)).status == 204
     assert (await client.put("/buckets/other/keys/k", Link=up)).status == 400

@@ -156,7 +156,7 @@ async def test_incomplete_heads_share_memory_limit(
         assert (await first.hear()).status == 204
 
 
-async def test_complete_heads_count_until_request_ends(server, monkeypatch):
+async def test_complete_heads_count_toward_memory_limit_until_request_ends(server, monkeypatch):
     monkeypatch.setattr(heads, "HEADS_BYTES_MAX", 500_000)
     async with AsyncExitStack() as stack:
         unfinished = BEGINNING + lines(150_000) + b"Content-Length: 2\r\n\r\nx"
@@ -172,7 +172,7 @@ async def test_complete_heads_count_until_request_ends(server, monkeypatch):
         await until(lambda: held(server) == 0)
 
 
-async def test_short_header_lines_include_overhead(
+async def test_per_line_overhead_counts_toward_head_memory_limit(
     server,
     monkeypatch,
 ):

@@ -221,7 +221,7 @@ async def test_rejection_waits_while_writing_is_paused(monkeypatch):
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE"])
-async def test_fast_and_parsed_rejections_are_identical(monkeypatch, method):
+async def test_fast_path_and_parser_send_identical_rejections(monkeypatch, method):
     async with busy(monkeypatch, limit=0) as there, connected(there.server) as client:
         plain = await client.ask(method, K)
         parsed = await client.ask(method, K, {"X-Note": "ä"})

@@ -60,7 +60,7 @@ def test_other_paths_and_versions_require_parser(start):
     ),
     st.text("a\r\n", max_size=2),
 )
-def test_parser_reads_simple_request_as_exactly_one(lines, body):
+def test_fast_path_and_parser_agree_on_request_boundaries(lines, body):
     data = request(lines, body)
     if method := method_of_simple_request(data, EPOCH):
         reader = RequestReader(LargeHeadBudget(), lambda: None)

@@ -30,7 +30,7 @@ async def test_stop_drains_open_connections_and_refuses_new_ones(node, monkeypat
         await stopping
 
 
-async def test_request_after_stop_is_rejected_definitely(node, monkeypatch):
+async def test_request_after_stop_is_rejected_as_definite_failure(node, monkeypatch):
     monkeypatch.setattr(clients, "GRACE_S", 0.01)
     async with serving(node) as server:
         async with connected(server) as client:

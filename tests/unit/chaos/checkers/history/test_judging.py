@@ -60,7 +60,7 @@ def test_read_of_impossible_value_fails(write: Line, evidence: tuple[int, ...]) 
     assert "line 2 returned 'x'" in found.breaches[0].description
 
 
-def test_value_of_failed_write_passes_if_written_again() -> None:
+def test_reading_failed_write_is_allowed_if_value_was_written_again() -> None:
     failed, again = OLD | {"result": "fail"}, NEW | {"value": "old"}
     assert outcome(HistoryRule.WRITTEN, failed, again, shows("old")).verdict is PASS
 
@@ -137,7 +137,7 @@ def test_abandoned_linearizability_search_is_inconclusive(monkeypatch: pytest.Mo
     assert verdict_for_level(found, "regular") is PASS
 
 
-def test_only_suspect_keys_are_searched_after_give_up_limit(
+def test_only_suspect_keys_are_checked_after_too_many_abandoned_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(orders, "GIVEN_UP_MAX", 0)
@@ -213,7 +213,7 @@ def test_sibling_must_remain_until_causally_overwritten() -> None:
     assert outcome(HistoryRule.KEPT, one, other | {"saw": ["old"]}, siblings("new")).verdict is PASS
 
 
-def test_sibling_check_is_inconclusive_without_saw_field() -> None:
+def test_sibling_check_is_inconclusive_without_causal_information() -> None:
     found = judged(OLD, NEW, siblings("new"))
     assert verdict_for_level(found, "eventual") is OPEN
     assert found.rules[0].verdict is PASS

@@ -49,14 +49,14 @@ def test_concurrent_read_may_return_old_or_new_value() -> None:
     assert _order(story) == (early, write, late)
 
 
-def test_read_ending_as_write_begins_is_concurrent() -> None:
+def test_read_that_ends_when_write_begins_counts_as_concurrent() -> None:
     story = ByHand()
     story.get("x", from_s=0, until_s=1)
     story.put("x", 1, 2)
     assert _order(story) == (1, 0)
 
 
-def test_unknown_write_may_take_effect_late() -> None:
+def test_indeterminate_write_may_take_effect_late() -> None:
     story = ByHand()
     story.put("x", 0, 1, outcome=INFO)
     story.put("y", 2, 3, by="c2")
@@ -65,7 +65,7 @@ def test_unknown_write_may_take_effect_late() -> None:
     assert _order(story) == (1, 2, 0, 3)
 
 
-def test_unknown_write_may_never_take_effect() -> None:
+def test_indeterminate_write_may_never_take_effect() -> None:
     story = ByHand()
     story.put("x", 0, 1, outcome=INFO)
     story.get(from_s=2, until_s=3)
@@ -124,7 +124,7 @@ def test_stale_read_is_described_step_by_step() -> None:
     )
 
 
-def test_read_inversion_with_unknown_write_is_not_linearizable() -> None:
+def test_read_inversion_with_indeterminate_write_is_not_linearizable() -> None:
     story = ByHand()
     story.put("v6", 0, 1)
     story.put("v7", 2, 9, outcome=INFO)

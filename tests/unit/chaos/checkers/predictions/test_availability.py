@@ -75,7 +75,7 @@ def _percents(nodes: int, n: int, first: int, mode: ConsistencyMode, action: str
         (7, 3, 3, ([71, 86], [43, 57], [14, 29]), [100, 100]),
     ],
 )
-def test_predicted_availability_of_split_even_ring(
+def test_predicted_availability_during_partition_of_balanced_ring(
     nodes: int, n: int, first: int, strict: list[list[int]], sloppy_two: list[int], action: str
 ) -> None:
     for needed, expected in enumerate(strict, start=1):
@@ -127,7 +127,7 @@ def test_write_is_forwarded_to_primary_that_reaches_quorum() -> None:
     assert _answers(STRICT, WRITE, deaf) == "n1 n2 n3 n4 n5"
 
 
-def test_partial_cut_limits_each_coordinator_separately() -> None:
+def test_partial_partition_affects_coordinators_differently() -> None:
     reaches = reachability_with_cuts({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
     assert _answers(STRICT, READ, reaches) == "n2 n3 n4 n5"
     assert _answers(STRICT, WRITE, reaches) == "n2 n3 n4 n5"
@@ -181,7 +181,7 @@ def test_dropped_replies_make_peer_unreachable() -> None:
     assert apart(CutKind.DROP, ways) == mute | unheard
 
 
-def test_one_way_refuse_does_not_block_replies() -> None:
+def test_refusing_connections_in_one_direction_does_not_block_replies() -> None:
     ways = one_way(["n1"], NODES)
     assert apart(CutKind.REFUSE, ways) == {("n1", other) for other in NODES[1:]}
 

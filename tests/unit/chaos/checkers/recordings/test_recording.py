@@ -109,7 +109,7 @@ def test_recording_round_trip(tmp_path: Path) -> None:
     assert recording.trials == (TRIAL,)
 
 
-def test_history_is_saved_by_return_time_and_loaded_by_index(
+def test_history_is_saved_in_completion_order_and_loaded_in_index_order(
     tmp_path: Path,
 ) -> None:
     saved(tmp_path)
@@ -119,7 +119,7 @@ def test_history_is_saved_by_return_time_and_loaded_by_index(
     assert [op.index for op in load_recording(tmp_path).trials[0].operations] == [0, 1]
 
 
-def test_empty_and_absent_shown_values_stay_distinct(tmp_path: Path) -> None:
+def test_empty_read_result_stays_distinct_from_missing_result(tmp_path: Path) -> None:
     first, second = load_recording(saved(tmp_path)).trials[0].operations
     assert first.shown == ()
     assert second.shown is None

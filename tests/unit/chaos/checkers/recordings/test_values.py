@@ -77,7 +77,7 @@ def test_damaged_long_value_fails_verification(damage: str) -> None:
     assert len(text) < 1000
 
 
-def test_truncated_value_name_starts_with_sizes() -> None:
+def test_truncated_value_is_described_by_expected_and_actual_size() -> None:
     begins = verified_value_name(LONG.body[:16_384])[:60]
     assert "40000" in begins
     assert str(16_384 - len(str(LONG)) - 1) in begins

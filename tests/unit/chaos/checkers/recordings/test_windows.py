@@ -60,7 +60,7 @@ def test_unhealed_fault_window_lasts_until_trial_end(
     assert fault_window(trial(fault("cut", 4, None), *others)) == Window(4, 30.0)
 
 
-def test_detected_window_starts_at_settled_mark() -> None:
+def test_detected_fault_window_starts_when_peer_status_settles() -> None:
     known = trial(fault("cut", 4, 9), marked=marks(broken=4.0, settled=5.5, healed=9.0))
     assert detected_fault_window(known) == Window(5.5, 9)
     assert undetected_fault_window(known) == Window(4, 5.5)

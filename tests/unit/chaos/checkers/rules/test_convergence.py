@@ -60,7 +60,7 @@ def test_copy_on_non_primary_fails() -> None:
     assert [(one.kind, one.node) for one in _check(history).breaches] == [("stray", "n4")]
 
 
-def test_read_during_quiet_period_is_invalid() -> None:
+def test_read_while_waiting_for_convergence_makes_trial_invalid() -> None:
     history = _converged()
     history.head["marks"] = marks(healed=2.0, quiet=3.0, converged=5.0)
     history.read("x", at=(2.5, 3.5))

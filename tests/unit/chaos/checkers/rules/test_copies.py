@@ -28,7 +28,7 @@ def judged(rule, *counts, faults=()):
 @pytest.mark.parametrize(
     "enough", [count(2, "n1", "n2"), count(2, "n1", hinted=("n4",)), count(2, "n1", silent=("n2",))]
 )
-def test_copies_hints_and_silent_nodes_count_towards_w(enough):
+def test_hints_and_unresponsive_nodes_count_toward_required_copies(enough):
     assert judged(ON_W_NODES, enough).verdict is Verdict.PASS
 
 

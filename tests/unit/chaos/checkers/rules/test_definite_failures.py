@@ -9,7 +9,7 @@ def _check(history: HistoryBuilder) -> RuleOutcome:
     return definite_failures.check(history.trial())
 
 
-def test_unknown_outcomes_may_surface_or_not() -> None:
+def test_indeterminate_write_may_or_may_not_become_visible() -> None:
     history = HistoryBuilder()
     history.write("failed", outcome=FAIL)
     history.write("never", outcome=INFO)
@@ -51,7 +51,7 @@ def test_value_stored_by_retry_passes() -> None:
     assert _check(history).verdict is Verdict.PASS
 
 
-def test_failed_delete_is_detected_unless_another_explains_tombstone() -> None:
+def test_applied_failed_delete_is_detected_unless_another_delete_explains_it() -> None:
     history = HistoryBuilder()
     x = history.write("x")
     delete = history.delete("d1", after=history.read(x), outcome=FAIL)

@@ -67,7 +67,7 @@ def test_leases_are_not_checked_after_disk_loss():
         ((FAIL, 503), LATE, 3.6, False, True),
     ],
 )
-def test_value_expires_according_to_write_or_touch(touch, note, at_s, is_shown, is_right):
+def test_expiry_check_accounts_for_touch_requests(touch, note, at_s, is_shown, is_right):
     history = HistoryBuilder()
     value = history.write("x", at=(1.0, 1.1))
     history.operations[-1] = replace(value, note=WRITTEN)
@@ -89,7 +89,7 @@ def test_value_expires_according_to_write_or_touch(touch, note, at_s, is_shown, 
         ("12", "0", True),
     ],
 )
-def test_short_ttl_expires_counter_only_after_seeing_long_ttl(short, last, is_right):
+def test_short_ttl_wins_only_if_its_writer_saw_the_long_ttl(short, last, is_right):
     history = HistoryBuilder()
     for note, shown in (LONG, "11"), (SHORT, short):
         history.operations[-1] = replace(history.add(Action.PUT), note=note, shown=(shown,))

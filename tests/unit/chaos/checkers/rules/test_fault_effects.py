@@ -91,7 +91,7 @@ def test_fault_without_observed_effect_is_invalid(kind: str, target: str) -> Non
         ({"peers_connected": 3.0}, {"peers_connected_to_n1": 3}),
     ],
 )
-def test_cut_is_confirmed_by_peer_status(figures: dict[str, float], sign) -> None:
+def test_link_fault_is_confirmed_by_peer_status(figures: dict[str, float], sign) -> None:
     history = _hit("cut", *CUT)
     _during(history, **figures)
     outcome = _check(history)
@@ -99,7 +99,7 @@ def test_cut_is_confirmed_by_peer_status(figures: dict[str, float], sign) -> Non
     assert outcome.numbers == sign
 
 
-def test_cut_is_not_confirmed_by_unaffected_nodes() -> None:
+def test_link_fault_is_not_confirmed_by_unaffected_nodes() -> None:
     history = _hit("cut", "n4>n5")
     history.samples = [
         ClusterSample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 3.0}})
@@ -108,7 +108,7 @@ def test_cut_is_not_confirmed_by_unaffected_nodes() -> None:
     assert _check(history).verdict is Verdict.INVALID
 
 
-def test_cut_is_confirmed_by_higher_failure_rate() -> None:
+def test_link_fault_is_confirmed_by_higher_failure_rate() -> None:
     history = _hit("cut", *CUT)
     _asked(history, 0.01, 1.0, 9.0)
     history.read(at=(3.0, 3.1), outcome=INFO)
@@ -120,7 +120,7 @@ def test_cut_is_confirmed_by_higher_failure_rate() -> None:
     assert _check(history).numbers == {"failed_requests": 3}
 
 
-def test_cut_is_confirmed_by_counters_above_baseline_rate() -> None:
+def test_link_fault_is_confirmed_by_counters_above_baseline_rate() -> None:
     history = _hit("cut", *CUT)
     history.samples = [sample(s.at_s, stand_ins_asked_total=s.at_s) for s in history.samples]
     assert _check(history).verdict is Verdict.INVALID
@@ -131,7 +131,7 @@ def test_cut_is_confirmed_by_counters_above_baseline_rate() -> None:
     assert _check(history).numbers == {"failed_requests_between_nodes": 50}
 
 
-def test_counter_reset_does_not_confirm_cut() -> None:
+def test_counter_reset_does_not_confirm_link_fault() -> None:
     history = _hit("cut", *CUT)
     history.samples = [
         sample(s.at_s, os_pid=1.0 + (s.at_s > 15), stand_ins_asked_total=9.0 * (s.at_s <= 15))
@@ -141,7 +141,7 @@ def test_counter_reset_does_not_confirm_cut() -> None:
 
 
 @pytest.mark.parametrize("kind", ["latency", "bandwidth", "torn"])
-def test_latency_increase_confirms_slowing_fault(kind: str) -> None:
+def test_latency_increase_confirms_fault_that_slows_traffic(kind: str) -> None:
     history = _hit(kind, "n1>n2")
     _asked(history, 0.01, 1.0, 9.0)
     _asked(history, 0.05, 10.0, 19.0)
@@ -151,7 +151,9 @@ def test_latency_increase_confirms_slowing_fault(kind: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "target"), [("cut", "n1>n2"), ("reset", "n1>n2"), ("pause", "n1")]
 )
-def test_latency_increase_does_not_confirm_stopping_fault(kind: str, target: str) -> None:
+def test_latency_increase_does_not_confirm_fault_that_blocks_traffic(
+    kind: str, target: str
+) -> None:
     history = _hit(kind, target)
     _asked(history, 0.01, 1.0, 9.0)
     _asked(history, 0.05, 10.0, 19.0)
@@ -174,7 +176,7 @@ def test_permanent_delay_is_confirmed_by_probe() -> None:
     assert _check(history).numbers == {"probes_of_latency": 1}
 
 
-def test_probe_is_insufficient_when_baseline_exists() -> None:
+def test_probe_alone_does_not_confirm_delay_if_baseline_latency_is_known() -> None:
     history = _hit("latency", "n1>n2")
     history.head["probes"] = (probe("latency"),)
     for span in ((1.0, 9.0), (10.0, 19.0)):
@@ -182,7 +184,7 @@ def test_probe_is_insufficient_when_baseline_exists() -> None:
     assert _check(history).verdict is Verdict.INVALID
 
 
-def test_cut_during_permanent_delay_uses_uncut_baseline() -> None:
+def test_link_fault_during_permanent_delay_is_compared_with_delayed_baseline() -> None:
     history = _hit("cut", *CUT)
     history.head["faults"] = (fault("latency", 0.0, None, "n1>n2"), fault("cut", 10.0, 20.0, *CUT))
     history.head["probes"] = (probe("latency"),)
@@ -223,7 +225,7 @@ def test_targets_are_parsed_in_link_and_direction_notation(target: str) -> None:
     assert is_unknown_for(_check(history), "n1>n2")
 
 
-def test_cut_link_without_traffic_is_invalid() -> None:
+def test_fault_on_idle_link_makes_trial_invalid() -> None:
     history = _hit("cut", *CUT)
     _during(history, up=3.0)
     flowing = {"n1>n2": 900, "n2>n1": 800, "c1>n1": 70}
@@ -239,9 +241,7 @@ def test_cut_link_without_traffic_is_invalid() -> None:
     ("kind", "state", "verdict"),
     [("kill", "stopped", Verdict.PASS), ("pause", "paused", Verdict.INVALID)],
 )
-def test_stopped_state_confirms_fault_but_paused_state_does_not(
-    kind: str, state: str, verdict: Verdict
-) -> None:
+def test_node_state_confirms_stop_but_not_pause(kind: str, state: str, verdict: Verdict) -> None:
     history = _hit(kind, "n2")
     history.samples = [
         ClusterSample(at_s=s.at_s, nodes=s.nodes, states={**s.states, "n2": state})
@@ -314,7 +314,7 @@ def test_timestamp_within_long_request_does_not_confirm_skew() -> None:
     assert _check(history).verdict is Verdict.INVALID
 
 
-def test_raised_lww_timestamp_does_not_confirm_skew() -> None:
+def test_adjusted_lww_timestamp_does_not_confirm_clock_skew() -> None:
     history = _hit("clock", "n2")
     for node in ("n1", "n2"):
         history.ends(

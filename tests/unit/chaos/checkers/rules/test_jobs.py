@@ -21,7 +21,7 @@ from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder
         (["a"], 1, 0, Verdict.INVALID),
     ],
 )
-def test_each_unknown_pop_allows_one_lost_job(pops, lost, run_twice, verdict):
+def test_each_indeterminate_pop_allows_one_lost_job(pops, lost, run_twice, verdict):
     history = HistoryBuilder()
     sent = [
         replace(history.add(Action.PUT, outcome=outcome), written=job)

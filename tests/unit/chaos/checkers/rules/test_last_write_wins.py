@@ -30,7 +30,7 @@ def test_concurrent_overwrites_are_counted_but_pass() -> None:
     assert updates.by_mode == {LWW.name: (2, 1)}
 
 
-def test_superseded_and_unknown_writes_are_not_lost() -> None:
+def test_superseded_and_indeterminate_writes_are_not_counted_as_lost() -> None:
     history = HistoryBuilder(mode=LWW)
     x = history.write("x")
     history.write("never", outcome=INFO)
@@ -91,7 +91,7 @@ def test_final_value_older_than_copy_on_other_node_fails() -> None:
     assert kinds(outcome) == ["outdated"]
 
 
-def test_missing_dump_is_invalid_and_not_counted() -> None:
+def test_trial_without_final_dump_is_invalid_and_counts_no_writes() -> None:
     history = HistoryBuilder(mode=LWW)
     history.write("x")
     trial = history.trial()

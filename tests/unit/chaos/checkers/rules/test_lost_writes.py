@@ -57,7 +57,7 @@ def test_stale_context_does_not_cover_later_write() -> None:
     assert lost_writes.check(history.trial()).evidence == (x.index,)
 
 
-def test_unknown_and_failed_writes_need_not_survive() -> None:
+def test_indeterminate_and_failed_writes_need_not_survive() -> None:
     history = HistoryBuilder()
     history.write("failed", outcome=FAIL)
     surfaced = history.write("late", outcome=INFO)
@@ -74,7 +74,7 @@ def test_deleted_write_is_not_lost_after_tombstone_is_reaped() -> None:
     assert _verdict(history) is Verdict.PASS
 
 
-def test_unknown_delete_may_or_may_not_remove_value() -> None:
+def test_indeterminate_delete_may_or_may_not_remove_value() -> None:
     history = HistoryBuilder()
     x = history.write("x")
     history.delete(after=history.read(x), outcome=INFO)
@@ -172,7 +172,7 @@ def test_lost_write_fails_despite_missing_dump_of_other_key() -> None:
     assert is_unknown_for(outcome, "b/l", "n1", "n2", "n3")
 
 
-def test_dump_needs_n_primaries_without_placements() -> None:
+def test_dump_must_include_n_primaries_if_placements_are_unknown() -> None:
     history = HistoryBuilder()
     history.ends(history.write("x"))
     history.head["placements"] = ()

@@ -23,7 +23,9 @@ MODE = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
         ("B", 19.995, True, Verdict.PASS),
     ],
 )
-def test_only_side_with_primary_quorum_may_succeed(action, side, at_s, answered, verdict):
+def test_requests_may_succeed_only_where_a_primary_quorum_is_reachable(
+    action, side, at_s, answered, verdict
+):
     made = Cut(mode=MODE)
     made.asks(side, action, [at_s], answered=answered)
     outcome = primaries.check(made.trial())
@@ -42,5 +44,5 @@ def test_rule_applies_only_to_modes_with_pr_or_pw(mode, applies):
 
 
 @pytest.mark.parametrize(("pr", "pw", "overlaps"), [(2, 2, True), (1, 2, False), (0, 3, False)])
-def test_sloppy_quorums_overlap_through_pr_and_pw(pr, pw, overlaps):
+def test_sloppy_quorums_overlap_only_if_primary_quorums_do(pr, pw, overlaps):
     assert ConsistencyMode(r=2, w=3, sloppy=True, pr=pr, pw=pw).has_overlapping_quorums is overlaps

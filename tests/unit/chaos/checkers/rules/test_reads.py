@@ -27,7 +27,7 @@ def test_read_missing_acked_sibling_is_stale():
     assert (row["reads"], row["stale_percent"]) == (1, 100)
 
 
-def test_fresh_reads_have_no_depth() -> None:
+def test_table_omits_staleness_depth_if_all_reads_are_fresh() -> None:
     history = HistoryBuilder()
     only = history.write("only", by="c1", at=(0.1, 0.2))
     history.read(only, by="c1", at=(1.0, 1.1))

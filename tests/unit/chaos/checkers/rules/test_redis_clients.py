@@ -29,7 +29,7 @@ OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
         ("locks", (OK, OK), ("second",), False),
     ],
 )
-def test_rule_checks_read_after_two_writes(workload, outcomes, shown, holds):
+def test_final_read_is_checked_against_outcomes_of_two_writes(workload, outcomes, shown, holds):
     cut = Cut(mode=ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
     cut.asks("A", Action.PUT, [1.0, 2.0])
     cut.operations = [

@@ -55,7 +55,7 @@ def test_unacknowledged_and_later_writes_are_not_expected() -> None:
     assert _found(story) == []
 
 
-def test_monotonic_reads_apply_to_unknown_write_once_read() -> None:
+def test_monotonic_reads_apply_to_indeterminate_write_once_it_is_read() -> None:
     story = ByHand()
     write = story.put("x", 0, 1, by="c1", outcome=Outcome.INFO)
     story.get("x", from_s=2, until_s=3, by="c2")
@@ -71,7 +71,7 @@ def test_monotonic_reads_apply_to_values_returned_by_put() -> None:
     assert _found(story) == [(SEEN, read, (0,))]
 
 
-def test_lww_return_to_earlier_value_is_violation() -> None:
+def test_reading_earlier_lww_value_again_violates_monotonic_reads() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 9, by="c1")
     story.put("y", 0, 9, by="c2")

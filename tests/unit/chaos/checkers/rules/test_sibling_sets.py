@@ -11,7 +11,7 @@ def _check(history: HistoryBuilder) -> RuleOutcome:
     return sibling_sets.check(history.trial())
 
 
-def test_blind_and_late_writes_pass_as_siblings() -> None:
+def test_blind_and_indeterminate_writes_may_remain_as_siblings() -> None:
     history = HistoryBuilder()
     x, y = history.write("x"), history.write("y", by="c2")
     late = history.write("late", outcome=INFO)
@@ -47,7 +47,7 @@ def test_superseded_write_is_false_sibling() -> None:
     assert kinds(outcome) == ["replaced"]
 
 
-def test_write_superseded_by_unknown_write_fails_only_if_both_remain() -> None:
+def test_indeterminate_write_must_not_coexist_with_value_it_supersedes() -> None:
     history = HistoryBuilder()
     x = history.write("x")
     y = history.write("y", after=history.read(x), outcome=INFO)
@@ -91,7 +91,7 @@ def test_stored_unwritten_value_is_detected() -> None:
     assert kinds(_check(history)) == ["unwritten"]
 
 
-def test_value_written_twice_must_survive_until_both_superseded() -> None:
+def test_value_written_twice_must_survive_until_both_writes_are_superseded() -> None:
     history = HistoryBuilder()
     x = history.write("x", outcome=INFO)
     y = history.write("y", after=history.read(x))
@@ -117,7 +117,7 @@ def test_delete_removes_seen_value_and_keeps_concurrent_write(tombstones: int) -
     assert _check(history).evidence == (y.index,)
 
 
-def test_tombstone_proves_unknown_delete_was_applied() -> None:
+def test_tombstone_proves_that_indeterminate_delete_was_applied() -> None:
     history = HistoryBuilder()
     x = history.write("x")
     history.delete(after=history.read(x), outcome=INFO)

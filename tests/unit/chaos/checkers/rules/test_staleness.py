@@ -48,7 +48,7 @@ def test_stale_read_reports_missed_writes_and_age() -> None:
     assert first not in read_check.missed
 
 
-def test_write_superseded_by_returned_value_is_not_missed() -> None:
+def test_read_of_superseding_value_is_not_stale() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -65,7 +65,7 @@ def test_blind_write_does_not_supersede_earlier_write() -> None:
     assert _missed(story, story.get("x", "y", from_s=4, until_s=5)) == ()
 
 
-def test_unacknowledged_writes_are_not_missed() -> None:
+def test_read_need_not_return_unacknowledged_writes() -> None:
     story = ByHand()
     story.put("late", 0, 5)
     story.put("unknown", 0, 1, outcome=INFO)
@@ -73,7 +73,7 @@ def test_unacknowledged_writes_are_not_missed() -> None:
     assert _missed(story, story.get(from_s=4, until_s=6)) == ()
 
 
-def test_possibly_deleted_write_is_not_missed() -> None:
+def test_read_need_not_return_possibly_deleted_value() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -85,7 +85,7 @@ def test_possibly_deleted_write_is_not_missed() -> None:
     assert _missed(story, story.get(from_s=10, until_s=11)) == (beside,)
 
 
-def test_write_concurrent_with_delete_is_missed() -> None:
+def test_read_must_return_write_concurrent_with_delete() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -94,7 +94,7 @@ def test_write_concurrent_with_delete_is_missed() -> None:
     assert _missed(story, story.get(from_s=6, until_s=7, deleted=True)) == (beside,)
 
 
-def test_read_of_deleted_value_misses_delete() -> None:
+def test_read_of_deleted_value_is_stale() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     seen = story.get("x", from_s=2, until_s=3)
@@ -102,7 +102,7 @@ def test_read_of_deleted_value_misses_delete() -> None:
     assert _missed(story, story.get("x", from_s=6, until_s=7)) == (deletion,)
 
 
-def test_read_of_superseded_value_misses_write_and_delete() -> None:
+def test_stale_read_reports_both_missed_write_and_missed_delete() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.put("y", 2, 3, after=story.get("x", from_s=1.5, until_s=1.6))
@@ -114,14 +114,14 @@ def test_read_of_superseded_value_misses_write_and_delete() -> None:
 # ---- last write wins
 
 
-def test_lww_read_of_older_value_misses_newer_write() -> None:
+def test_read_of_older_lww_value_is_stale() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1)
     story.put("y", 2, 3)
     assert _missed(story, story.get("x", from_s=4, until_s=5)) == (1,)
 
 
-def test_lww_either_concurrent_write_may_win() -> None:
+def test_either_concurrent_write_may_win_with_lww() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 3)
     story.put("y", 2, 4)
@@ -129,7 +129,7 @@ def test_lww_either_concurrent_write_may_win() -> None:
     assert _missed(story, story.get("y", from_s=5, until_s=6)) == ()
 
 
-def test_lww_unknown_write_may_win_until_first_read() -> None:
+def test_indeterminate_lww_write_may_take_effect_until_it_is_first_read() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1, outcome=INFO)
     story.put("y", 2, 3)
@@ -141,7 +141,7 @@ def test_lww_unknown_write_may_win_until_first_read() -> None:
     assert _missed(story, story.get("x", from_s=4, until_s=5)) == (later,)
 
 
-def test_lww_empty_read_is_fresh_only_if_delete_may_have_won() -> None:
+def test_empty_lww_read_is_fresh_only_if_delete_may_have_won() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1)
     story.delete(2, 3)
@@ -151,7 +151,7 @@ def test_lww_empty_read_is_fresh_only_if_delete_may_have_won() -> None:
     assert _missed(story, story.get("x", from_s=8, until_s=9)) == (1, later)
 
 
-def test_lww_empty_read_misses_acknowledged_write() -> None:
+def test_empty_lww_read_after_acknowledged_write_is_stale() -> None:
     story = ByHand(LWW)
     story.put("x", 0, 1)
     assert _missed(story, story.get(from_s=2, until_s=3)) == (0,)
@@ -167,7 +167,7 @@ def test_only_successful_reads_are_counted() -> None:
     assert check_reads_for_staleness(story.operations, MODES) == ()
 
 
-def test_staleness_is_summarized_by_mode_side_and_window() -> None:
+def test_staleness_is_grouped_by_mode_and_client_location_within_window() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.get("x", from_s=2, until_s=3, side="A")

@@ -81,7 +81,7 @@ def test_ambiguous_tombstone_certainly_covers_only_common_ancestors() -> None:
     assert not order.writes_possibly_in_context(read.index) & _are(later, failed)
 
 
-def test_blind_delete_may_cover_writes_started_before_it_returned() -> None:
+def test_blind_delete_may_supersede_writes_that_began_before_it_returned() -> None:
     history = HistoryBuilder()
     x = history.write("x")
     delete = history.delete()
@@ -115,7 +115,7 @@ def test_value_may_be_read_before_write_returns() -> None:
     assert _order(history).certain_ancestors(z.index) == _are(x, y)
 
 
-def test_impossible_history_still_gets_an_order() -> None:
+def test_causal_order_tolerates_impossible_history() -> None:
     history = HistoryBuilder()
     x = history.write("x", at=(5.0, 6.0))
     early = history.read(x, at=(1.0, 1.1))

@@ -39,5 +39,5 @@ def test_more_keys_narrow_interval():
 
 
 @pytest.mark.parametrize("outcomes", [[], [("k", False)] * 100])
-def test_single_key_gives_full_interval(outcomes):
+def test_single_key_gives_interval_from_0_to_100_percent(outcomes):
     assert estimate_proportion(outcomes) == (0, (0, 100))

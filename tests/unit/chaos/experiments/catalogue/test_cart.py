@@ -46,7 +46,7 @@ def test_item_restored_by_concurrent_write_passes() -> None:
     assert observed(findings, "added", "lost", "removed", "back")[0] == (4, 0, 1, 1)
 
 
-def test_returned_item_names_concurrent_write() -> None:
+def test_resurrected_item_is_attributed_to_concurrent_write() -> None:
     sets = taken_out_on_one_side()
     [one] = found(sets, "1")
     assert (one.removal.client, one.concurrent_write and one.concurrent_write.client) == (
@@ -56,13 +56,13 @@ def test_returned_item_names_concurrent_write() -> None:
     assert one.merging_read is sets.operations[-2]
 
 
-def test_returned_item_has_request_diagram() -> None:
+def test_resurrected_item_has_request_diagram() -> None:
     [lanes] = concluded(taken_out_on_one_side()).lanes
     assert lanes.title == "How item 1 reappeared in cart k"
     assert set(lanes.highlight) < set(lanes.operations)
 
 
-def test_item_returning_without_concurrent_write_fails() -> None:
+def test_item_resurrected_without_concurrent_write_fails() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
     sets.adds(CART, "c1", 11, "2", first)
@@ -73,7 +73,7 @@ def test_item_returning_without_concurrent_write_fails() -> None:
     assert outcome.evidence == (3,)
 
 
-def test_returned_item_is_attributed_to_merged_write() -> None:
+def test_resurrected_item_is_attributed_to_write_that_was_merged() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1")
     sets.adds(CART, "c3", 10.5, "1 7", first)
@@ -84,7 +84,7 @@ def test_returned_item_is_attributed_to_merged_write() -> None:
     assert back.concurrent_write is other
 
 
-def test_failed_write_does_not_explain_returned_item() -> None:
+def test_failed_write_does_not_explain_resurrected_item() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
     seen = sets.read(CART, "c4", 11, first)
@@ -115,7 +115,7 @@ def test_lww_losses_are_counted_but_pass() -> None:
     assert observed(findings, "lost", "added")[1] == (1, 3)
 
 
-def test_unused_carts_are_invalid() -> None:
+def test_trial_without_cart_operations_is_invalid() -> None:
     findings = concluded(make_sets())
     assert rule(findings, KEPT).verdict is Verdict.INVALID
     assert rule(findings, EXPLAINED).verdict is Verdict.INVALID

@@ -80,7 +80,7 @@ def test_trial_without_reconnects_is_invalid() -> None:
     assert outcome.numbers["dials"] == 0
 
 
-def test_failures_after_last_cut_violate_prediction() -> None:
+def test_failures_after_flapping_ends_violate_prediction() -> None:
     made = run({"peer_dials_total": 3.0}, afterwards=Outcome.INFO)
     [outcome] = [
         r for r in judge_run(FlappingNetwork(), made).findings.rules if r.rule == AS_PREDICTED.name

@@ -41,7 +41,7 @@ def test_availability_matching_prediction_passes(mode: ConsistencyMode, b_percen
     assert (verdict, compared, missed) == (Verdict.PASS, 2, [])
 
 
-def test_strict_quorum_success_on_minority_side_fails() -> None:
+def test_strict_quorum_success_in_minority_partition_fails() -> None:
     verdict, compared, missed = verdict_on_predictions(cut(STRICT, a_percent=100, b_percent=100))
     assert verdict is Verdict.FAIL
     assert (compared, missed) == (2, [("B", 100, 0)])
@@ -53,7 +53,7 @@ def test_sloppy_quorum_below_full_availability_fails() -> None:
     assert (compared, missed) == (2, [("B", 90, 100)])
 
 
-def test_one_trial_per_cut_kind() -> None:
+def test_one_trial_is_planned_per_kind_of_link_fault() -> None:
     trials = HALF_SPLIT.plan_trials(("refuse", "stall"), 1)
     assert (
         [trial.name for trial in trials] == [trial.cut for trial in trials] == ["refuse", "stall"]

@@ -58,7 +58,7 @@ def test_hints_not_drained_under_load_fail() -> None:
     assert (outcome.checked, outcome.numbers["left"]) == (100, 60)
 
 
-def test_cut_without_hints_is_invalid() -> None:
+def test_partition_without_hints_makes_trial_invalid() -> None:
     assert rule(concluded(held=0.0), DRAINED).verdict is Verdict.INVALID
 
 

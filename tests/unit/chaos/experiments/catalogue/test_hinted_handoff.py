@@ -68,17 +68,17 @@ def test_fewer_hints_than_keys_violate_prediction() -> None:
     assert not held(concluded(kept=-1.0)).is_as_predicted
 
 
-def test_hints_lost_in_holder_crash_fail() -> None:
+def test_losing_hints_when_their_holder_crashes_fails() -> None:
     outcome = rule(concluded(delivered=1.0), SURVIVE)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"delivered": 1})
 
 
-def test_holder_without_hints_is_invalid() -> None:
+def test_trial_is_invalid_if_crashed_node_held_no_hints() -> None:
     assert rule(concluded(kept=0.0, delivered=0.0), SURVIVE).verdict is Verdict.INVALID
 
 
-def test_hints_blocked_by_other_dead_node_fail() -> None:
+def test_handoff_blocked_by_another_dead_node_fails() -> None:
     outcome = rule(concluded(left=3.0), AT_ONCE)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers == {"undelivered": 3}
@@ -88,7 +88,7 @@ def test_missing_hint_count_is_invalid() -> None:
     assert rule(concluded(left=None), AT_ONCE).verdict is Verdict.INVALID
 
 
-def test_repair_by_anti_entropy_is_invalid() -> None:
+def test_repair_by_anti_entropy_makes_trial_invalid() -> None:
     outcome = rule(concluded(mended=1.0), ALONE)
     assert outcome.verdict is Verdict.INVALID
     assert outcome.numbers["by_anti_entropy"] == 1

@@ -38,7 +38,7 @@ def test_experiments_are_sorted_by_number() -> None:
 
 
 @each
-def test_calm_trials_name_planned_trials(experiment: Experiment) -> None:
+def test_every_fault_free_trial_is_a_planned_trial(experiment: Experiment) -> None:
     assert experiment.calm_trials <= {plan.name for plan in plans(experiment)}
 
 
@@ -76,7 +76,7 @@ def test_trial_names_are_unique_directory_names(experiment: Experiment) -> None:
 
 
 @each
-def test_clients_have_valid_names_nodes_and_sides(experiment: Experiment) -> None:
+def test_planned_clients_are_valid(experiment: Experiment) -> None:
     for plan in plans(experiment):
         clients = [client.name for client in plan.clients]
         assert clients
@@ -128,6 +128,6 @@ def test_unknown_experiment_error_lists_choices(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SETS)
-def test_sets_reference_existing_experiments(name: str) -> None:
+def test_experiment_sets_contain_only_existing_experiments(name: str) -> None:
     assert [one.id for one in find_experiments(name)] == list(SETS[name].ids)
     assert set(SETS[name].cuts) <= set(ALL_CUTS)

@@ -92,7 +92,7 @@ def test_anomalies_include_redis_stale_reads_and_lost_writes():
     assert (noted.stale, noted.lost) == ({6}, {2})
 
 
-def test_an_unconfirmed_write_is_stale_only_if_it_was_seen_before_the_newer_one():
+def test_reading_indeterminate_write_is_stale_only_if_seen_before_newer_write():
     unconfirmed = asked(SET, "k", 1, "x", of="sessions", outcome=Outcome.INFO)
     rest = asked(SET, "k", 5, "y", of="sessions"), asked(GET, "k", 6, "x", of="sessions")
     seen = asked(GET, "k", 2, "x", of="sessions")
@@ -104,7 +104,7 @@ def test_an_unconfirmed_write_is_stale_only_if_it_was_seen_before_the_newer_one(
     ("name", "store", "verdict"),
     [("cut-redis", StoreKind.REDIS, Verdict.PASS), ("cut-loose", StoreKind.CLUSTER, Verdict.FAIL)],
 )
-def test_anomalies_fail_dynamo_but_not_redis(name, store, verdict):
+def test_anomalies_count_as_failure_for_dynamo_but_not_for_redis(name, store, verdict):
     assert LeaderComparison().rules(split_brain(name, store=store))[-1].verdict is verdict
 
 
@@ -166,7 +166,7 @@ def test_failed_logout_does_not_explain_lost_session(logout, verdict):
         ("", 2.1, Verdict.INVALID),
     ],
 )
-def test_lost_region_may_lose_only_own_writes_within_lag(gone, lag_s, verdict):
+def test_region_outage_may_lose_only_local_writes_within_replication_lag(gone, lag_s, verdict):
     done = [
         asked(SET, *one, side=side)
         for *one, side in [("a", 4, "eu"), ("b", 2, "us"), ("c", 4, "us")]

@@ -64,7 +64,7 @@ def concluded(
     return LostDisk().conclude(recording(history.trial()))
 
 
-def test_wiped_disk_needs_all_keys_copied() -> None:
+def test_all_keys_are_copied_to_wiped_disk() -> None:
     findings = concluded()
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
     moved, sent, _ = findings.measurements
@@ -72,7 +72,7 @@ def test_wiped_disk_needs_all_keys_copied() -> None:
     assert sent.measured == 10.0
 
 
-def test_returning_node_needs_only_missed_keys_copied() -> None:
+def test_only_missed_keys_are_copied_to_returning_node() -> None:
     findings = concluded(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
     assert rule(findings, PROPORTIONAL).verdict is Verdict.PASS
     assert (rule(findings, PROPORTIONAL).checked, measured(findings)["keys_copied"]) == (2, 2)
@@ -94,7 +94,7 @@ def test_trial_without_divergence_is_invalid() -> None:
     assert rule(concluded(wiped=False, missed=0), PROPORTIONAL).verdict is Verdict.INVALID
 
 
-def test_keys_repaired_by_other_means_are_invalid() -> None:
+def test_repair_by_other_means_makes_trial_invalid() -> None:
     outcome = rule(concluded(pulled=3.0), PROPORTIONAL)
     assert outcome.verdict is Verdict.INVALID
     assert (outcome.checked, outcome.numbers) == (10, {"copies": 3})
@@ -104,5 +104,5 @@ def test_missing_repair_is_left_to_convergence_rule() -> None:
     assert rule(concluded(pulled=0.0, equal=False), PROPORTIONAL).verdict is Verdict.PASS
 
 
-def test_repair_by_hints_is_invalid() -> None:
+def test_repair_by_hints_makes_trial_invalid() -> None:
     assert rule(concluded(delivered=3.0), ALONE).verdict is Verdict.INVALID

@@ -136,7 +136,7 @@ def test_all_modes_use_same_seeded_partitions() -> None:
     assert partitions(1).isdisjoint(partitions(2))
 
 
-def test_interval_is_omitted_only_for_guaranteed_zero() -> None:
+def test_confidence_interval_is_omitted_only_if_stale_reads_are_impossible() -> None:
     [loose] = measure_cap_map_points([registers(SLOPPY, stale=False)], "split")
     [strict] = measure_cap_map_points([registers(SIBLINGS, stale=False)], "split")
     [broken] = measure_cap_map_points([registers(SIBLINGS, stale=True)], "split")
@@ -148,14 +148,14 @@ def test_matrix_uses_requested_cut_kind() -> None:
     assert {trial.cut for trial in Matrix().plan_trials(("stall",), 1)} == {"", "stall"}
 
 
-def test_fault_subset_includes_calm_trial() -> None:
+def test_matrix_with_selected_faults_includes_fault_free_trial() -> None:
     matrix = Matrix(("kill", "split"))
     assert [trial.name for trial in matrix.plan_trials(("drop",), 1)] == ["calm", "split", "kill"]
     assert matrix.command == "dynamo chaos matrix --fault split --fault kill"
     assert Matrix(tuple(SCENARIOS)).command == Matrix().command == "dynamo chaos matrix"
 
 
-def test_matrix_concludes_from_partial_recording() -> None:
+def test_findings_can_be_computed_from_partial_recording() -> None:
     split = registers(SLOPPY, stale=True)
     named = msgspec.structs.replace(split, head=msgspec.structs.replace(split.head, name="split"))
     findings = Matrix().conclude(recording(named))

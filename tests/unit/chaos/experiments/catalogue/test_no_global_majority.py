@@ -50,7 +50,7 @@ def test_flapping_peer_status_fails() -> None:
     assert round(outcome.numbers["changes_per_node_and_minute"], 1) == 24.2
 
 
-def test_undetected_cut_is_invalid() -> None:
+def test_undetected_partition_makes_trial_invalid() -> None:
     assert rule(concluded(known=False), STEADY, RING).verdict is Verdict.INVALID
 
 

@@ -45,7 +45,7 @@ def test_stored_unacknowledged_write_counts_as_applied() -> None:
     assert done_percent(findings) == 100
 
 
-def test_read_then_overwritten_write_counts_as_applied() -> None:
+def test_write_that_was_read_and_later_overwritten_counts_as_applied() -> None:
     assert done_percent(concluded(trial(REPLIES, kept=False, shown=True))) == 100
 
 

@@ -37,7 +37,7 @@ def test_convergence_through_other_nodes_passes() -> None:
     assert observed(findings, "equal_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
-def test_no_convergence_during_cut_fails() -> None:
+def test_failure_to_converge_during_partition_fails() -> None:
     findings = concluded(equal=False)
     outcome = rule(findings, RELAYED)
     assert outcome.verdict is Verdict.FAIL

@@ -200,7 +200,7 @@ def test_too_few_reads_with_jitter_are_invalid() -> None:
     assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.INVALID
 
 
-def test_unmeasured_links_are_invalid() -> None:
+def test_trial_without_link_measurements_is_invalid() -> None:
     network = Network()
     for number in range(5, 55):
         network.look(ONE, number)

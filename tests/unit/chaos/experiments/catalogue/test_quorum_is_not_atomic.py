@@ -63,7 +63,7 @@ def test_read_inversion_is_detected_and_drawn() -> None:
     assert "in flight until 3.100 s" in drawn.description
 
 
-def test_linearizable_history_is_invalid() -> None:
+def test_trial_without_linearizability_violation_is_invalid() -> None:
     history = make_history()
     explained(history, "k1")
     found = conclude(history)
@@ -71,7 +71,7 @@ def test_linearizable_history_is_invalid() -> None:
     assert not found.lanes
 
 
-def test_race_before_delay_is_ignored() -> None:
+def test_read_inversion_before_delay_is_injected_is_ignored() -> None:
     history = make_history()
     explained(history, "k1")
     went_back(history, "k2", begun_s=0.5)
@@ -89,7 +89,7 @@ def test_stale_single_replica_read_is_counted() -> None:
     assert (1, 1, 1, 1) in observed(found, "r", "w", "stale", "reads")
 
 
-def test_inversion_with_r_all_violates_prediction() -> None:
+def test_read_inversion_despite_reading_all_replicas_violates_prediction() -> None:
     history = make_history()
     history.mode = ALL
     went_back(history, "k1")
@@ -108,7 +108,7 @@ def test_diagram_prefers_counterexample_with_two_readers() -> None:
     assert drawn.title.endswith("k2 is not linearizable")
 
 
-def test_abandoned_search_is_invalid(
+def test_abandoned_linearizability_check_makes_trial_invalid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def give_up(operations: Iterable[Operation]) -> dict[tuple[str, str], SearchGivenUp]:

@@ -81,7 +81,7 @@ def test_lww_without_losses_fails() -> None:
     assert outcome.numbers[f"{LOCKED.quorum}, lost_percent"] == 0
 
 
-def test_side_without_additions_during_cut_is_invalid() -> None:
+def test_trial_is_invalid_unless_both_sides_of_partition_add_elements() -> None:
     sets = Sets(modes=tuple(dict.fromkeys(variant.mode for variant in VARIANTS)))
     for variant in VARIANTS:
         sets.ends(kept(variant), sets.adds(kept(variant), "c1", 11, "1"))
@@ -99,7 +99,7 @@ def test_table_counts_additions_per_variant() -> None:
     assert rows(table)[-1][1:] == (3, 3, 0, 0, 1)
 
 
-def test_split_loss_diagram_shows_overwriting_write():
+def test_diagram_of_loss_during_partition_shows_overwriting_write():
     sets = torn()
     [lanes] = concluded(sets).lanes
     lost, rival = (sets.operations[index] for index in lanes.highlight)
@@ -107,7 +107,7 @@ def test_split_loss_diagram_shows_overwriting_write():
     assert lanes.operations == (lost.based_on, lost.index, rival.based_on, rival.index)
 
 
-def test_race_loss_diagram_shows_concurrent_write():
+def test_diagram_of_loss_in_race_shows_concurrent_write():
     sets, of = Sets(modes=tuple(dict.fromkeys(one.mode for one in VARIANTS))), kept(RACED)
     first = sets.adds(of, "c1", 1, "1")
     loser, winner = sets.adds(of, "c1", 2, "1 2", first), sets.adds(of, "c2", 2.005, "1 3", first)

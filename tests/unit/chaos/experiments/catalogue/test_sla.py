@@ -29,7 +29,7 @@ def verdict_of(trial):
 
 @pytest.mark.parametrize("outcome", [{"answered": False}, {"took_s": 0.31}])
 @pytest.mark.parametrize("sent_s", [5, 10.1, 21])
-def test_sla_allows_one_miss_per_thousand_in_any_phase(sent_s, outcome):
+def test_sla_allows_one_slow_or_failed_request_per_thousand(sent_s, outcome):
     assert verdict_of(make_trial(Action.PUT, [sent_s], **outcome)) is Verdict.PASS
     assert verdict_of(make_trial(Action.PUT, [sent_s] * 2, **outcome)) is Verdict.FAIL
 

@@ -88,7 +88,7 @@ def test_general_slowdown_is_not_attributed_to_slow_replica() -> None:
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
-def test_overloaded_machine_is_invalid() -> None:
+def test_overloaded_machine_makes_trial_invalid() -> None:
     outcome = rule(concluded(two_ms=700, usual_ms=690, all_ms=900), GOES_ON)
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "690")

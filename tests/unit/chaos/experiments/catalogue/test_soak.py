@@ -64,7 +64,9 @@ def test_findings_summarize_faults_and_requests() -> None:
 @pytest.mark.parametrize(
     ("duration_s", "rounds"), [(10, 1), (40, 1), (ROUND_S, 1), (120, 2), (600, 10)]
 )
-def test_command_and_round_count_follow_duration(duration_s: float, rounds: int) -> None:
+def test_duration_determines_command_line_and_number_of_rounds(
+    duration_s: float, rounds: int
+) -> None:
     soak = Soak(duration_s)
     assert soak.command == f"dynamo chaos soak --duration-s {duration_s:g}"
     assert len(soak.plan_trials((), 1)) == rounds

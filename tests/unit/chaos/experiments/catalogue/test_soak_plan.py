@@ -62,7 +62,7 @@ def test_faults_end_within_their_round(seed: int, duration_s: float) -> None:
 
 
 @given(seeds, durations_s)
-def test_outages_affect_at_most_two_members_or_all(seed: int, duration_s: float) -> None:
+def test_outages_affect_either_at_most_two_nodes_or_all_nodes(seed: int, duration_s: float) -> None:
     for drawn in draw_rounds(seed, duration_s, CLIENTS):
         downs = [each for each in drawn.faults if down(each) not in ((), (SPARE,))]
         assert all(len({*down(h)}) == len(down(h)) <= 2 or down(h) == NODES for h in downs)

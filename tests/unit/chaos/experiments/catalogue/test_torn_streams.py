@@ -91,7 +91,7 @@ def test_descriptor_rule_is_skipped_without_metric() -> None:
     assert CLOSED.name not in {outcome.rule for outcome in concluded(files=None).rules}
 
 
-def test_turns_affect_half_the_links_and_balance_kinds() -> None:
+def test_each_round_affects_half_the_links_and_fault_kinds_are_balanced() -> None:
     among = [Link(a, b) for a in NODES for b in NODES if a != b]
     of_clients = [Link("c1", node) for node in NODES]
     drawn = [*draw_link_faults(Random(1), among, of_clients)]
@@ -103,7 +103,7 @@ def test_turns_affect_half_the_links_and_balance_kinds() -> None:
     assert Counter(turn[0].kind for turn in drawn) == {"tear": 3, "slice": 3, "reset-links": 3}
 
 
-def test_turns_are_deterministic_for_seed() -> None:
+def test_link_faults_are_deterministic_for_seed() -> None:
     links = [Link("n1", "n2"), Link("n2", "n1")]
     assert [*draw_link_faults(Random(7), links, links)] == [
         *draw_link_faults(Random(7), links, links)

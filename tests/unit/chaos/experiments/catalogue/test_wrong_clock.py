@@ -63,7 +63,7 @@ def as_predicted(sets: Sets) -> dict[str, bool]:
     return {figure.group: figure.is_as_predicted for figure in concluded(sets).measurements}
 
 
-def test_slow_clock_loses_only_to_unseen_writes() -> None:
+def test_write_with_slow_clock_loses_only_to_writes_its_node_has_not_seen() -> None:
     sets = make_sets()
     connected(sets, last_stays=True)
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
@@ -89,7 +89,7 @@ def test_skew_without_effect_violates_prediction() -> None:
     }
 
 
-def test_write_losing_to_value_seen_by_its_node_fails() -> None:
+def test_losing_to_a_value_the_coordinator_already_saw_is_violation() -> None:
     sets = make_sets()
     connected(sets, last_stays=False)
     outcome = rule(concluded(sets), ORDERED)
@@ -97,7 +97,7 @@ def test_write_losing_to_value_seen_by_its_node_fails() -> None:
     assert len(outcome.evidence) == 2
 
 
-def test_no_overwrite_through_slow_node_is_invalid() -> None:
+def test_trial_without_overwrite_through_skewed_node_is_invalid() -> None:
     assert rule(concluded(make_sets()), ORDERED).verdict is Verdict.INVALID
 
 
@@ -125,7 +125,7 @@ def test_suspicion_during_restart_or_cut_is_allowed() -> None:
     assert rule(concluded(sets), TRUSTED).verdict is Verdict.INVALID
 
 
-def test_lost_later_write_has_request_diagram() -> None:
+def test_write_lost_to_earlier_write_has_request_diagram() -> None:
     sets = make_sets()
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
     [lanes] = concluded(sets).lanes

@@ -153,7 +153,7 @@ def test_side_without_requests_during_fault_is_invalid() -> None:
     assert is_unknown_for(outcome, "write", "strict 2/2", "B")
 
 
-def test_undetected_fault_is_invalid() -> None:
+def test_undetected_fault_makes_trial_invalid() -> None:
     trial = on_both_sides().trial()
     head = msgspec.structs.replace(trial.head, marks=())
     assert everywhere(msgspec.structs.replace(trial, head=head)).verdict is Verdict.INVALID

@@ -80,12 +80,12 @@ def test_rebalance_fails_if_unfinished_or_new_node_is_empty(flaw):
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])
-def test_only_failures_after_rebalance_starts_count(at_s, verdict):
+def test_failed_requests_count_only_after_rebalance_starts(at_s, verdict):
     assert check_all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(9.0, Verdict.PASS), (11.0, Verdict.FAIL)])
-def test_failures_count_from_fault_start_without_rebalance(at_s, verdict):
+def test_failed_requests_count_from_fault_start_if_there_is_no_rebalance(at_s, verdict):
     made = trial(fails_at_s=at_s)
     made = replace(made, head=replace(made.head, marks=marks(broken=10.0)))
     assert check_all_answered([made]).rules[0].verdict is verdict

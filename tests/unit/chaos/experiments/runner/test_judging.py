@@ -121,7 +121,7 @@ def test_experiment_rule_failure_fails_run() -> None:
 
 
 @pytest.mark.parametrize("spoiled", [{"probes": BROKEN_LAB}, {"figures": {LATE: LATE_S_MAX + 0.1}}])
-def test_spoiled_trial_is_invalid_unless_writes_are_lost(spoiled):
+def test_unreliable_trial_is_invalid_but_still_fails_on_lost_writes(spoiled):
     assert judged(healthy(**spoiled), rules=[own(FAIL)]).verdict is INVALID
     assert judged(losing(**spoiled), rules=[own(PASS)]).verdict is FAIL
 
@@ -158,7 +158,7 @@ def test_run_without_trials_is_invalid() -> None:
     assert of_rule(judgement, TRIED).verdict is INVALID
 
 
-def test_trial_without_faults_is_invalid_unless_calm() -> None:
+def test_trial_without_faults_is_invalid_unless_declared_fault_free() -> None:
     trial = named(healthy(), "storm")
     judgement = judged(trial, rules=[own(PASS)])
     assert judgement.verdict is INVALID
@@ -251,7 +251,7 @@ def test_unsent_requests_make_run_invalid() -> None:
     assert is_unknown_for(outcome, OVERFULL)
 
 
-def test_late_load_makes_run_invalid() -> None:
+def test_lagging_load_generator_makes_run_invalid() -> None:
     assert check_load_was_sent(healthy(figures={LATE: LATE_S_MAX})).verdict is PASS
     late = check_load_was_sent(healthy(figures={LATE: LATE_S_MAX + 0.1}))
     assert late.verdict is INVALID
@@ -340,7 +340,7 @@ def test_unresponsive_node_fails_unless_machine_is_starved(trial, verdict):
     assert bool(reason_to_repeat_trial(Concluding(Findings()), trial)) == (verdict is INVALID)
 
 
-def test_spoiled_trial_is_repeated_unless_safety_rule_failed():
+def test_unreliable_trial_is_repeated_unless_safety_rule_failed():
     experiment = Concluding(Findings())
     late = {LATE: LATE_S_MAX + 1}
     assert reason_to_repeat_trial(experiment, healthy(figures=late))

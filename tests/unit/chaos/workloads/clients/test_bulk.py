@@ -24,7 +24,7 @@ class Bucket:
             self.has_ended = True
 
 
-async def test_bulk_error_propagates_to_each_key_but_not_owner():
+async def test_bulk_error_is_raised_for_each_key_but_not_in_task_group():
     bucket = Bucket(DeadlineExceeded(definite=True))
     async with asyncio.TaskGroup() as group:
         bulk = BulkBucket(bucket, group)
@@ -33,7 +33,7 @@ async def test_bulk_error_propagates_to_each_key_but_not_owner():
     assert results == [bucket.error, bucket.error]
 
 
-async def test_cancelling_owner_ends_request():
+async def test_cancelling_task_group_owner_ends_bulk_request():
     bucket, callers = Bucket(), []
 
     async def step():
