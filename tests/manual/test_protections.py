@@ -28,7 +28,7 @@ SHOWN_BY = {
     ],
     "lock out a generated password": [(HTTP, "guesses_do_not_lock_out_a_generated_password")],
     "read or change traffic": [
-        (TLS, "optional_tls_accepts_both_modes_and_tls_hides_values"),
+        (TLS, "tls_encrypts_values_and_optional_tls_also_accepts_plaintext"),
         (TLS, "tampered_request_is_not_handled"),
     ],
     "pose as a node": _UNPROVEN,
@@ -42,7 +42,7 @@ SHOWN_BY = {
     "join as a node": [_NO_SECRET_IN_BACKUP, *_UNPROVEN],
     "pose as another node": _UNPROVEN,
     "read or write as a node": [
-        ("unit/rpc/test_handshake.py", "only_first_release_may_omit_standing"),
+        ("unit/rpc/test_handshake.py", "only_first_release_may_omit_node_state"),
         (
             "simulation/membership/test_removal.py",
             "peers_reject_requests_from_unaware_removed_node",

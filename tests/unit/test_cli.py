@@ -302,7 +302,7 @@ def test_delete_help_explains_when_context_protects_newer_values() -> None:
 
 
 @pytest.mark.slow
-def test_serving_a_node_loads_neither_tables_nor_the_client() -> None:
+def test_serve_does_not_import_unneeded_modules() -> None:
     program = "import dynamo.cli, dynamo.serve, sys; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "dynamo.node.node" in done.stdout.split()

@@ -67,7 +67,7 @@ def test_a_deleted_key_has_a_context_but_no_value() -> None:
     assert (shown.siblings, shown.context) == ((), CONTEXT)
 
 
-def test_other_404_raises_refused() -> None:
+def test_unknown_bucket_type_404_raises_refused() -> None:
     with pytest.raises(Refused) as caught:
         parse_get_result(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
     assert caught.value.status == 404
@@ -93,7 +93,7 @@ def test_malformed_response_is_definite_only_for_reads(nonsense: HttpAnswer, rea
     assert caught.value.definite is read
 
 
-def test_did_key_exist_follows_status() -> None:
+def test_did_key_exist_is_derived_from_status_code() -> None:
     assert did_key_exist(answer(204))
     assert not did_key_exist(answer(404, b"not found\n"))
     with pytest.raises(Refused):

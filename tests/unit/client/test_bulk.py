@@ -93,7 +93,7 @@ async def test_invalid_item_does_not_hide_other_results():
         assert (failed.value.results[1].value.body, failed.value.definite) == (b"v", True)
 
 
-async def test_whole_request_error_is_not_wrapped():
+async def test_error_affecting_whole_request_is_not_wrapped_in_bulk_error():
     async with real() as client:
         with pytest.raises(Refused):
             await client.bucket("b", bucket_type="none").get_many(["a"])
@@ -116,7 +116,7 @@ async def test_only_definitely_failed_writes_fail_over():
     assert (index, type(error), error.definite, error.acks) == (2, QuorumError, False, 1)
 
 
-async def test_lost_request_reports_definite_flag_per_key(pages_of_two):
+async def test_bulk_write_failure_after_disconnect_is_definite_only_for_unsent_keys(pages_of_two):
     async with node(answers(STORED, STORED), hangs_up) as one, Client([one.url]) as client:
         with pytest.raises(BulkError) as failed:
             await client.bucket("b").put_many(dict.fromkeys("abcde", b""))

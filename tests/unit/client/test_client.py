@@ -54,7 +54,7 @@ async def test_get_missing_key_returns_empty_result() -> None:
     assert (found.value, found.context) == (None, None)
 
 
-async def test_result_reports_reached_primary() -> None:
+async def test_result_reports_whether_a_primary_was_reached() -> None:
     missed = says(404, b"not found\n", Content_Type="text/plain", X_Dynamo_Primaries="0")
     old = says(200, b"old", Content_Type="text/plain", X_Dynamo_Primaries="0", **VCLOCK)
     async with node(missed, old, MISSING, missed) as one, Client([one.url]) as client:
@@ -335,7 +335,7 @@ async def test_idempotent_requests_fail_over_after_any_failure(first: Answers) -
     assert len(deaf.requests) == len(good.requests) == 4
 
 
-async def test_failed_retry_of_lost_write_is_not_definite() -> None:
+async def test_write_is_indefinite_if_retry_after_disconnect_fails() -> None:
     async with node(hangs_up) as deaf, Client([deaf.url, refusing_url()]) as client:
         with pytest.raises(Lost) as failed:
             await client.create_bucket_type("t", {})
@@ -488,7 +488,7 @@ async def test_use_outside_async_with_raises() -> None:
 
 @pytest.mark.parametrize("answer", [says(200, b"{"), says(200, b"[]"), says(202)])
 @pytest.mark.parametrize("change", [Client.commit_plan, Client.activate_bucket_type])
-async def test_malformed_response_to_change_is_not_definite(change, answer):
+async def test_malformed_response_to_mutating_request_is_indefinite(change, answer):
     async with node(answer) as one, Client([one.url]) as client:
         with pytest.raises(BadAnswer) as failed:
             await change(client, "name")

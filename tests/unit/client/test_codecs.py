@@ -48,7 +48,7 @@ def test_decoding_error_of_a_body_codec_reports_the_real_cause():
     assert isinstance(failed.value.__cause__, json.JSONDecodeError)
 
 
-def test_value_attributes_are_accepted_in_their_natural_forms():
+def test_value_attributes_are_normalized():
     indexes = {"n_int": 1, "tag_bin": ["a", "b"]}
     given = Value(body="é", meta={"id": "7"}, indexes=indexes, links=[("b", "k", "t")])
     assert encode_with(given, JSON) == Value(
@@ -74,7 +74,7 @@ def test_value_attributes_are_accepted_in_their_natural_forms():
     ],
     ids=ascii,
 )
-def test_malformed_value_is_rejected_whether_given_or_made_by_a_codec(attributes):
+def test_malformed_value_from_caller_or_codec_is_rejected(attributes):
     value = Value(**{"body": b""} | attributes)
     for given, codec in ((value, JSON), (1, Codec(lambda _: value, id))):
         with pytest.raises(BadRequest, match=next(iter(attributes))):
@@ -90,7 +90,7 @@ def test_malformed_value_is_rejected_whether_given_or_made_by_a_codec(attributes
         ({}, "text/html"),
     ],
 )
-def test_input_that_a_write_ignores_causes_a_warning(attributes, content_type):
+def test_write_warns_about_ignored_input(attributes, content_type):
     with pytest.warns(UsageWarning, match="Value"):
         encode_with(Value(body=b"", **attributes), JSON, content_type)
 

@@ -54,7 +54,7 @@ async def test_if_match_accepts_read_result(read, conditions):
 
 
 @pytest.mark.parametrize("read", [MISSING, DELETED], ids=["missing", "deleted"])
-async def test_etag_of_a_missing_key_requires_that_it_is_still_missing(read):
+async def test_etag_of_missing_key_is_sent_as_if_none_match(read):
     async with node(read, STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
         etag = pickle.loads(pickle.dumps((await bucket.get("k")).etag))
@@ -111,7 +111,7 @@ async def test_bulk_write_reports_failed_condition_per_key():
     assert isinstance(caught.value.errors[0], ConditionFailed)
 
 
-async def test_lost_conditional_write_does_not_fail_over():
+async def test_conditional_write_does_not_fail_over_after_disconnect():
     async with node(hangs_up) as one, node(STALE) as two:
         async with Client([one.url, two.url], direct=False) as client:
             with pytest.raises(Lost) as caught:
@@ -120,7 +120,7 @@ async def test_lost_conditional_write_does_not_fail_over():
         assert not two.requests
 
 
-async def test_update_retries_with_winning_value():
+async def test_update_retries_with_current_value_after_conflict():
     async with node(holds(1), STALE, holds(5), STORED) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).update("k", increment) == 6
     assert written(one) == [2, 6]

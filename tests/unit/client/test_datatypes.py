@@ -48,7 +48,7 @@ async def test_remove_sends_given_or_fetched_context():
         assert sent == [{"remove_all": ["a"], "context": seen} for seen in ("AQI=", "AwQ=")]
 
 
-async def test_remove_skips_missing_key_only_if_primary_was_reached():
+async def test_remove_on_missing_key_is_noop_only_if_a_primary_was_reached():
     script = lacks("set"), lacks("map"), STORED, lacks("set", X_Dynamo_Primaries="0")
     async with node(*script) as one, Client([one.url]) as client:
         await typed(client).set("k").remove("a")

@@ -31,11 +31,11 @@ def updated(codec, changed, *siblings):
     [(NO_CODEC, b"2"), (JSON, 2), (TEXT, "2"), (Codec(json.dumps, json.loads), 2)],
     ids=["none", "json", "text", "custom"],
 )
-def test_only_the_body_changes(codec, changed):
+def test_update_preserves_all_attributes_except_body(codec, changed):
     assert updated(codec, changed, DESCRIBED) == replace(DESCRIBED, body=b"2")
 
 
-def test_returned_value_replaces_everything():
+def test_explicit_value_object_inherits_no_attributes():
     assert updated(JSON, Value(body=b"2"), DESCRIBED) == Value(body=b"2")
 
 
@@ -67,7 +67,7 @@ def test_newest_sibling_wins_only_where_siblings_differ():
     assert (value.links, value.content_type) == (older.links, newer.content_type)
 
 
-def test_custom_codec_keeps_control_of_its_format_and_derived_metadata():
+def test_attributes_set_by_custom_codec_are_not_inherited():
     def encode(number):
         meta = {"odd": "yes"} if number % 2 else {}
         return Value(body=b"<%d>" % number, content_type="text/x-new", meta=meta)

@@ -71,7 +71,7 @@ def test_instances_are_stored_as_json(model):
         (b"{", None),
     ],
 )
-async def test_mismatching_value_names_its_key_and_field(model, body, wrong_field):
+async def test_validation_error_names_key_and_field(model, body, wrong_field):
     async with node(shows(body)) as one, Client(one.url) as client:
         found = await client.bucket("b", codec=model).get("k1")
     with pytest.raises(Undecodable, match="'k1'") as failed:
@@ -80,7 +80,7 @@ async def test_mismatching_value_names_its_key_and_field(model, body, wrong_fiel
     assert (wrong_field or "") in str(failed.value)
 
 
-async def test_bulk_read_names_the_mismatching_key():
+async def test_bulk_read_validation_error_names_key():
     result = {"key": "k1", "status": 200, "values": [{"value": "{}"}]}
     page = says(200, json.dumps({"failed": 0, "results": [result]}).encode())
     async with node(page) as one, Client(one.url) as client:
@@ -91,7 +91,7 @@ async def test_bulk_read_names_the_mismatching_key():
 
 @for_each_library
 @pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
-def test_unreadable_instance_or_other_type_is_not_written(model):
+def test_write_rejects_invalid_instance_or_wrong_type(model):
     order = model(item="a")
     order.item = 7
     for wrong in (order, {"item": "a"}):
@@ -126,7 +126,7 @@ async def test_update_preserves_undeclared_fields_exactly(model):
 
 
 @for_each_library
-def test_nested_undeclared_fields_follow_their_objects(model):
+def test_undeclared_fields_stay_with_nested_objects_when_reordered(model):
     def change(order):
         order.lines[:] = [Line(3), Line(2), Line(1)]
         order.extras = {"kept": Line(1), "new": Line(9)}
@@ -205,7 +205,7 @@ def test_stored_computed_field_is_recomputed():
 
 
 @for_each_library
-def test_bytes_are_rejected_with_the_remedy(model):
+def test_bytes_are_rejected_with_suggestion_to_use_value_class(model):
     with pytest.raises(BadRequest, match=r"Value\(body="):
         encode_with(b'{"item": "a"}', codec_for(model))
 

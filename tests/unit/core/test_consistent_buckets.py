@@ -69,5 +69,5 @@ def test_operations_reject_key_with_possible_siblings(state):
     ],
     ids=["hidden", "last-write-wins", "deleted", "expired"],
 )
-def test_key_with_one_visible_value_keeps_it(state, body):
+def test_read_preserves_single_visible_value(state, body):
     assert [decode_value(one).body for _, one in applied(state, ReadObject()).dots()] == [body]

@@ -109,7 +109,7 @@ def concurrent_hashes(writers, fields):
 @pytest.mark.parametrize(
     "scale", [500, pytest.param(1, marks=[pytest.mark.thorough, pytest.mark.timeout(600)])]
 )
-def test_a_hundred_full_hash_siblings_are_restored(monkeypatch, scale):
+def test_hundred_maximum_size_hash_siblings_are_restored(monkeypatch, scale):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", counts.KEY_ITEMS_MAX // scale)
     encoded = concurrent_hashes(100, MEMBERS_MAX // scale)
     [state] = validate_states([KEY], [encoded], 3)

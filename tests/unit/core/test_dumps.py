@@ -175,7 +175,7 @@ def test_encoded_restore_matches_decoded_restore():
 
 
 @pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])
-def test_newer_value_from_own_dumps_is_kept_in_any_order(order, kept):
+def test_newer_value_is_kept_whatever_order_dumps_are_restored_in(order, kept):
     monday = EMPTY.write(A, encode_value(Value(body=b"mon", modified_at_ms=1)), {}, 0)
     tuesday = monday.write(
         A, encode_value(Value(body=b"tue", modified_at_ms=2)), monday.version_vector(), 1
@@ -189,7 +189,9 @@ def test_newer_value_from_own_dumps_is_kept_in_any_order(order, kept):
 
 @pytest.mark.parametrize("is_own", [False, True])
 @pytest.mark.parametrize(("has_seen", "outcome"), [(True, "deleted"), (False, "conflict")])
-def test_deleted_key_conflicts_unless_tombstone_covers_values(is_own, has_seen, outcome):
+def test_restoring_deleted_key_conflicts_unless_tombstone_covers_dumped_values(
+    is_own, has_seen, outcome
+):
     dumped = EMPTY.write(b"a" * 8, encode_value(Value(body=b"old", modified_at_ms=9)), {}, 0)
     seen = dumped.version_vector() if has_seen else {}
     held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), seen, 0)
@@ -201,7 +203,7 @@ def test_deleted_key_conflicts_unless_tombstone_covers_values(is_own, has_seen, 
     assert outcomes == [outcome, "restored"] * 2
 
 
-def test_reissued_values_keep_touch_and_tie_winner():
+def test_restore_preserves_touched_expiry_and_tie_break_order():
     state = EMPTY
     for actor in (A, B):
         state = state.write(actor, encode_value(Value(body=actor, expires_at_ms=10)), {}, 0)

@@ -97,7 +97,7 @@ def test_the_children_of_a_node_split_its_span(held: dict[tuple[int, int], int])
 
 
 @given(holdings, holdings, holdings)
-def test_a_descent_finds_exactly_the_keys_that_differ(
+def test_tree_comparison_finds_exactly_the_differing_keys(
     both: dict[tuple[int, int], int],
     ours: dict[tuple[int, int], int],
     theirs: dict[tuple[int, int], int],
@@ -113,17 +113,17 @@ def test_a_descent_finds_exactly_the_keys_that_differ(
 
 
 @given(holdings)
-def test_equal_trees_end_a_descent_at_the_root(held: dict[tuple[int, int], int]) -> None:
+def test_comparison_of_equal_trees_stops_at_root(held: dict[tuple[int, int], int]) -> None:
     assert found(held, held) == set()
 
 
 @given(holdings.filter(bool))
-def test_a_descent_stops_where_one_side_is_empty(held: dict[tuple[int, int], int]) -> None:
+def test_tree_comparison_stops_at_empty_subtree(held: dict[tuple[int, int], int]) -> None:
     assert found(held, {}) == {ROOT}
 
 
 @given(holdings, holdings)
-def test_differences_skipped_by_a_narrow_descent_are_found_in_other_turns(
+def test_breadth_limited_comparison_finds_all_differences_over_several_rounds(
     ours: dict[tuple[int, int], int], theirs: dict[tuple[int, int], int]
 ) -> None:
     nodes: set[int] = set()
@@ -150,5 +150,5 @@ def test_positions_are_spread_over_the_leaves() -> None:
 
 
 @pytest.mark.parametrize("partitions", [1, 8, 256, 65536])
-def test_the_total_number_of_leaves_does_not_depend_on_the_partitions(partitions: int) -> None:
+def test_total_leaf_count_is_independent_of_partition_count(partitions: int) -> None:
     assert leaf_count_of(partitions) * partitions == 2**18

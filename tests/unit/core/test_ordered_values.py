@@ -67,7 +67,7 @@ def test_tombstone_of_expired_object_still_hides_lower_stamp():
 
 
 @pytest.mark.parametrize("content_type", ["", "text/plain"])
-def test_dumped_object_with_stamp_requires_level_6(content_type):
+def test_dumped_object_with_stamp_requires_feature_level_6(content_type):
     value = with_stamp_and_version(
         encode_value(Value(body=b"x", content_type=content_type)), HIGH, VERSION
     )

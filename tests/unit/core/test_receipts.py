@@ -78,14 +78,14 @@ RECEIPTS = st.builds(
 
 
 @given(RECEIPTS)
-def test_receipt_round_trips(receipt: Receipt) -> None:
+def test_request_trace_round_trips(receipt: Receipt) -> None:
     text = encode_receipt(receipt)
     assert decode_receipt(text) == receipt
     assert text.isascii()
     assert text.isprintable()
 
 
-def test_receipt_lists_outcome_of_each_replica() -> None:
+def test_request_trace_lists_outcome_of_each_replica() -> None:
     account = QuorumTrace(
         coordinator=N1,
         version="00ff00ff00ff",
@@ -150,7 +150,7 @@ def test_equal_versions_have_equal_tags() -> None:
         " " * (RECEIPT_CHARS_MAX + 1),
     ],
 )
-def test_malformed_receipt_is_rejected(text: str) -> None:
+def test_malformed_request_trace_is_rejected(text: str) -> None:
     with pytest.raises(CodecError):
         decode_receipt(text)
 
@@ -195,7 +195,7 @@ def retried_receipt(n_val: int) -> Receipt:
 
 
 @pytest.mark.parametrize("n_val", [3, 7, 20, 35])
-def test_retried_request_fits_in_default_header_limit(n_val: int) -> None:
+def test_trace_of_retried_request_fits_in_default_header_limit(n_val: int) -> None:
     receipt = retried_receipt(n_val)
     text = encode_receipt(receipt)
     assert len(f"X-Dynamo-Replicas: {text}\r\n") <= 8190  # aiohttp's default
@@ -209,7 +209,7 @@ def test_retried_request_fits_in_default_header_limit(n_val: int) -> None:
     assert encode_receipt(decoded) == text
 
 
-def test_retried_request_with_largest_n_val_keeps_every_reply() -> None:
+def test_trace_of_retried_request_with_largest_n_val_keeps_every_ack() -> None:
     decoded = decode_receipt(encode_receipt(retried_receipt(N_MAX)))
     assert decoded.write
     assert decoded.write.acks == N_MAX

@@ -67,7 +67,7 @@ def test_config_join_is_order_independent(a, b, c):
         (REGION_CONFIG.with_share(replace(SHARE, origin=b"p")), US, b"\x01tkey"),
     ],
 )
-def test_only_shared_keys_replicate_to_linked_regions(region_config, region, key):
+def test_only_keys_of_replicated_buckets_are_sent_to_linked_regions(region_config, region, key):
     assert REGION_CONFIG.may_replicate_keys(b"o", US, [b"\x01tkey"])
     assert not region_config.may_replicate_keys(b"o", region, [b"\x01tkey", key])
 
@@ -80,12 +80,12 @@ def test_only_shared_keys_replicate_to_linked_regions(region_config, region, key
         ({"authority": "PEM"}, "eu has no certificates"),
     ],
 )
-def test_incompatible_card_is_rejected(changed, why):
+def test_incompatible_region_card_is_rejected(changed, why):
     with pytest.raises(BadRequest, match=why):
         changes.with_card(REGION_CONFIG, replace(CARD, **changed), 8, has_tls=False)
 
 
-def test_region_must_be_empty_to_rejoin_share():
+def test_region_must_be_empty_to_rejoin_replicated_bucket():
     without = REGION_CONFIG.with_share(replace(SHARE, among=(EU,)))
     with pytest.raises(BadRequest, match="may hold deleted values"):
         changes.with_share(without, SHARE, {US: SHARE}, is_empty=False)
@@ -93,14 +93,14 @@ def test_region_must_be_empty_to_rejoin_share():
     assert changes.with_share(without, SHARE, joining, is_empty=False) == REGION_CONFIG
 
 
-def test_claims_move_only_after_other_regions_release_them():
+def test_deciding_region_changes_only_after_other_regions_agree():
     theirs, mine = replace(SHARE, claims=US), replace(SHARE, claims=EU)
     with pytest.raises(BadRequest, match="decided by us"):
         changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: theirs}, is_empty=False)
     assert changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: mine}, is_empty=False)
 
 
-def test_share_without_level_4_options_uses_level_3_format():
+def test_replicated_bucket_without_newer_options_uses_feature_level_3_format():
     (stored,) = msgspec.msgpack.decode(REGION_CONFIG.to_fact().body)["entries"].values()
     assert sorted(stored) == [
         *("among", "claims", "conflicts", "datatype", "origin", "prefix"),

@@ -108,7 +108,7 @@ def test_hashes_merge_unless_same_field_changed():
 
 @pytest.mark.parametrize("actor", [A, B])
 @pytest.mark.parametrize(("old", "new"), [([sadd(b"a")], sadd(b"b")), ([INCR, INCR], INCR)])
-def test_recreated_key_in_own_cluster_conflicts(old, new, actor):
+def test_restore_into_source_cluster_conflicts_with_recreated_key(old, new, actor):
     dumped, held = written(A, 10, *old), written(actor, 20, new)
     assert restore(dumped, held, is_own=True, undelete=False)[0] == "conflict"
     assert restore(dumped, written(actor, 20, new, state=dumped), is_own=True)[0] == "kept"
@@ -145,7 +145,7 @@ def test_import_skips_key_written_after_read(first):
         (INCR, Touch(40)),
     ],
 )
-def test_emptied_key_conflicts_unless_it_covers_dumped_values(fill, empty, is_own):
+def test_restoring_emptied_key_conflicts_unless_removal_covers_dumped_values(fill, empty, is_own):
     dumped, how = written(A, 10, fill), {"is_own": is_own, "undelete": False}
     assert restore(dumped, written(B, 30, empty, state=dumped), **how) == ("deleted", None)
     held = written(B, 30, empty, state=written(B, 20, fill))
@@ -160,7 +160,7 @@ def put(state, actor, at_ms, body, **more):
     return state.write(actor, value, state.version_vector(), 5)
 
 
-def test_later_own_dump_replaces_only_restored_values():
+def test_newer_dump_replaces_restored_values_but_not_client_writes():
     def restore_own(dumped, held):
         return restore(dumped, held, Conflicts.LATEST, is_own=True, undelete=False)
 

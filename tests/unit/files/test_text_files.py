@@ -30,7 +30,7 @@ def saved(request, tmp_path):
     return save
 
 
-def test_settings_logins_and_properties_accept_editor_encodings(saved):
+def test_configuration_files_accept_common_editor_encodings(saved):
     assert load(saved('[node]\nnode_id = "n1"\ndata_dir = "Büro"\n')).node.data_dir.name == "Büro"
     assert read_login_file(saved("app:pässword\n")) == ("app", "pässword")
     assert parse_properties(Mock(), Mock(), "@" + str(saved('{"n_val": 2}\n'))) == {"n_val": 2}
@@ -43,7 +43,7 @@ async def test_region_card_accepts_editor_encodings(saved, monkeypatch):
     assert done.exit_code == 0, done.output
 
 
-def test_prepare_record_and_ca_accept_editor_encodings(saved, tmp_path, monkeypatch):
+def test_prepared_json_and_ca_file_accept_editor_encodings(saved, tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     prepare, record = ["prepare", str(tmp_path / "shop")], tmp_path / "shop/prepared.json"
     CliRunner().invoke(main, [*prepare, "a", "b", "c", "--partitions", "64"])
@@ -61,7 +61,7 @@ def test_prepare_record_and_ca_accept_editor_encodings(saved, tmp_path, monkeypa
         (b"secret" * 20, "larger than 100 bytes"),
     ],
 )
-def test_not_text_error_names_cause_without_content(content, cause):
+def test_binary_file_error_names_cause_without_leaking_content(content, cause):
     with pytest.raises(NotTextError, match=cause) as raised:
         read_text(io.BytesIO(content), 100)
     assert "secret" not in repr([raised.value, raised.value.__context__])

@@ -95,7 +95,7 @@ def test_corrupt_history_is_reported(tmp_path, content):
     assert HISTORY in refusal(tmp_path)
 
 
-def test_start_without_data_does_not_fix_node_count(tmp_path: Path) -> None:
+def test_node_count_can_change_until_data_is_written(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path, nodes=3, fresh=False)
     for number in (1, 2, 3):
         directory.node_directory(NodeId(f"n{number}"))
@@ -131,7 +131,7 @@ def test_running_node_error_includes_pid(tmp_path: Path) -> None:
     directory.close()
 
 
-def test_fresh_removes_shared_settings(tmp_path: Path) -> None:
+def test_fresh_option_removes_shared_settings(tmp_path: Path) -> None:
     made_before(tmp_path, 1)
     (tmp_path / SHARED).touch()
     assert nodes_of(tmp_path) == 1
@@ -140,7 +140,7 @@ def test_fresh_removes_shared_settings(tmp_path: Path) -> None:
     assert not (tmp_path / SHARED).exists()
 
 
-def test_fresh_keeps_unrelated_files(tmp_path: Path) -> None:
+def test_fresh_option_keeps_unrelated_files(tmp_path: Path) -> None:
     made_before(tmp_path, 3)
     (tmp_path / "notes.txt").touch()
     (tmp_path / "n3x").mkdir()
@@ -148,7 +148,7 @@ def test_fresh_keeps_unrelated_files(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {MARKER, "notes.txt", "n3x"}
 
 
-def test_fresh_rejects_directory_without_marker(tmp_path: Path) -> None:
+def test_fresh_option_rejects_directory_without_marker(tmp_path: Path) -> None:
     kept = tmp_path / "n1" / "kept"
     kept.parent.mkdir()
     kept.touch()
@@ -156,7 +156,7 @@ def test_fresh_rejects_directory_without_marker(tmp_path: Path) -> None:
     assert kept.exists()
 
 
-def test_fresh_does_not_follow_symlinks(tmp_path: Path) -> None:
+def test_fresh_option_does_not_follow_symlinks(tmp_path: Path) -> None:
     made_before(tmp_path / "ours", 1)
     outside = tmp_path / "outside"
     outside.mkdir()

@@ -87,7 +87,7 @@ async def test_local_cluster_is_used_only_if_default_port_is_closed(start, monke
     assert (bool(default.asked), bool(n2.asked)) == (listens, not listens)
 
 
-async def test_hints_and_gossip_show_the_other_side_of_a_split(start):
+async def test_hints_and_gossip_commands_query_nodes_across_network_partition(start):
     async with fake_node() as n1, fake_node() as n2:
         start("data", *(int(node.url.rpartition(":")[2]) for node in (n1, n2)))
         knows(n1, 2)

@@ -84,7 +84,7 @@ def test_memory_limit_is_enforced_per_script(source):
 
 
 @pytest.mark.parametrize("size_bytes", [2**10, 2**20, 2**21 - 100])
-def test_garbage_does_not_count_as_memory(size_bytes):
+def test_garbage_does_not_count_toward_memory_limit(size_bytes):
     source = f"local s = ('x'):rep({size_bytes}) for i = 1, 20 do local t = s .. i end"
     assert run(f"{source} return #redis.call('get')") == b":1\r\n"
 
@@ -106,7 +106,7 @@ def test_time_limit_covers_value_conversion(as_reply):
 
 
 @pytest.mark.slow
-def test_json_round_trip_costs_less_than_4_million_additions():
+def test_json_round_trip_is_faster_than_4_million_additions():
     """They cost about 2 million. A bound in seconds would measure the machine."""
 
     def cpu_s(source):
@@ -215,7 +215,7 @@ def test_script_cannot_modify_shared_state(table, change):
     assert run(f"local T = {table} {change}").startswith("ERR")
 
 
-def test_arguments_and_seed_are_reset_per_script():
+def test_arguments_and_random_seed_are_reset_for_each_script():
     first = run("ARGV[1] = 'secret' local n = math.random(1e9) math.randomseed(7) return n")
     assert run("return ARGV[1] or math.random(1e9)") == first
 

@@ -10,7 +10,7 @@ from dynamo.system.processes import raise_open_file_limit
 
 
 @given(st.integers(20, 100_000))
-def test_client_budget_reserves_tenth_of_files(files: int) -> None:
+def test_client_budget_leaves_tenth_of_file_descriptors_free(files: int) -> None:
     share = client_budget(files)
     assert sum(share) <= files * 0.9 or files > FILES_WANTED
     assert share <= CLIENTS_MOST

@@ -145,7 +145,7 @@ def test_light_traffic_keeps_maximum_rate_unless_very_slow(requests, latency_s, 
     assert simulate(main) == {rate}
 
 
-def test_unused_rate_does_not_increase() -> None:
+def test_rate_does_not_increase_while_underused() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         await _window(pacer, 0.01, works=False)
@@ -225,7 +225,7 @@ def test_short_pause_reduces_rate_only_slightly():
     assert simulate(main) == (pytest.approx(GROWTH), RATE_START)
 
 
-def test_move_keeps_rate_between_waves():
+def test_rebalance_keeps_its_rate_between_waves():
     async def main(loop):
         pacer = _pacer(loop)
         await _cycles(pacer, 2, 0.01)
@@ -238,7 +238,7 @@ def test_move_keeps_rate_between_waves():
     simulate(main)
 
 
-def test_lull_rate_applies_only_until_lull_ends():
+def test_reduced_rate_applies_only_until_lull_ends():
     async def main(loop):
         pacer = _pacer(loop)
         for _ in range(CYCLE_WINDOWS - LULL_WINDOWS):
@@ -250,7 +250,7 @@ def test_lull_rate_applies_only_until_lull_ends():
     assert simulate(main) == pytest.approx((500, 2000), abs=60)
 
 
-def test_idle_node_has_no_lulls():
+def test_idle_node_never_pauses_background_work():
     async def main(loop):
         pacer = _pacer(loop)
         pauses_ms = []

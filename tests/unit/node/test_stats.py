@@ -28,7 +28,7 @@ def _histogram(stats: Stats, name: str) -> Histogram:
     return next(f for f in stats.metrics if isinstance(f, Histogram) and f.name == name)
 
 
-def test_every_counter_is_metric_with_unique_help() -> None:
+def test_every_counter_is_exported_with_unique_help_text() -> None:
     metrics = Counters().metrics()
     assert [metric.name for metric in metrics] == [field.name for field in fields(Counters)]
     assert all(isinstance(metric, CounterMetric) and " " in metric.help for metric in metrics)
@@ -67,7 +67,7 @@ def test_recent_counts_cover_last_minute() -> None:
     assert stats.recent_counts() == {"node_gets": 1, "node_puts": 0}
 
 
-def test_histogram_uses_seconds_and_recent_latency_microseconds() -> None:
+def test_histogram_is_in_seconds_and_recent_latency_is_in_microseconds() -> None:
     stats = Stats(_Clock())
     for _ in range(4):
         stats.get_latency.add(0.0005)

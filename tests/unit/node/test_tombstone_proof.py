@@ -94,7 +94,7 @@ async def value_is_new() -> bool:
         (value_is_new, planted.drops_whatever_is_there),
     ],
 )
-async def test_collection_is_safe_only_with_every_proof_step(
+async def test_collection_is_unsafe_if_any_protocol_step_is_omitted(
     is_safe: Callable[[], Awaitable[bool]], bug: Bug
 ) -> None:
     assert await is_safe()

@@ -25,6 +25,6 @@ async def test_no_stale_state_is_accepted_after_grace_period(seed: int) -> None:
 @pytest.mark.parametrize(
     "bug", [planted.waits_once, planted.believes_the_first_clock, planted.waits_by_one_clock]
 )
-async def test_shortened_waits_are_detected(bug: Bug) -> None:
+async def test_model_detects_shortened_grace_period(bug: Bug) -> None:
     with bug():
         assert any([await late(seed) for seed in SEEDS])

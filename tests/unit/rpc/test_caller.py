@@ -279,7 +279,7 @@ async def test_one_timer_serves_all_calls(monkeypatch: pytest.MonkeyPatch) -> No
     caller.abort()
 
 
-async def test_disconnect_marks_sent_calls_lost_and_unsent_unreachable() -> None:
+async def test_disconnect_fails_sent_calls_as_lost_and_unsent_calls_as_unreachable() -> None:
     caller, transport, owner = connected()
     written, kept = Outcomes(), Outcomes()
     caller.send(Heartbeat(), 5.0, written)

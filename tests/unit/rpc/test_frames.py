@@ -236,7 +236,7 @@ def test_map_field_is_rejected(filler: int) -> None:
         parse_request(body)
 
 
-def test_request_number_parses_as_unknown_reply() -> None:
+def test_reply_with_request_message_number_parses_as_unknown() -> None:
     assert parse_reply(msgpack.packb([7, 1, []])) == (7, None)
 
 

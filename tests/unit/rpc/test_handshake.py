@@ -43,7 +43,7 @@ def test_a_node_of_the_cluster_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("with_tls", "program"), [(True, ReleaseInfo()), (False, ReleaseInfo("0.2.0", 2, 1))]
 )
-def test_only_first_release_may_omit_standing(with_tls, program):
+def test_only_first_release_may_omit_node_state(with_tls, program):
     silent = replace(identity(N1), program=lambda: program)
     proven = node_uri("books", N1) if with_tls else None
     assert "node state" in judge_hello(ME, encode_hello(silent, N2)[4:], proven).refusal
@@ -138,7 +138,7 @@ def test_peer_text_is_truncated_to_one_line() -> None:
         assert "\n" not in str(refused.value)
 
 
-def test_duplicate_refusal_includes_address_of_other_process() -> None:
+def test_duplicate_node_refusal_includes_address_of_other_process() -> None:
     with pytest.raises(HandshakeRefused) as refused:
         check_answer(
             identity(N1), encode_refusal("n1 runs already", name_taken_at="10.0.0.1:9098")[4:], N2
@@ -168,7 +168,7 @@ def record(node: NodeId, start: bytes, host: str = "") -> dict[NodeId, MemberRec
     return {node: one}
 
 
-def test_copy_detects_later_start_of_its_node() -> None:
+def test_node_started_from_outdated_copy_detects_it_in_handshake() -> None:
     copy = identity(N1, start=b"1st copy")
     later = b"the disklater___"
     for answer in (encode_welcome(ME, later), encode_refusal("n1 runs already", last_start=later)):
@@ -182,7 +182,7 @@ def test_copy_detects_later_start_of_its_node() -> None:
         check_answer(copy, encode_welcome(ME, harmless)[4:], N2)
 
 
-def test_listener_refuses_dialler_that_knows_later_start() -> None:
+def test_outdated_listener_refuses_dialler_that_knows_a_later_start() -> None:
     dialler = identity(N1, known=record(N2, b"the disklater___"))
     assert judge_hello(ME, encode_hello(dialler, N2)[4:]).refusal
     dialler = identity(N1, known=record(N2, ME.lineage.last_start))

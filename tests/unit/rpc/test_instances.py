@@ -40,7 +40,7 @@ def test_second_process_is_rejected_while_first_is_active() -> None:
     assert not old.ended
 
 
-def test_silent_process_loses_claim_and_connections() -> None:
+def test_silent_process_is_disconnected_and_replaced_by_new_process() -> None:
     instances = PeerProcessRegistry(silence_s=3.0)
     old, new = Line("old", 0.0), Line("new", 3.0)
     assert instances.register_connection(old.claim) is None
@@ -63,7 +63,7 @@ def test_claim_is_released_with_last_connection() -> None:
     assert instances.register_connection(refused.claim) is None
 
 
-def test_duplicate_report_expires_after_last_attempt() -> None:
+def test_duplicate_node_report_expires_after_last_connection_attempt() -> None:
     instances = PeerProcessRegistry(silence_s=3.0)
     instances.register_connection(Line("old", 0.0).claim)
     instances.register_connection(Line("new", 1.0).claim)

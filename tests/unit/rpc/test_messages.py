@@ -29,7 +29,7 @@ def parsed(number, fields):
     return parse_reply(msgpack.packb([1, number, fields]))[1]
 
 
-def test_level_1_message_encoding_is_stable():
+def test_message_encoding_at_feature_level_1_is_stable():
     encoder = FrameEncoder(2**20)
     for number, (name, names, sample) in LEVEL_1.items():
         message = parsed(number, msgpack.unpackb(bytes.fromhex(sample)))
@@ -45,7 +45,7 @@ def test_level_1_message_encoding_is_stable():
         assert sent.hex().endswith(sample), name
 
 
-def test_newer_requests_declare_their_level():
+def test_newer_requests_declare_their_feature_level():
     assert {number for number, cls in REQUESTS.items() if cls.level == 1} <= LEVEL_1.keys()
 
 
@@ -72,13 +72,13 @@ def test_unknown_field_is_skipped_and_missing_field_gets_default():
     assert parsed(2, [b"k", b"s", ""]) == ReplicaPut(b"k", b"s", "", 0)
 
 
-def test_requests_have_fields_required_by_fence():
+def test_requests_have_fields_required_by_their_epoch_check():
     needed = {EpochCheck.KEY: "key", EpochCheck.KEYS: "keys", EpochCheck.PARTITION: "partition"}
     for cls in REQUESTS.values():
         assert cls.fence not in needed or needed[cls.fence] in cls.__struct_fields__
 
 
-def test_an_epoch_cannot_be_declared_without_a_fence():
+def test_request_with_epoch_field_must_declare_epoch_check():
     class Careless(Request[Done]):
         epoch: int
 
@@ -86,7 +86,7 @@ def test_an_epoch_cannot_be_declared_without_a_fence():
         request(63, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)(Careless)
 
 
-def test_request_awaiting_states_requires_key_field() -> None:
+def test_request_with_states_precondition_must_have_key_field() -> None:
     class Keyless(Request[Done]):
         name: bytes
 

@@ -323,7 +323,7 @@ async def test_short_lived_connection_does_not_reset_backoff() -> None:
         assert peers.pauses_s[:3] == [0.05, 0.1, 0.2]
 
 
-def test_silent_peers_do_not_delay_restarting_or_urgent_dials() -> None:
+def test_unresponsive_peers_do_not_delay_dials_to_restarting_or_urgent_peers() -> None:
     silent, dials_s = [NodeId(f"p{number}") for number in range(40)], defaultdict(list)
 
     class FailingPeers(Peers):
@@ -449,7 +449,7 @@ async def test_keep_connected_to_closes_other_connections() -> None:
         assert peers.dials == 2
 
 
-async def test_a_call_to_an_unwanted_node_fails_without_a_dial() -> None:
+async def test_call_to_dropped_peer_fails_without_dialling() -> None:
     async with serving() as (_, wire), peering({N2: wire.address}) as peers:
         await connect(peers, N2)
         peers.keep_connected_to([])

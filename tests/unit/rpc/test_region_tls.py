@@ -127,7 +127,7 @@ def links(us, eu, card_of_us):
     return True
 
 
-def test_card_accepts_only_renewal_of_same_ca(tmp_path):
+def test_region_card_accepts_only_renewal_of_same_ca(tmp_path):
     expired = (issued(tmp_path / "us", "n1", days_ago=3700) / "ca.pem").read_text()
     us, eu, stranger = (wire_of(tmp_path / name) for name in ("us", "eu", "stranger"))
     old = replace(card_of(us), authority=expired)

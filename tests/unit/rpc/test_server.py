@@ -404,7 +404,7 @@ async def test_reply_frame_closes_connection() -> None:
 # -- bounds --
 
 
-async def test_reading_pauses_at_in_flight_limit_and_resumes_at_half() -> None:
+async def test_reading_pauses_at_in_flight_limit_and_resumes_at_half_the_limit() -> None:
     held = harness.Held()
     async with World(held, ServerLimits(requests_in_flight_max=4)) as world:
         line = world.connect()

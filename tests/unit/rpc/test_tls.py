@@ -72,7 +72,7 @@ async def tapped(address, passed):
 
 
 @pytest.mark.parametrize("with_tls", [False, True])
-async def test_optional_tls_accepts_both_modes_and_tls_hides_values(tmp_path, with_tls):
+async def test_tls_encrypts_values_and_optional_tls_also_accepts_plaintext(tmp_path, with_tls):
     captured = bytearray()
     mine = loaded(issued(tmp_path, "n1")) if with_tls else None
     async with (

@@ -57,7 +57,7 @@ def test_clock_drift_does_not_age_requests(drift: float) -> None:
     assert came_s - transit.sent_s(came_s, int(day_s * (1 - drift) * 1000)) > 29
 
 
-def test_slow_link_keeps_request_age() -> None:
+def test_request_age_stays_accurate_on_persistently_slow_link() -> None:
     transit = SendTimeEstimator(HELLO_READ_S)
     for second in range(100):
         came_s = HELLO_READ_S + second + 5.0

@@ -46,7 +46,7 @@ def test_questionable_setting_warns_once(tmp_path, text, setting):
 
 
 @pytest.mark.parametrize("sample", ["node", "three-nodes/n1", "three-nodes/n3"])
-def test_samples_produce_no_warnings(sample):
+def test_sample_files_produce_no_warnings(sample):
     settings = load(SAMPLES / f"{sample}.toml")
     assert list(warnings_about_settings(settings.cluster, settings.node)) == []
 

@@ -163,7 +163,7 @@ async def test_no_chunk_is_missing_or_leaked(monkeypatch):
         bugs.forgets_an_ended_pin,
     ],
 )
-async def test_schedules_detect_planted_bug(bug, monkeypatch):
+async def test_random_schedules_detect_planted_bug(bug, monkeypatch):
     with bug(), pytest.raises(AssertionError, match="chunks are"):
         run_schedules(1000, monkeypatch)
 
@@ -238,7 +238,7 @@ async def test_shared_large_members_are_compared_in_slices(monkeypatch):
     assert max(found) <= 3 * key_chunks.SLICE_BYTES, found
 
 
-async def test_a_chunk_that_bypasses_the_cache_is_verified_once_in_each_iteration(monkeypatch):
+async def test_uncached_chunk_is_verified_once_per_loop_iteration(monkeypatch):
     schedule, data = Schedule(1), encode_chunk(LeafChunk({b"name": b"value"}))
     chunks, chunk_id = schedule.chunks, chunk_id_of(data)
     monkeypatch.setattr("dynamo.storage.chunks.cache.CACHE_BYTES_MAX", 1)

@@ -102,7 +102,7 @@ async def test_a_fetch_ends_at_its_deadline(opened):
     assert not await opened.store.fetcher.fetch_for_write([KEY], asyncio.get_running_loop().time())
 
 
-async def test_large_objects_are_tracked_beyond_memory_limit(monkeypatch):
+async def test_large_objects_are_recognized_beyond_in_memory_key_limit(monkeypatch):
     monkeypatch.setattr(large_objects, "KEYS_MAX", 2)
     opened, keys = WithTrees(), [key(b"%d" % number) for number in range(4)]
     for one in keys[:3]:
@@ -137,7 +137,7 @@ def test_read_ahead_finds_the_pages_of_a_value_in_the_file(tmp_path, name):
     assert value[:-100] in (tmp_path / "data.mdb").read_bytes()[large.start : large.stop]
 
 
-def test_range_values_are_fetched_in_one_read(tmp_path, monkeypatch):
+def test_values_in_key_range_are_fetched_in_one_read(tmp_path, monkeypatch):
     reads = []
     monkeypatch.setattr(lmdb_read_ahead, "read_ahead", lambda file, extent: reads.append(extent))
     rows = [(b"%02d" % number, random.Random(number).randbytes(10_000)) for number in range(20)]

@@ -101,7 +101,7 @@ async def test_only_group_with_failed_flush_may_survive_crash():
     assert stored(disk) == [b"1"]
 
 
-async def test_full_fault_fails_only_one_batch():
+async def test_injected_disk_full_fault_fails_only_one_batch():
     disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     engine.fail_next_commit(CommitFault.FULL)
@@ -124,7 +124,7 @@ async def test_failed_flush_fails_whole_group():
     assert stored(disk) == []
 
 
-async def test_disk_copy_restore_and_wipe():
+async def test_simulated_disk_supports_backup_and_wipe():
     disk = SimulatedDisk()
     await committed(MemoryEngine(disk), K1)
     backup = disk.copy()

@@ -105,7 +105,7 @@ async def test_failing_update_has_no_effect():
     assert texts(await opened.write(K, blind(b"1"))) == [value(b"1")]
 
 
-async def test_failed_write_survives_in_dependent_write():
+async def test_value_of_failed_write_is_stored_by_write_that_builds_on_it():
     opened = Opened()
     opened.engine.fail_next_commit(CommitFault.FULL)
     first = CommitWaiter()
@@ -239,7 +239,7 @@ async def test_restart_changes_actor():
     assert await actor_of_a_write(opened) != await actor_of_a_write(Opened(opened.disk))
 
 
-async def test_drop_changes_actor_only_before_write_to_same_bucket():
+async def test_dropping_key_changes_actor_only_on_next_write_to_same_bucket():
     opened = Opened()
     (before,) = decode_siblings(await opened.write(K, blind(b"1"))).entries
     commit = CommitWaiter()
@@ -251,7 +251,7 @@ async def test_drop_changes_actor_only_before_write_to_same_bucket():
     assert before != after == await actor_of_a_write(opened)
 
 
-async def test_dropped_bucket_overflow_changes_actor(monkeypatch):
+async def test_actor_changes_if_too_many_buckets_have_dropped_keys(monkeypatch):
     monkeypatch.setattr("dynamo.storage.dropped_buckets.BUCKETS_MAX", 2)
     opened = Opened()
     before = await actor_of_a_write(opened)
@@ -356,7 +356,7 @@ async def test_batch_with_duplicate_key_is_one_commit():
     assert opened.engine.commit_counts.batches == 1
 
 
-async def test_batch_fails_with_pending_commit_of_unchanged_key():
+async def test_batch_fails_if_pending_commit_of_its_unchanged_key_fails():
     opened, commit = Opened(), CommitWaiter()
     opened.engine.fail_next_commit(CommitFault.FULL)
     opened.store.merge(K, state(A, b"1"), CommitWaiter())

@@ -40,7 +40,7 @@ states = st.builds(
 
 
 @given(states)
-def test_set_state_is_shortened_and_round_trips(state):
+def test_redis_set_state_is_stored_compactly_and_round_trips(state):
     record = seal(PLACE, KEY, state, True)
     assert len(record) <= len(seal(PLACE, KEY, state)) - 70
     assert (
@@ -51,7 +51,7 @@ def test_set_state_is_shortened_and_round_trips(state):
 
 
 @given(states, st.integers(0, 700), st.integers(0, 2), st.binary(max_size=2))
-def test_similar_payload_round_trips(state, at, count, noise):
+def test_payload_resembling_short_form_round_trips(state, at, count, noise):
     payload = state[:at] + noise + state[at + count :]
     assert unseal(PLACE, 2, seal(PLACE, KEY, payload, True)) == (KEY, payload)
 

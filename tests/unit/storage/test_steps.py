@@ -38,7 +38,7 @@ def on_cold_store(scenario):
         lambda engine: engine.may_hold(OBJECTS, [(key, key + b"x") for key in KEYS]),
     ],
 )
-def test_pages_load_in_parallel_off_loop_only_within_step(read):
+def test_only_reads_within_a_step_load_pages_off_event_loop(read):
     async def in_step(engine):
         return len(await engine.steps.run(read, engine))
 

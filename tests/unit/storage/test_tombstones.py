@@ -81,7 +81,7 @@ class Listed:
 
 
 @pytest.mark.parametrize("name", [K, LONG])
-async def test_key_is_listed_from_deletion_until_write_or_collection(name):
+async def test_key_is_in_tombstone_list_from_deletion_until_collection(name):
     listed = Listed()
     await listed.merge(name, state(A, b"1"))
     assert listed.listed() == {}

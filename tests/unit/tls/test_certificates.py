@@ -26,7 +26,7 @@ def create(*words):
     return CliRunner().invoke(main, ["cert", "create", *map(str, words)], catch_exceptions=False)
 
 
-def test_create_writes_private_keys_and_renews_with_same_hosts(tmp_path):
+def test_create_protects_private_keys_and_keeps_hosts_on_renewal(tmp_path):
     assert create(tmp_path, "--cluster", "books", "n1=10.0.0.1,db.example", "n2").exit_code == 0
     before = (tmp_path / "n1/node.pem").read_bytes()
     renewed = create(tmp_path)
@@ -116,7 +116,7 @@ def test_expiring_ca_is_renewed_and_accepts_old_certificates(tmp_path):
     assert values_by_name(loaded(folder).metrics())["certificate_expires_seconds"] < 101 * 86400
 
 
-def test_ca_renewal_lists_who_needs_new_certificate(tmp_path):
+def test_ca_renewal_lists_nodes_and_clients_that_need_new_certificate(tmp_path):
     issued(tmp_path, "n2", days_ago=CA_LIFE.days - 10)
     output = create(tmp_path, "n1").stdout
     assert all(word in output for word in ("n2", "clients", str(tmp_path / "ca.pem")))
@@ -150,7 +150,7 @@ def test_unused_expired_ca_is_ignored(tmp_path):
     assert days_left(loaded(folder)) == 800
 
 
-def test_http_certificate_is_monitored_and_expired_reload_is_rejected(tmp_path, caplog):
+def test_reload_rejects_expired_http_certificate_and_warns_about_expiring_one(tmp_path, caplog):
     public = issued(tmp_path / "public", "www", days_ago=798) / "node.pem"
     certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
     issued(tmp_path / "public", "www", days_ago=801)

@@ -19,7 +19,7 @@ async def test_nested_context_does_not_close_client():
         await client.ping()
 
 
-async def test_other_event_loop_must_open_client_first():
+async def test_client_must_be_opened_again_in_another_event_loop():
     async def read(client):
         with pytest.raises(BadRequest, match="event loop"):
             await client.bucket("b").get("k")

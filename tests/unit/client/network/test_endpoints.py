@@ -33,7 +33,7 @@ def test_oldest_failure_is_tried_first_if_all_failed() -> None:
     assert endpoints.ordered_urls() == [C, A, B]
 
 
-def test_failed_endpoint_is_pinged_after_rest_period() -> None:
+def test_failed_endpoint_is_pinged_after_cooldown() -> None:
     endpoints = EndpointSelector([A, B], rest_s=2)
     endpoints.record_outcome(A, 10.0, answered=False)
     endpoints.record_outcome(B, 10.0, answered=True)
@@ -41,7 +41,7 @@ def test_failed_endpoint_is_pinged_after_rest_period() -> None:
     assert endpoints.urls_due_for_ping(12.0) == [A]
 
 
-def test_answered_recently_expires() -> None:
+def test_recorded_endpoint_outcome_expires() -> None:
     endpoints = EndpointSelector([A, B, C], rest_s=2)
     endpoints.record_outcome(A, 10.0, answered=True)
     endpoints.record_outcome(B, 10.0, answered=False)

@@ -89,7 +89,7 @@ def test_unresponsive_endpoints_add_less_than_one_second(
     simulate(main)
 
 
-def test_read_at_a_frozen_last_endpoint_returns_to_one_that_has_recovered() -> None:
+def test_read_retries_recovered_endpoint_if_last_endpoint_hangs() -> None:
     async def main(loop: VirtualLoop) -> None:
         overloaded = Node(silent=True)
         loop.call_later(1.5, setattr, overloaded, "silent", False)
@@ -122,7 +122,7 @@ def test_unresponsive_endpoint_is_probed_in_background() -> None:
     simulate(main)
 
 
-def test_slow_but_responsive_endpoint_keeps_request() -> None:
+def test_read_does_not_fail_over_from_slow_but_responsive_endpoint() -> None:
     async def main(loop: VirtualLoop) -> None:
         slow, other = Node(takes_s=4.0), Node()
         assert await cluster(slow, other).ask(READ) == ("http://n1:1", 4.0)

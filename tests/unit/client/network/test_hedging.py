@@ -169,7 +169,7 @@ def test_write_after_an_idle_period_skips_paused_nodes():
     run(scenario)
 
 
-def test_write_only_client_backs_off_from_a_slow_node_and_returns():
+def test_write_only_client_avoids_slow_node_temporarily():
     async def scenario(cluster):
         cluster.nodes[0] = SLOW_DISK
         for _ in range(60):
@@ -222,7 +222,7 @@ def test_stalled_event_loop_causes_no_hedge_and_no_demotion(idle_s):
     ],
     ids=["bulk write", "bulk read", "listing", "traced", "upload", "download"],
 )
-def test_long_request_is_not_hedged_and_does_not_make_a_node_overdue(request_, node):
+def test_long_running_request_causes_no_hedge_and_no_demotion(request_, node):
     async def scenario(cluster):
         cluster.nodes[0] = node
         for _ in range(3):
@@ -235,7 +235,7 @@ def test_long_request_is_not_hedged_and_does_not_make_a_node_overdue(request_, n
     run(scenario)
 
 
-def test_large_read_that_loses_to_its_hedge_does_not_make_a_node_overdue():
+def test_node_is_not_demoted_if_hedge_overtakes_large_read():
     async def scenario(cluster):
         cluster.nodes[:2] = Node(read_s=1), Node(response=LARGE)
         assert (await cluster.send(READ))[0] == LARGE

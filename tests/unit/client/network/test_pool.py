@@ -25,7 +25,7 @@ async def test_write_that_never_got_a_connection_fails_definitely():
     assert (sent.definite, queued.definite, len(one.requests)) == (False, True, 1)
 
 
-async def test_queued_writes_leave_frozen_nodes_for_a_healthy_one():
+async def test_queued_writes_fail_over_from_frozen_nodes():
     async with AsyncExitStack() as stack:
         frozen = [await stack.enter_async_context(node(STORED, is_silent)) for _ in range(2)]
         healthy = await stack.enter_async_context(node(STORED))

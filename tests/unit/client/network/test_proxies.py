@@ -24,7 +24,7 @@ async def test_puts_and_deletes_use_a_method_that_proxies_do_not_resend():
     assert sent_to(one) == [("POST", KEY), ("POST", KEY), ("POST", f"{KEY}/delete")]
 
 
-async def test_delete_falls_back_with_its_conditions_on_an_earlier_release():
+async def test_fallback_to_http_delete_on_older_node_keeps_conditions():
     async with node(UNKNOWN_PATH, STORED) as one, Client([one.url]) as client:
         assert await client.bucket("b").delete("k", context=CONTEXT, if_match="a1", pw=2)
     assert sent_to(one) == [("POST", f"{KEY}/delete"), ("DELETE", KEY)]
@@ -57,7 +57,7 @@ async def test_rejected_user_creation_is_not_definite_behind_a_proxy():
 
 
 @pytest.mark.parametrize("status", [502, 504])
-async def test_gateway_error_leaves_a_write_unknown_and_is_not_retried(status):
+async def test_write_is_indefinite_and_not_retried_after_gateway_error(status):
     failure = says(status, X_Dynamo_Definite="true")
     async with node(failure) as one, node(failure) as two, Client([one.url, two.url]) as client:
         with pytest.raises(Unavailable) as failed:

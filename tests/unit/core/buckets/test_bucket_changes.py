@@ -108,7 +108,7 @@ def test_join_is_commutative_associative_and_idempotent(a, b, c):
 # -- facts of earlier versions -------------------------------------------------------------------
 
 
-def test_format_2_facts_are_decoded():
+def test_format_2_records_are_decoded():
     stored = stored_before(b'{"n_val":5,"foo":{"bar":[1]}}', 7)
     changes = decode_changes(stored)
     assert changes.properties() == {"n_val": 5, "foo": {"bar": [1]}}
@@ -129,7 +129,7 @@ def test_properties_replaced_in_format_2_stay_removed():
 # -- bounds --------------------------------------------------------------------------------------
 
 
-def test_joined_changes_are_bounded_and_equal_on_all_nodes():
+def test_merged_changes_converge_within_size_limit():
     large = {by: {by: "x" * (BODY_BYTES_MAX - 100)} for by in map(NodeId, "abcdefgh")}
     facts = [
         encode_changes(BUCKET, empty_bucket_changes(by).with_properties(given, by))
@@ -145,7 +145,7 @@ def test_joined_changes_are_bounded_and_equal_on_all_nodes():
     assert decode_changes(held[0]).properties()
 
 
-def test_size_is_independent_of_node_names():
+def test_change_size_is_independent_of_node_name_length():
     sizes = {
         empty_bucket_changes(by)
         .with_properties({"r": 1}, by)
@@ -160,7 +160,7 @@ def _packed(*body):
     return Fact(NAME, Revision(3, N1).encode(), msgpack.packb(body))
 
 
-def test_valid_fact_is_decoded():
+def test_valid_change_record_is_decoded():
     assert decode_changes(_packed([0, "n1"], [3, "n1", {b'"r"': b"1"}])).properties() == {"r": 1}
 
 
@@ -185,7 +185,7 @@ def test_valid_fact_is_decoded():
         stored_before(b"{" * 100_000, 3),
     ],
 )
-def test_invalid_fact_is_rejected(fact):
+def test_invalid_change_record_is_rejected(fact):
     with pytest.raises(CodecError):
         decode_changes(fact).properties()
 
@@ -198,5 +198,5 @@ def test_arbitrary_bytes_raise_only_codec_error(body):
         return
 
 
-def test_fact_name_contains_bucket():
+def test_record_name_contains_bucket_name():
     assert bucket_of_fact_name(encode_changes(BUCKET, empty_bucket_changes(N1)).name) == BUCKET

@@ -96,7 +96,7 @@ _BODY = b'{"props":{},"active":false,"claimant":"n1"}'
         GOOD._replace(body=_BODY + b" " * BODY_BYTES_MAX),
     ],
 )
-def test_malformed_type_fact_is_rejected(fact: Fact) -> None:
+def test_malformed_type_record_is_rejected(fact: Fact) -> None:
     assert decode_type(GOOD._replace(body=_BODY)) == made()
     with pytest.raises(CodecError):
         decode_type(fact)

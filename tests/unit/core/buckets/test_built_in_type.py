@@ -46,7 +46,7 @@ def test_configured_type_is_not_overridden():
 
 
 @pytest.mark.parametrize("is_active", [False, True])
-def test_created_type_is_not_overridden_in_any_fact_order(is_active):
+def test_built_in_redis_type_never_overrides_user_created_type(is_active):
     old, early = PropertyRegistry({}, {}), PropertyRegistry({}, {})
     fact = old.type_creation_fact(b"redis", {"n_val": 5}, N1)
     old.apply(old.decode(fact))

@@ -224,7 +224,7 @@ def test_changes_to_unknown_type_are_rejected() -> None:
     assert registry().validate_changes(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
 
 
-def test_change_fact_raises_on_invalid_changes() -> None:
+def test_change_fact_raises_bad_request_for_invalid_properties() -> None:
     with pytest.raises(BadRequest):
         registry().change_fact(PLAIN, {"n_val": 0}, N1)
 
@@ -287,7 +287,7 @@ def test_a_full_registry_accepts_changes_that_need_no_more_space() -> None:
     assert of(kept, Bucket(b"later", b"b")).n_val == 3
 
 
-def test_a_full_registry_accepts_facts_from_other_nodes() -> None:
+def test_full_registry_accepts_records_from_other_nodes() -> None:
     kept, other = full(), registry()
     heard = change(other, PLAIN, {"foo": "x" * 60_000, "n_val": 5})
     kept.apply(kept.decode(heard))
@@ -299,7 +299,7 @@ def test_a_full_registry_accepts_facts_from_other_nodes() -> None:
 # -- facts ---------------------------------------------------------------------------------------
 
 
-def test_fact_names_are_unique_per_type_and_bucket() -> None:
+def test_record_names_are_unique_per_type_and_bucket() -> None:
     kept = registry({"t": {}, "tb": {}})
     names = {
         kept.change_fact(bucket, {"n_val": 4}, N1).name
@@ -320,7 +320,7 @@ _STEPS = st.lists(
 
 @settings(max_examples=60)
 @given(steps=_STEPS, shuffled=st.randoms(use_true_random=False))
-def test_registries_with_same_facts_converge(
+def test_registries_with_same_records_converge(
     steps: list[tuple[NodeId, Bucket, dict[str, object]]], shuffled: random.Random
 ) -> None:
     """Two nodes change properties at the same time; a third gets the facts in another order."""
@@ -344,7 +344,7 @@ def test_registries_with_same_facts_converge(
                 assert changes.keys() <= everything[0].keys(), node
 
 
-def test_fact_for_unconfigured_type_has_no_effect() -> None:
+def test_record_for_unconfigured_type_has_no_effect() -> None:
     kept = registry({})
     for bucket in (TYPED, TYPE):
         kept.apply(kept.decode(registry().change_fact(bucket, {"n_val": 4}, N1)))
@@ -357,7 +357,7 @@ def reset(kept: PropertyRegistry, bucket: Bucket) -> None:
     kept.apply(kept.decode(fact))
 
 
-def test_reset_buckets_free_space_for_others() -> None:
+def test_resetting_buckets_frees_registry_space() -> None:
     kept = registry()
     for i in range(CHANGED_BUCKETS_MAX + 100):
         bucket = Bucket(PLAIN.bucket_type, b"%d" % i)
@@ -367,7 +367,9 @@ def test_reset_buckets_free_space_for_others() -> None:
     assert of(kept, PLAIN).n_val == 4
 
 
-def test_the_number_of_remembered_buckets_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_tracked_buckets_is_bounded_even_after_resets(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(property_registry, "REMEMBERED_BUCKETS_MAX", 3)
     kept = registry()
     for name in (b"1", b"2", b"3"):
@@ -446,7 +448,7 @@ _GOOD = Fact(b"p\1tb", b"\0\0\0\0\0\1n1", b'{"n_val":4}')
         _GOOD._replace(body=b'{"foo":"' + b"x" * BODY_BYTES_MAX + b'"}'),
     ],
 )
-def test_malformed_properties_fact_is_rejected(fact: Fact) -> None:
+def test_malformed_properties_record_is_rejected(fact: Fact) -> None:
     registry().decode(_GOOD)
     with pytest.raises(CodecError):
         registry().decode(fact)

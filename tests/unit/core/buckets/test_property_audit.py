@@ -40,7 +40,9 @@ def reconfigured(before, bucket, stored, after):
         ({"dvv_enabled": False}, {"last_write_wins": True}, {}, False),
     ],
 )
-def test_contradiction_names_both_sources(bucket, before, stored, after, is_unsafe):
+def test_contradiction_names_both_config_file_table_and_stored_properties(
+    bucket, before, stored, after, is_unsafe
+):
     assert not list(audit_properties(reconfigured(before, bucket, stored, before)))
     found = list(audit_properties(reconfigured(before, bucket, stored, after)))
     assert {one.bucket for one in found} == {bucket}
@@ -81,7 +83,7 @@ def test_setting_is_reported_when_a_type_update_overrides_it(settings, count):
     assert len(list(describe_overridden_settings(registry))) == count
 
 
-def test_with_fact_leaves_the_original_unchanged():
+def test_with_fact_does_not_modify_original_registry():
     registry = configured({})
     assert registry.with_fact(registry.change_fact(TYPE, {"r": 1}, "n1")).properties_of(TYPE).r == 1
     assert (registry.properties_of(TYPE).r, registry.size_bytes) == ("quorum", 0)
@@ -98,7 +100,7 @@ def test_default_type_rejects_changes_to_immutable_properties(change):
 @pytest.mark.parametrize(
     "settings", [CONSISTENT, {"allow_mult": False}, {"write_once": True}, {"datatype": "set"}]
 )
-def test_share_contradiction_names_the_setting_and_the_remedy(shared, settings):
+def test_contradiction_in_replicated_bucket_names_setting_and_remedy(shared, settings):
     share = Share(prefix=key_prefix_of(shared), origin=b"o", among=(), conflicts=Conflicts.SIBLINGS)
     assert not list(audit_share(configured({}), share))
     [found] = audit_share(configured(settings), share)

@@ -216,7 +216,7 @@ _STEPS = st.lists(
 
 @settings(max_examples=80)
 @given(steps=_STEPS, shuffled=st.randoms(use_true_random=False))
-def test_registries_with_same_facts_have_same_types(
+def test_registries_with_same_records_have_same_types(
     steps: list[tuple[str, NodeId, dict[str, object]]], shuffled: random.Random
 ) -> None:
     """A type that was active anywhere is active at the end."""

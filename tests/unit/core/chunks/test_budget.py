@@ -129,7 +129,7 @@ def test_adding_small_member_does_not_copy_large_neighbour():
     assert max(len(data) for data, _ in key.workspace.made.values()) < len(TEXT)
 
 
-def test_read_makes_progress_if_each_member_fills_slice(monkeypatch):
+def test_read_makes_progress_even_if_each_member_exhausts_work_slice(monkeypatch):
     reading = selector.MemberSelector(Key(LIST).root, Kind.LIST, InRange(None, count=3))
     monkeypatch.setattr(workspace_module, "SLICE_STEPS", 1)
     assert [reading.advance(pauses=True) for _ in range(3)] == [False, False, True]

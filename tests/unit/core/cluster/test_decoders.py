@@ -14,7 +14,7 @@ from dynamo.errors import BadRequest, CodecError
 from tests.unit.core.cluster.rings import ring_in_order
 
 
-def test_fact_body_size_limit_is_inclusive():
+def test_record_body_size_limit_is_inclusive():
     document = {"a": "x" * (BODY_BYTES_MAX - len('{"a":""}'))}
     body = encode_fact_body(document, "properties")
     assert decode_fact_body(body) == document
@@ -24,20 +24,20 @@ def test_fact_body_size_limit_is_inclusive():
         encode_fact_body({"ab": document["a"]}, "properties")
 
 
-def test_fact_body_can_only_hold_finite_numbers():
+def test_record_body_can_only_hold_finite_numbers():
     assert decode_fact_body(encode_fact_body({"a": 1.5}, "properties")) == {"a": 1.5}
     with pytest.raises(BadRequest):
         encode_fact_body({"a": math.inf}, "properties")
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"\xff", b'{"a":NaN}', b'{"a":1e999}'])
-def test_fact_body_must_be_a_strict_json_object(body):
+def test_record_body_must_be_a_strict_json_object(body):
     with pytest.raises(CodecError):
         decode_fact_body(body)
 
 
 @pytest.mark.parametrize("revision", [Revision(1, ""), Revision(2**47 + 1, "n1")])
-def test_revision_needs_a_node_name_and_room_to_grow(revision):
+def test_revision_with_invalid_node_name_or_counter_is_rejected(revision):
     with pytest.raises(CodecError):
         decode_revision(revision.encode())
 

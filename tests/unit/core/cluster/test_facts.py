@@ -44,7 +44,7 @@ def both(one: Fact, other: Fact) -> Fact:
     return Fact(one.name, max(one.version, other.version), body)
 
 
-def test_merge_uses_join_function_of_fact_kind() -> None:
+def test_merge_uses_join_function_of_record_kind() -> None:
     registry = FactRegistry(joins={b"p": both})
     assert registry.merge(Fact(b"pa", b"1", b"x"))
     assert registry.merge(Fact(b"pa", b"0", b"yy"))
@@ -117,7 +117,7 @@ def test_next_exchange_completes_interrupted_one() -> None:
     assert one.hash == other.hash == FactRegistry(facts).hash
 
 
-def test_exchange_skips_facts_received_from_other_nodes() -> None:
+def test_exchange_skips_records_received_from_other_nodes() -> None:
     facts = [Fact(b"p%d" % number, b"1", b"x") for number in range(3)]
     one = FactRegistry()
     trade = FactExchange(one, *FactRegistry(facts).digest())
@@ -131,7 +131,7 @@ def test_member_records_are_sent_first() -> None:
     assert [decode_fact(encoded).name[:1] for encoded in given] == [b"m", b"m", b"p", b"p", b"t"]
 
 
-def test_exchange_fails_if_peer_omits_announced_facts() -> None:
+def test_exchange_fails_if_peer_omits_announced_records() -> None:
     trade = FactExchange(FactRegistry(), [b"p1", b"p2"], [b"12345678"] * 2)
     assert trade.next_batch() == ([], [b"p1", b"p2"])
     with pytest.raises(ProtocolError):
@@ -163,7 +163,7 @@ def test_equal_registries_exchange_nothing() -> None:
 
 
 @given(st.builds(Fact, name=st.binary(min_size=2), version=st.binary(), body=st.binary()))
-def test_fact_encoding_round_trips(fact: Fact) -> None:
+def test_record_encoding_round_trips(fact: Fact) -> None:
     assert decode_fact(encode_fact(fact)) == fact
 
 
@@ -176,12 +176,12 @@ def test_decode_fact_raises_only_codec_error_on_arbitrary_bytes(data: bytes) -> 
     assert isinstance(fact, Fact)
 
 
-def test_oversized_fact_is_rejected() -> None:
+def test_oversized_record_is_rejected() -> None:
     with pytest.raises(CodecError):
         decode_fact(encode_fact(Fact(b"mx", b"1", bytes(FACT_BYTES_MAX))))
 
 
 @pytest.mark.parametrize("name", [b"", b"x", b"x" * (NAME_BYTES_MAX + 1)])
-def test_fact_with_invalid_name_length_is_rejected(name: bytes) -> None:
+def test_record_with_invalid_name_length_is_rejected(name: bytes) -> None:
     with pytest.raises(CodecError):
         decode_fact(encode_fact(Fact(name, b"1", b"")))

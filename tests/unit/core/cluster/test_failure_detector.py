@@ -37,7 +37,7 @@ def test_silent_node_is_suspected_within_three_seconds() -> None:
     assert detector.peer_status(PEER, 12.9) is PeerStatus.SUSPECT
 
 
-def test_slow_heartbeats_raise_tolerance_only_up_to_a_limit() -> None:
+def test_slow_heartbeats_delay_suspicion_only_up_to_a_limit() -> None:
     regular, slow = _detector(), _detector()
     _beating(regular, until_s=60.0)
     _beating(slow, until_s=60.0, interval_s=0.75)

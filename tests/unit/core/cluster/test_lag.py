@@ -34,7 +34,7 @@ def test_node_lags_only_if_far_slower_than_median(delay_s, peers_s, lags):
     assert [*verdicts([(delay_s, peers_s)] * 3)] == [False, False, lags]
 
 
-def test_intermittent_delays_do_not_cause_lagging():
+def test_intermittent_delays_do_not_mark_node_as_lagging():
     assert not any(verdicts([(9, QUICK), (9, QUICK), (0, QUICK)] * 9))
 
 
@@ -58,7 +58,7 @@ def test_lagging_starts_and_ends_at_the_same_threshold(then):
 @pytest.mark.parametrize(
     ("is_needed", "probations_s"), [(False, [5, 10, 20, 40, 80, 160, 160, 5]), (True, [5] * 8)]
 )
-def test_each_relapse_doubles_the_probation_unless_most_nodes_lag(is_needed, probations_s):
+def test_probation_doubles_each_time_node_lags_again_unless_most_nodes_lag(is_needed, probations_s):
     well = [(0, QUICK)] * 400
     bout = [(1, QUICK)] * 3 + well
     runs = groupby(verdicts(bout * 7 + well * 3 + bout, is_needed=is_needed))

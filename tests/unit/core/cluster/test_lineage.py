@@ -38,7 +38,7 @@ def new() -> Lineage:
 
 
 @given(before=st.integers(0, 5), original=st.integers(1, 5), copy=st.integers(1, 5))
-def test_copy_and_original_lack_each_others_process_starts(
+def test_copied_directory_and_original_diverge_after_both_start(
     before: int, original: int, copy: int
 ) -> None:
     at_copying = started(new(), before)
@@ -50,7 +50,7 @@ def test_copy_and_original_lack_each_others_process_starts(
 
 
 @given(st.lists(st.booleans(), max_size=12), st.data())
-def test_restored_snapshot_never_catches_up_with_later_points(restarts, data):
+def test_restored_snapshot_stays_behind_later_history_despite_restarts(restarts, data):
     def after(lineage, is_restart):
         return started(lineage) if is_restart else lineage.with_run_counter_raised()
 
@@ -62,12 +62,12 @@ def test_restored_snapshot_never_catches_up_with_later_points(restarts, data):
     ]
 
 
-def test_directory_is_not_behind_after_older_release_drops_ticks():
+def test_directory_is_not_outdated_if_older_release_drops_run_counters():
     before = new().with_run_counter_raised().with_run_counter_raised()
     assert not started(replace(before, ticks={})).is_behind(before.last_point)
 
 
-def test_unknown_starts_and_those_of_other_directories_are_ignored() -> None:
+def test_unknown_or_unrelated_process_start_is_not_reported_missing() -> None:
     assert not new().lacks_process_start(new().last_start)
     assert not new().lacks_process_start(b"")
 

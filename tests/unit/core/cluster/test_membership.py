@@ -66,7 +66,7 @@ def test_records_of_same_incarnation_merge_in_any_order(
     assert decode_member(fact).state is MemberState.REMOVED
 
 
-def test_membership_separates_holders_joiners_and_removed_nodes() -> None:
+def test_member_lists_are_filtered_by_state() -> None:
     membership = Membership()
     for node, state in [
         ("a", MemberState.JOINING),
@@ -97,7 +97,7 @@ def test_record_with_out_of_range_field_is_rejected(change: dict[str, object]) -
         decode_member(replace(RECORD, **change).to_fact())  # type: ignore[arg-type]
 
 
-def test_a_record_below_the_limit_can_be_superseded() -> None:
+def test_record_below_incarnation_limit_can_be_superseded() -> None:
     last = replace(RECORD, incarnation=INCARNATION_HEARD_MAX - 1)
     answer = replace(RECORD, incarnation=INCARNATION_HEARD_MAX)
     assert can_be_superseded(last.to_fact())

@@ -54,7 +54,7 @@ def test_both_ends_derive_the_same_relation(one, other, relation):
     assert relation_of(one, other) is relation_of(other, one) is relation
 
 
-def test_one_sided_removal_gives_remover_and_removed():
+def test_peers_agree_on_which_one_removed_the_other():
     removed, remover = standing("x", "a"), standing("ax", "b", you_are_removed=True)
     assert relation_of(removed, remover) is PeerRelation.REMOVED
     assert relation_of(remover, removed) is PeerRelation.REMOVER
@@ -69,13 +69,13 @@ def test_removed_node_cannot_remove_its_remover():
     ("disk", "listed", "epoch", "is_past"),
     [(b"a", b"b", 6, True), (b"a", b"b", 4, False), (b"a", b"a", 6, False), (b"", b"b", 6, False)],
 )
-def test_disk_is_replaced_only_by_later_placement(disk, listed, epoch, is_past):
+def test_disk_counts_as_replaced_only_if_peer_has_later_placement(disk, listed, epoch, is_past):
     theirs = standing(your_disk=listed, epoch=epoch)
     assert is_own_disk_replaced(standing(disk=disk, epoch=5), theirs) == is_past
 
 
 @given(st.integers(1, 4), st.integers(1, 4))
-def test_exactly_one_rival_stops_and_never_the_larger(size, other_size):
+def test_exactly_one_side_of_split_cluster_stops_and_never_the_larger(size, other_size):
     one = standing(side_size=size, side_lowest="n1")
     other = standing(side_size=other_size, side_lowest="n2")
     assert (
@@ -85,7 +85,7 @@ def test_exactly_one_rival_stops_and_never_the_larger(size, other_size):
     )
 
 
-def test_node_is_caught_up_only_with_peer_epoch_and_all_removals():
+def test_node_is_caught_up_only_if_it_knows_peer_epoch_and_all_removals():
     theirs = standing("xy", epoch=3)
     assert knows_peer_epoch_and_removals(standing("xyz", epoch=3), theirs)
     assert not knows_peer_epoch_and_removals(standing("x", epoch=4), theirs)

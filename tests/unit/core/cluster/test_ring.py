@@ -86,7 +86,7 @@ def test_first_stand_in_is_in_zone_without_replica():
 
 
 @pytest.mark.parametrize("state", [PlacementRole.WAITS, PlacementRole.LEAVES, PlacementRole.GONE])
-def test_only_staying_members_are_stand_ins(state):
+def test_waiting_and_departing_members_are_not_stand_ins(state):
     members = {**FOUR.placement.members, "e": PlacementMember(state=state), "f": PlacementMember()}
     ring = Ring(4, replace(FOUR.placement, members=members))
     assert ring.preference_list(0, 4).stand_ins == ("f",)
@@ -103,7 +103,7 @@ def test_ring_without_placement_is_empty():
 
 
 @given(rings, st.integers(1, 3))
-def test_counts_owners_and_common_partitions_match_preference_lists(ring, n):
+def test_ring_accessors_are_consistent_with_preference_lists(ring, n):
     lists = [ring.preference_list(partition, n).primaries for partition in range(32)]
     assert ring.partition_counts(n) == Counter(node for nodes in lists for node in nodes)
     assert ring.owners() == tuple(nodes[0] for nodes in lists)
@@ -113,7 +113,7 @@ def test_counts_owners_and_common_partitions_match_preference_lists(ring, n):
 
 
 @given(rings | st.just(moving(FOUR, "abe")), st.integers(1, 6))
-def test_partitions_of_matches_preference_lists(ring, n):
+def test_partitions_of_node_are_consistent_with_preference_lists(ring, n):
     lists = [ring.preference_list(partition, n).primaries for partition in range(ring.partitions)]
     for node in ring.nodes:
         assert ring.partitions_of(node, n) == {
@@ -135,7 +135,7 @@ def test_partitions_of_matches_preference_lists(ring, n):
         ("def", 3, "abcdef", "def", ["abc", "def"]),
     ],
 )
-def test_preference_list_has_two_sets_while_first_n_nodes_change(
+def test_preference_list_has_two_replica_sets_while_primaries_change(
     target, n, primaries, newcomers, sets
 ):
     preference = moving(ring_in_order("abc", 1), target).preference_list(0, n)
@@ -143,14 +143,14 @@ def test_preference_list_has_two_sets_while_first_n_nodes_change(
     assert preference.sets == tuple(map(set, sets))
 
 
-def test_old_set_keeps_former_n_val_until_partition_has_moved():
+def test_old_replica_set_keeps_previous_n_val_until_partition_is_transferred():
     assert FOUR.preference_list(0, 3, ReplicaCount(1, 1)).sets == ({"a"}, {"a"})
     resizing = Ring(4, replace(moving(FOUR, "abcd").placement, resizing=frozenset([0])))
     assert resizing.preference_list(0, 3, ReplicaCount(3, 1)).sets == ({"a"}, {*"abc"})
     assert FOUR.preference_list(0, 3, ReplicaCount(3, 1)).sets == ()
 
 
-def test_newcomers_and_stand_ins_cannot_coordinate():
+def test_incoming_replicas_and_stand_ins_cannot_coordinate():
     preference = moving(FOUR, "abe").preference_list(0, 3)
     route = Route(preference.sloppy_slots_among("bcde"), preference, 2)
     assert [*filter(route.can_coordinate, "abcde")] == ["b", "c"]
@@ -184,7 +184,7 @@ def test_stand_ins_replace_unreachable_primaries_in_order(
 
 @given(rings, st.integers(1, 5), st.sets(st.sampled_from([*seats(8)])))
 @settings(max_examples=60)
-def test_slots_are_the_first_n_reachable_nodes(ring, n, reachable):
+def test_sloppy_quorum_uses_first_n_reachable_nodes(ring, n, reachable):
     for partition in range(32):
         preference = ring.preference_list(partition, n)
         order = [*preference.primaries, *preference.stand_ins]

@@ -49,7 +49,7 @@ def test_removed_node_keeps_its_replica_slots():
     assert placement_of_tokens(records, 2).replicas == [("a", "b"), ("b", "a")]
 
 
-def test_large_cluster_lists_n_max_replicas():
+def test_replica_lists_are_capped_at_n_max_in_large_cluster():
     records = [record(f"n{token}", tokens=(token,)) for token in range(N_MAX + 1)]
     placement = decode_placement(placement_of_tokens(records, 128).to_fact())
     assert (placement.is_from_token_ring, placement.n_max) == (True, N_MAX)

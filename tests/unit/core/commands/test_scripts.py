@@ -33,7 +33,7 @@ def shown(*states):
     return content_of(decoded_siblings_of(states[0].merge(states[1])), 0).value
 
 
-def test_loser_cannot_release_lock_of_unconfirmed_winner():
+def test_unconfirmed_lock_cannot_be_released_by_competing_script():
     winner, loser = update(EMPTY, b"a", swap(b"", b"A"), 1), update(EMPTY, b"b", swap(b"", b"B"), 2)
     assert shown(winner.state, loser.state) == b"B"
     both = winner.state.merge(loser.state)
@@ -46,7 +46,7 @@ def test_loser_cannot_release_lock_of_unconfirmed_winner():
     assert update(both, b"b", swap(b"B"), too_late_ms).results[0].packed == b":1\r\n"
 
 
-def test_delayed_loser_does_not_override_later_update():
+def test_delayed_competing_script_does_not_override_later_update():
     winner = update(EMPTY, b"a", swap(b"", b"A"), 10)
     confirmed = update(winner.state, b"a", winner.confirm, 11).state
     pending = update(confirmed, b"a", swap(b"A", b"A2"), 20).state
@@ -72,7 +72,7 @@ def script(*commands):
         (("zincrby k 1 a", "zadd k gt incr 5 b"), True),
     ],
 )
-def test_script_makes_claim_unless_it_only_counts(commands, has_decided):
+def test_script_write_needs_confirmation_unless_it_only_updates_counters(commands, has_decided):
     assert update(EMPTY, b"a", script(*commands), 10).has_won == has_decided
 
 

@@ -32,12 +32,12 @@ def element(text):
 
 
 @given(st.lists(st.integers(-3, 40)))
-def test_names_sort_in_list_order(places):
+def test_element_names_sort_in_list_order(places):
     assert (names := inserted(places)) == sorted(set(names))
 
 
 @pytest.mark.parametrize("index", [0, -1])
-def test_repeated_insertion_keeps_names_short(index):
+def test_repeated_insertion_keeps_element_names_short(index):
     assert max(map(len, inserted([index] * 5000))) == 11
 
 
@@ -47,7 +47,7 @@ def test_repeated_gap_halving_is_eventually_rejected():
         inserted(at // 2 for at in count())
 
 
-def test_paused_search_sees_concurrent_changes():
+def test_paused_element_lookup_sees_concurrent_changes():
     workspace, query = ChunkWorkspace(ChunksInMemory(), 64), EqualTo(Kind.LIST, b"1900")
     children = {at.to_bytes(8): element(b"%d" % at) for at in range(2000)}
     root = ContentNode((), as_chunked(children, Kind.LIST, workspace))

@@ -114,7 +114,7 @@ def test_batched_operations_match_individual_operations(operations, results, val
     assert ([apart.run(operation)[0] for operation in operations], apart.value) == (results, value)
 
 
-def test_unconfirmed_claim_is_visible_but_loses_to_concurrent_set():
+def test_unconfirmed_conditional_set_is_visible_but_loses_to_concurrent_set():
     def after(actor, update, now_ms):
         moment = updates.UpdateContext(now_ms, now_ms, 0, 3)
         return updates.state_after_update(EMPTY, actor * 8, 0, update, moment, 2**20)
@@ -138,7 +138,7 @@ def test_expiry_persists_until_touch_or_replace():
     assert copy.content.expires_at_ms is None
 
 
-def test_read_key_sees_intermediate_state():
+def test_read_within_batch_sees_earlier_operations():
     copy = Copy()
     copy.run(ReadKey(), Add(SET, (b"a",)), ReadKey(), Add(SET, (b"b",)))
     assert [result.found and result.found.value for result in copy.updated.results[::2]] == [
@@ -154,7 +154,7 @@ def test_atomic_update_rolls_back_on_rejected_operation():
 
 
 @pytest.mark.parametrize("claim", [SetText(b"", "missing"), Assign(HASH, {b"f": b""}, (), True)])
-def test_only_successful_claim_needs_confirmation(claim):
+def test_only_successful_conditional_write_needs_confirmation(claim):
     copy = Copy()
     assert [copy.run(claim) and copy.updated.has_won for _ in range(2)] == [True, False]
 
@@ -168,7 +168,7 @@ def test_remove_with_context_keeps_later_additions():
     assert copy.value == {b"s_set": [b"again", b"new"]}
 
 
-def test_restored_copy_survives_delete_of_original_dots():
+def test_restored_value_survives_concurrent_delete():
     original, target = Copy(), Copy()
     original.run(Assign(HASH, {b"n": b"1"}), AddInteger(HASH, 1, (b"n",)), Touch(5000))
     target.run(SetText(b"old"))
@@ -276,7 +276,7 @@ def test_delete_of_expired_key_survives_touch_and_clock_skew():
     assert deleting.state is deleted
 
 
-def test_plain_write_keeps_expired_sibling_with_removal():
+def test_plain_write_does_not_resurrect_member_removed_by_expired_sibling():
     removing = Copy()
     removing.run(Add(SET, (b"removed", b"kept")))
     adding = Copy(b"b", removing.state)
@@ -303,7 +303,7 @@ def test_overwrite_with_slow_clock_outranks_replaced_value(level):
     assert slow.merged(hidden).value == {b"f": b"last"}
 
 
-def test_level_2_writes_use_level_2_format():
+def test_writes_at_feature_level_2_use_old_format():
     copy = Copy()
     copy.run(SetText(b"1", "missing", NOW_MS + 1), level=2)
     copy.run(AddInteger(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
@@ -313,7 +313,7 @@ def test_level_2_writes_use_level_2_format():
     assert msgpack.unpackb(value.datatype_state) == {copy.actor: 2}
 
 
-def test_level_2_siblings_keep_values_and_expiry():
+def test_siblings_from_feature_level_2_keep_values_and_expiry():
     """There an entry expires with the last sibling that has it."""
     setting, counting = Copy(b"a"), Copy(b"b")
     setting.run(SetText(b"10", expires_at_ms=5000), level=2)
@@ -323,7 +323,7 @@ def test_level_2_siblings_keep_values_and_expiry():
     assert [(one.value, one.expires_at_ms) for one in shown] == [(b"11", None), (b"1", None)]
 
 
-def test_set_replaces_concurrent_claim():
+def test_unconditional_set_overrides_concurrent_conditional_set():
     claiming, setting = Copy(b"a"), Copy(b"b")
     claiming.run(SetText(b"claimed", "missing"), now_ms=NOW_MS + 5)
     claiming.run(claiming.updated.confirm)
@@ -341,7 +341,7 @@ def test_touch_of_replaced_value_does_not_affect_new_expiry():
 
 
 @pytest.mark.parametrize(("add_at_ms", "left"), [(1999, None), (2000, [b"new"])])
-def test_add_concurrent_with_ttl_survives_only_if_after_expiry(add_at_ms, left):
+def test_add_concurrent_with_expiry_survives_only_if_made_after_expiry_time(add_at_ms, left):
     expiring = Copy()
     expiring.run(Add(SET, (b"old",)))
     adding = Copy(b"b", expiring.state)
@@ -351,7 +351,7 @@ def test_add_concurrent_with_ttl_survives_only_if_after_expiry(add_at_ms, left):
     assert (content and content.value) == left
 
 
-def test_increments_after_unseen_expiry_are_counted():
+def test_increments_are_kept_if_replica_was_unaware_of_expiry():
     counting = Copy()
     counting.run(AddInteger(STRING, 1))
     expiring = Copy(b"b", counting.state)
@@ -372,7 +372,7 @@ def test_increments_after_unseen_expiry_are_counted():
         ),
     ],
 )
-def test_late_ttl_extension_does_not_replace_winning_claim(old, claim, value):
+def test_late_ttl_extension_does_not_override_confirmed_conditional_write(old, claim, value):
     claiming = Copy()
     claiming.run(old, Touch(2000))
     extending = Copy(b"b", claiming.state)
@@ -382,7 +382,7 @@ def test_late_ttl_extension_does_not_replace_winning_claim(old, claim, value):
     assert content_of(decoded_siblings_of(claiming.merged(extending).state), 2003).value == value
 
 
-def test_longest_ttl_wins_even_if_only_field_is_replaced():
+def test_longest_ttl_wins_even_if_all_fields_are_overwritten():
     longer = Copy()
     longer.run(Assign(HASH, {b"f": b"1"}))
     shorter = Copy(b"b", longer.state)
@@ -391,7 +391,7 @@ def test_longest_ttl_wins_even_if_only_field_is_replaced():
     assert longer.merged(shorter).content.expires_at_ms == 9000
 
 
-def test_losing_set_is_ignored_but_its_increment_is_kept():
+def test_increment_is_kept_when_preceding_set_loses_conflict():
     losing, winning = Copy(), Copy(b"b")
     losing.run(SetText(b"100"), AddInteger(STRING, 1))
     winning.run(SetText(b"5", expires_at_ms=9000), now_ms=NOW_MS + 1)
@@ -399,7 +399,7 @@ def test_losing_set_is_ignored_but_its_increment_is_kept():
     assert (content.value, content.expires_at_ms) == (b"6", 9000)
 
 
-def test_level_2_ttl_survives_concurrent_creation():
+def test_ttl_from_feature_level_2_survives_concurrent_creation():
     old, new = Copy(), Copy(b"b")
     old.run(Add(SET, (b"a",)), Touch(9000), level=2)
     old.run(Add(SET, (b"b",)))

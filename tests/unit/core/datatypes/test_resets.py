@@ -43,7 +43,7 @@ def resets(replica):
     return [reset for value in decoded_siblings_of(replica.state) for reset in resets_of(value)]
 
 
-def test_resets_are_dropped_once_actor_has_seen_them():
+def test_counter_resets_are_dropped_once_actor_has_seen_them():
     counting, removing = regions()
     for number in range(50):
         counting.run(AddInteger(Kind.HASH, 1, (b"%d" % number,)), 1000)
@@ -64,7 +64,7 @@ def test_reset_of_departed_actor_is_kept_for_retention_period():
         assert len(resets(removing)) == kept
 
 
-def test_overflowing_run_is_removed_entirely():
+def test_delete_resets_counter_whose_running_total_overflows():
     counting, removing = regions()
     counting.run(AddInteger(Kind.STRING, 2**62), 1000)
     for _ in range(5):
@@ -76,7 +76,7 @@ def test_overflowing_run_is_removed_entirely():
         counting.run(AddInteger(Kind.STRING, 2**62), 1000)
 
 
-def test_winning_delete_survives_eviction_of_next_session():
+def test_delete_wins_policy_holds_after_recreated_key_is_evicted():
     saving, leaving = regions()
     leaving.deletes_win = True
     leaving.run(SetText(b"ann"), 1000)
@@ -105,7 +105,7 @@ def test_partly_collected_tombstone_does_not_hide_new_key():
 
 
 @pytest.mark.slow
-def test_large_key_reset_keeps_concurrent_increments():
+def test_deleting_large_key_keeps_concurrent_increments():
     eu, us, asia = regions(3)
     scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(6000)), increments=True)
     for one in us, asia:
@@ -117,7 +117,7 @@ def test_large_key_reset_keeps_concurrent_increments():
     assert len(read(eu.state, 3000).value) == 6000
 
 
-def test_required_reset_is_not_reported_as_droppable():
+def test_counter_reset_is_not_droppable_while_still_needed():
     counting, removing = regions()
     counting.run(AddInteger(Kind.STRING, 1), 1000)
     removing.take(counting.state)
@@ -129,7 +129,7 @@ def test_required_reset_is_not_reported_as_droppable():
 
 
 @pytest.mark.parametrize("expires_at_ms", [None, 14 * 86_400_000])
-def test_session_ended_by_winning_delete_is_collectable(expires_at_ms):
+def test_key_removed_under_delete_wins_policy_is_collectable(expires_at_ms):
     eu, us = regions(deletes_win=True)
     eu.run(SetText(b"ann", None, expires_at_ms), 1000)
     us.take(eu.state)
@@ -140,7 +140,7 @@ def test_session_ended_by_winning_delete_is_collectable(expires_at_ms):
     assert is_dead(encode_siblings(us.state), 4000)
 
 
-def test_extension_skips_unseen_incarnation_in_any_sibling_order():
+def test_counter_with_extended_ttl_is_independent_of_sibling_order():
     a, b = regions()
 
     def hit(by):
@@ -157,7 +157,7 @@ def test_extension_skips_unseen_incarnation_in_any_sibling_order():
     assert content_of(values, 17_002).value == content_of(values[::-1], 17_002).value == b"4353"
 
 
-def test_winning_delete_applies_to_key_from_level_3():
+def test_delete_wins_policy_applies_to_key_from_feature_level_3():
     eu, us = regions(deletes_win=True)
     eu.level = 3
     eu.run(Assign(Kind.HASH, {b"user": b"ann"}), 1000)

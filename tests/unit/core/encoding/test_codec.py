@@ -161,7 +161,7 @@ def test_value_encoding_is_stable() -> None:
     assert encode_value(value) == len(head).to_bytes(4) + head + b"body"
 
 
-def test_level_2_value_encoding_is_stable() -> None:
+def test_value_encoding_at_feature_level_2_is_stable() -> None:
     value = Value(
         body=b"b", content_type="", modified_at_ms=1, expires_at_ms=2, datatype_state=b"s"
     )
@@ -306,7 +306,7 @@ def value_bytes(*head: object) -> bytes:
 FIELDS: list[object] = ["type", "", [], [], [], 0, False]
 
 
-def test_a_value_with_a_valid_head_is_decoded() -> None:
+def test_value_with_valid_header_is_decoded() -> None:
     assert decode_value(value_bytes(*FIELDS)) == Value(body=b"body", content_type="type")
 
 
@@ -332,7 +332,7 @@ def test_a_value_with_a_valid_head_is_decoded() -> None:
         (6, msgpack.Timestamp(1)),
     ],
 )
-def test_head_with_wrong_field_type_is_rejected(field: int, wrong: object) -> None:
+def test_value_header_with_wrong_field_type_is_rejected(field: int, wrong: object) -> None:
     with pytest.raises(CodecError):
         decode_value(value_bytes(*[*FIELDS[:field], wrong, *FIELDS[field + 1 :]]))
 
@@ -354,13 +354,13 @@ def test_head_with_wrong_field_type_is_rejected(field: int, wrong: object) -> No
         b"\x81\x90\x90",
     ],
 )
-def test_malformed_head_is_rejected(head: bytes) -> None:
+def test_malformed_value_header_is_rejected(head: bytes) -> None:
     with pytest.raises(CodecError):
         decode_value(len(head).to_bytes(4) + head)
 
 
 @pytest.mark.parametrize("length", [1, VALUE_ENTRIES_MAX, 40_000, 2**32 - 1])
-def test_nested_arrays_in_head_are_rejected_with_bounded_memory(length: int) -> None:
+def test_nested_arrays_in_value_header_are_rejected_with_bounded_memory(length: int) -> None:
     head = (b"\xdd" + length.to_bytes(4)) * 20_000
     data = len(head).to_bytes(4) + head
     tracemalloc.start()
@@ -373,7 +373,7 @@ def test_nested_arrays_in_head_are_rejected_with_bounded_memory(length: int) -> 
     assert peak_bytes < 40_000_000
 
 
-def test_head_longer_than_value_is_rejected() -> None:
+def test_header_longer_than_value_is_rejected() -> None:
     with pytest.raises(CodecError):
         decode_value(b"\xff\xff\xff\xff" + msgpack.packb(FIELDS))
 
@@ -457,7 +457,7 @@ def test_plain_state_has_no_expiry_indexes_or_chunks(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("usual", [Value(body=b"x", content_type="text/plain"), STAMPED_VALUE])
-def test_deleted_expiring_indexed_or_chunked_value_is_not_plain(usual: Value) -> None:
+def test_value_with_special_attributes_is_not_plain(usual: Value) -> None:
     assert is_single_plain_value(state_with(usual))
     for field in (
         {"deleted": True},

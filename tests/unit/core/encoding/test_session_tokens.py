@@ -48,7 +48,7 @@ def test_concurrent_write_is_merged_into_session_entry():
     assert session.entry(b"k") == SessionEntry({A: 1, B: 1}, 1)
 
 
-def test_read_keeps_higher_count_and_missing_key_drops_entry():
+def test_read_never_lowers_session_entry_and_drops_it_if_key_is_missing():
     session = session_of(written_by(A), 2)
     session.record_read(b"k", written_by(A), 0)
     assert session.entry(b"k") == SessionEntry({A: 1}, 2)

@@ -130,7 +130,7 @@ def test_touch_does_not_undo_write_or_delete_from_slow_clock(policy, body):
 
 
 @pytest.mark.parametrize(("first_ms", "second_ms"), [(200, 70), (70, None), (None, 70)])
-def test_later_touch_wins_and_longer_wins_if_concurrent(first_ms, second_ms):
+def test_later_touch_wins_and_concurrent_touches_keep_longer_ttl(first_ms, second_ms):
     one, other = pair()
     one.touch(60, first_ms)
     other.touch(60, second_ms)

@@ -50,7 +50,7 @@ def test_write_with_context_replaces_covered_siblings() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ONE_VALUE)
-def test_without_siblings_blind_writes_do_not_accumulate(conflicts: Conflicts) -> None:
+def test_blind_writes_do_not_accumulate_if_siblings_are_disabled(conflicts: Conflicts) -> None:
     state = EMPTY
     for i in range(100):
         state = write(state, A, f"v{i}", conflicts, at_ms=i)
@@ -78,7 +78,7 @@ def test_write_with_context_wins_despite_clock_skew(conflicts):
     assert names(here.merge(elsewhere), Conflicts.SIBLINGS) == ["x"]
 
 
-def test_last_write_wins_raises_timestamp_of_slow_clock() -> None:
+def test_last_write_wins_advances_timestamp_if_clock_is_behind() -> None:
     """A node with a fast clock wrote first; the write that came after it must still win."""
     fast = write(EMPTY, A, "first", Conflicts.LAST_WRITE_WINS, at_ms=9000)
     slow = write(fast, B, "second", Conflicts.LAST_WRITE_WINS, at_ms=10)

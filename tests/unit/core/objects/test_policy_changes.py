@@ -44,7 +44,9 @@ def shown(state, policy, now_ms=60):
 @pytest.mark.parametrize("end", [DELETED, EXPIRES])
 @pytest.mark.parametrize("then", [LATEST, LAST_WRITE_WINS])
 @pytest.mark.parametrize("older", [LATEST, None])
-def test_losing_value_disappears_with_winner(older, then, end, now):
+def test_hidden_value_does_not_reappear_when_newer_value_is_deleted_or_expires(
+    older, then, end, now
+):
     state = concurrent((older, {}), (then, end))
     assert shown(state, now) == []
     assert liveness_of(encode_siblings(state), now, 60) is Liveness.DEAD
@@ -54,7 +56,7 @@ def test_losing_value_disappears_with_winner(older, then, end, now):
 @pytest.mark.parametrize("now", Conflicts)
 @pytest.mark.parametrize("end", [DELETED, EXPIRES])
 @pytest.mark.parametrize(("older", "then"), [(SIBLINGS, LATEST), (LATEST, SIBLINGS)])
-def test_sibling_write_is_exempt_from_timestamp_ordering(older, then, end, now):
+def test_value_written_under_siblings_policy_is_not_hidden_by_timestamp(older, then, end, now):
     state = concurrent((older, {}), (then, end))
     assert shown(state, now) == shown(state, now, now_ms=40)[:1] == [0]
 
@@ -75,7 +77,7 @@ def test_siblings_policy_shows_live_conflicts_and_write_after_delete():
     assert shown(concurrent((LATEST, {}), (LATEST, DELETED), (LATEST, {})), SIBLINGS) == [2]
 
 
-def test_late_value_loses_to_touched_or_evicted_value():
+def test_late_older_value_stays_hidden_after_touch_or_eviction():
     both = concurrent((LATEST, {}), (LATEST, {}))
     newer = Siblings({b"actor__8": both.entries[b"actor__8"]})
     touch = encode_value(make_touch_marker(50))
@@ -88,7 +90,7 @@ ENDS = st.sampled_from([{}, DELETED, EXPIRES, {"expires_at_ms": 70}])
 
 
 @given(st.lists(st.tuples(st.sampled_from(Conflicts), ENDS), min_size=1, max_size=5))
-def test_policies_agree_on_existence_and_keep_siblings(writes):
+def test_conflict_policies_agree_on_whether_key_exists(writes):
     state = concurrent(*writes)
     for now_ms in (40, 60, 80):
         is_gone = is_collectable(encode_siblings(state), now_ms)

@@ -29,7 +29,7 @@ def tell(outcome, nodes):
 
 
 @given(THREE, THREE, st.integers(1, 3), st.permutations(NODES), st.sets(st.sampled_from(NODES)))
-def test_verdict_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, failing):
+def test_outcome_is_decided_as_soon_as_both_replica_sets_allow(old, new, needed, order, failing):
     write = asking(Tally, WriteQuorum(n=3, w=needed), old, new)
     read = asking(ReadTally, ReadQuorum(n=3, r=needed), old, new)
     good, bad = set(), set()
@@ -48,7 +48,7 @@ def test_verdict_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, 
 
 
 @given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
-def test_min_acks_satisfies_joint_tally(old, new, w, pw, order):
+def test_min_acks_is_enough_to_meet_joint_quorum(old, new, w, pw, order):
     quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
     acks = min_acks(requirements_of(quorum, slots, (old, new), {}))
     count, among = acks.count, acks.required_nodes
@@ -58,7 +58,7 @@ def test_min_acks_satisfies_joint_tally(old, new, w, pw, order):
 
 
 @pytest.mark.parametrize("machines", [{}, {"n1": "m1", "n2": "m1"}])
-def test_min_acks_outside_move_matches_requirements(machines):
+def test_min_acks_without_rebalance_matches_quorum_requirements(machines):
     for count, of_primaries, confirms in product(range(4), repeat=3):
         for quorum in (
             WriteQuorum(n=3, w=count, pw=of_primaries, node_confirms=confirms),
@@ -96,7 +96,7 @@ def test_a_replica_that_fails_without_a_stand_in_counts_as_unreachable(old, new,
     assert failing.verdict is QuorumVerdict.MET or not (sloppy and not pw and len(good) >= 2)
 
 
-def test_stand_in_counts_only_in_sets_of_its_primary():
+def test_stand_in_counts_only_in_replica_sets_of_its_primary():
     slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
     tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
     tell(tally.record_success, "a")
@@ -106,7 +106,7 @@ def test_stand_in_counts_only_in_sets_of_its_primary():
     assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("W", 2, 1))
 
 
-def test_newcomer_not_found_counts_even_without_notfound_ok():
+def test_not_found_from_incoming_replica_counts_even_without_notfound_ok():
     tally = asking(ReadTally, ReadQuorum(n=3, r=2, notfound_ok=False))
     tell(tally.record_success, "ac")
     tell(tally.record_not_found, "d")
@@ -114,7 +114,7 @@ def test_newcomer_not_found_counts_even_without_notfound_ok():
 
 
 @given(THREE, THREE, st.permutations(NODES), st.booleans(), st.data())
-def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, data):
+def test_not_found_needs_quorum_in_both_replica_sets(old, new, order, basic_quorum, data):
     quorum = ReadQuorum(n=3, r=2, notfound_ok=False, basic_quorum=basic_quorum)
     tally = asking(ReadTally, quorum, old, new)
     calls = {"record_not_found": set(), "record_failure": set(), "record_success": set()}

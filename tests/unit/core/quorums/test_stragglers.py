@@ -27,12 +27,14 @@ def log_with(probed_s=0.05, witness_sent_s=0.1, witness_replied_s=0.101):
         pytest.param((0.05, 0.1, 0.101), 0.21, set(), id="outdated reply"),
     ],
 )
-def test_witness_needs_a_recent_reply_to_a_much_later_probe(times_s, now_s, witnesses):
+def test_node_is_straggler_only_if_a_peer_recently_answered_a_much_later_probe(
+    times_s, now_s, witnesses
+):
     log = log_with(*times_s)
     assert log.witnesses_against(log.overdue["slow"].for_request(0.0), now_s, DELAY_S) == witnesses
 
 
-def test_older_witness_counts_against_a_confirmed_straggler_until_it_is_overdue_itself():
+def test_confirmed_straggler_is_compared_with_peer_until_that_peer_is_overdue():
     log = log_with()
     log.overdue["slow"].is_confirmed = True
     overdue = log.overdue["slow"].for_request(0.0)
@@ -43,13 +45,13 @@ def test_older_witness_counts_against_a_confirmed_straggler_until_it_is_overdue_
     assert not log.witnesses_against(overdue, 0.61, DELAY_S)
 
 
-def test_excused_time_is_not_held_against_a_node():
+def test_excused_time_does_not_count_toward_straggler_delay():
     log = log_with()
     log.overdue["slow"].excuse_until(0.03)
     assert not log.witnesses_against(log.overdue["slow"].for_request(0.0), 0.101, DELAY_S)
 
 
-def test_old_request_is_not_held_against_a_node_that_has_answered_a_later_probe():
+def test_delay_of_old_request_is_measured_from_last_answered_probe():
     log = log_with()
     log.record_probe("fast", 0.2)
     assert log.overdue["fast"].for_request(0.0).since_s == 0.1

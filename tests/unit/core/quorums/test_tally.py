@@ -98,7 +98,7 @@ def test_write_with_w_0_still_needs_one_ack() -> None:
         ({"w": 1, "dw": 3}, 2, 0, ("DW", 3, 2)),
     ],
 )
-def test_shortfall_of_a_write_before_anything_is_sent(
+def test_write_reports_unmet_requirement_before_sending(
     quorum: dict[str, int], primaries: int, stand_ins: int, blamed: tuple[str, int, int]
 ) -> None:
     tally = _write_tally(primaries, stand_ins, **quorum)
@@ -184,7 +184,7 @@ def test_failure_cancels_earlier_success() -> None:
         (3, 0, 2, 0, ("R", 3, 2)),
     ],
 )
-def test_shortfall_of_a_read_names_pr_or_r(
+def test_read_reports_whether_pr_or_r_is_unmet(
     r: int, pr: int, primaries: int, stand_ins: int, blamed: tuple[str, int, int]
 ) -> None:
     tally = _read_tally(primaries, stand_ins, r=r, pr=pr)

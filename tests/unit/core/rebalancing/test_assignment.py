@@ -100,7 +100,7 @@ def test_load_is_balanced_for_lower_n_val(n):
         ([1, 1, 1, 1], "aabb", [192, 192, 192, 192]),
     ],
 )
-def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, zones, held):
+def test_load_is_proportional_to_weight_within_node_and_zone_constraints(weights, zones, held):
     members = {
         f"n{i}": share for i, share in enumerate(map(MemberWeightAndDomains, weights, zones))
     }
@@ -194,7 +194,7 @@ def test_assignment_separates_machines_and_is_fair_and_stable(seed):
         assert assign_partitions(now, members, n) == now
 
 
-def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
+def test_load_is_even_across_equal_machines_in_two_racks():
     members = {f"n{i}": MemberWeightAndDomains(1, "ab"[i % 2], f"m{i % 4}") for i in range(16)}
     assert_even(born(members), 16)
 

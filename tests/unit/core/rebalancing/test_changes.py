@@ -43,14 +43,14 @@ def test_replacement_takes_only_the_old_nodes_replica_slots(silent, state):
     assert str(after.target_replicas) == str(SIX.replicas).replace("n2", "n7")
 
 
-def test_joining_replacement_gets_only_dead_nodes_share():
+def test_joining_replacement_gets_only_partitions_of_dead_node():
     after = planned_placement(
         MembershipChanges(replace={"n2": "n7"}), surveyed(GROWING, silent=["n2"])
     )
     assert str(after.target_replicas) == str(SIX.replicas).replace("n2", "n7")
 
 
-def test_replacing_with_existing_member_moves_only_dead_nodes_share():
+def test_replacing_with_existing_member_transfers_only_partitions_of_dead_node():
     seven = born(7, partitions=256)
     after = planned_placement(
         MembershipChanges(replace={"n2": "n7"}), surveyed(seven, silent=["n2"])
@@ -58,7 +58,7 @@ def test_replacing_with_existing_member_moves_only_dead_nodes_share():
     assert len(incoming(after)) == held_by(seven, "n2")
 
 
-def test_replacement_of_dead_joiner_inherits_its_targets():
+def test_replacement_of_dead_joining_node_inherits_its_target_partitions():
     after = planned_placement(
         MembershipChanges(replace={"n7": "n8"}), surveyed(GROWING, silent=["n7"], n8={})
     )
@@ -80,14 +80,14 @@ def test_combined_changes_do_not_move_a_copy_twice():
     assert held_by(finished(after), "n1") == 0
 
 
-def test_empty_plan_rebalances_after_aborted_move():
+def test_empty_plan_restores_balance_after_aborted_rebalance():
     assert not planned_placement(MembershipChanges(), surveyed(SIX)).targets
     uneven = abort_moves(finish_moves(GROWING, GROWING.members, [*GROWING.targets][:3]))
     assert held_by(finished(uneven), "n7") <= 3
     assert held_by(finished(planned_placement(MembershipChanges(), surveyed(uneven))), "n7") == 13
 
 
-def test_abort_keeps_leaving_nodes_and_sets_joining_nodes_to_wait():
+def test_abort_keeps_leaving_nodes_and_puts_joining_nodes_on_hold():
     after = abort_moves(
         planned_placement(MembershipChanges(replace={"n2": "n7"}), surveyed(SIX, n7={}))
     )
@@ -118,7 +118,7 @@ def test_error_names_offending_node_and_limits(changes, named):
     assert refusal(surveyed(SIX, silent=["n6"], n7={}), **changes) == named
 
 
-def test_only_dead_nodes_can_be_planned_during_move():
+def test_plan_during_rebalance_may_only_declare_nodes_dead():
     survey = surveyed(GROWING, silent=["n6"])
     assert refusal(survey, leave=["n1"]) == [str(len(GROWING.targets))]
     assert planned_placement(MembershipChanges(dead=["n6"]), survey).departed_members == {"n6"}
@@ -159,7 +159,7 @@ def test_free_space_check_ignores_one_outlier_node(held_bytes):
     assert refusal(survey, replace={"n2": "n7"}) == ["n7", str(needed), str(needed - 1)]
 
 
-def test_loss_check_counts_higher_n_val_keys_despite_wiped_node():
+def test_data_loss_check_accounts_for_wiped_node_at_each_n_val():
     placement = replace(SIX, counts=unchanging_replica_counts({b"one": 1, b"two": 2, b"three": 3}))
     wiped, dead, _ = placement.replicas[0]
     lost = sum(dead == nodes[0] or [*nodes[:2]] == [wiped, dead] for nodes in placement.replicas)

@@ -73,7 +73,7 @@ def test_damaged_input_raises_only_codec_error(data, use):
             use(data[:at] + rng.randbytes(1) + data[at + rng.choice([0, 1, 1, 1, 2]) :])
 
 
-def test_promises_and_progress_round_trip():
+def test_acceptor_state_and_progress_round_trip():
     assert decode_acceptor_state(encode_acceptor_state(PROMISES)) == PROMISES
     assert decode_progress(encode_progress(PROGRESS)) == PROGRESS
 

@@ -163,7 +163,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(30))
-def test_random_history_keeps_invariants_and_ends_on_staying_members(seed):
+def test_random_membership_history_preserves_invariants(seed):
     history = History(seed)
     end, n_vals = history.run(), history.n_vals[-1]
     assert not end.targets
@@ -184,7 +184,7 @@ def test_random_history_keeps_invariants_and_ends_on_staying_members(seed):
         ("begin_rebalance", lambda _, after: {"replicas": after.target_replicas}, "share a set"),
     ],
 )
-def test_histories_detect_faulty_transition(monkeypatch, step, flaw, broken):
+def test_random_histories_detect_faulty_transition(monkeypatch, step, flaw, broken):
     right = getattr(transitions, step)
 
     def wrong(before, *arguments):
@@ -196,7 +196,7 @@ def test_histories_detect_faulty_transition(monkeypatch, step, flaw, broken):
         all(History(seed).run() for seed in range(10))
 
 
-def test_histories_detect_wave_without_new_stage(monkeypatch):
+def test_random_histories_detect_wave_that_does_not_update_partition_epoch(monkeypatch):
     def wrong(after, survey, bytes_max):
         return replace(waves.split_into_waves(after, survey, bytes_max), changed=after.changed)
 

@@ -89,7 +89,7 @@ def test_zone_change_applies_to_whole_machine():
         planned_placement(MembershipChanges(zone={"n1": "a", "n4": "b"}), survey)
 
 
-def test_a_gateway_joins_without_a_move_and_without_free_space():
+def test_gateway_joins_without_rebalance_or_free_space():
     survey = surveyed(born(3), g={"seat": SEAT._replace(weight=0), "room_bytes": 0})
     after = next_of(survey)
     assert ("g" in after.members, after.targets, "g" in after.voters) == (True, {}, False)
@@ -101,7 +101,7 @@ def test_gateway_does_not_count_towards_minimum_member_count():
         planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(3)))
 
 
-def test_new_gateway_keeps_partitions_if_move_is_aborted_or_others_die():
+def test_node_becoming_gateway_keeps_partitions_after_abort_or_node_loss():
     moving = planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(4)))
     assert held_by(finished(moving), "n1") == 0
     assert next_of(surveyed(transitions.abort_moves(moving))) is None

@@ -33,7 +33,7 @@ def next_of(survey, n_vals=N_IS_3, **how):
     )
 
 
-def test_down_node_and_changed_settings_do_not_trigger_move():
+def test_down_node_and_changed_settings_do_not_trigger_rebalance():
     restarted = {"seat": SEAT._replace(weight=5, zone="new")}
     assert next_of(surveyed(FOUR, silent=["n2"], n3=restarted)) is None
 
@@ -45,7 +45,7 @@ def test_ready_new_nodes_are_admitted_together():
     assert next_of(survey).joining_members == {"n5", "n6"}
 
 
-def test_copied_partitions_switch_and_last_ones_do_so_immediately():
+def test_copied_partitions_cut_over_and_final_cutover_is_immediate():
     first, *others = GROWING.targets
     assert next_of(surveyed(GROWING, copied=[first]), may_switch_some=False) is None
     assert [*next_of(surveyed(GROWING, copied=[first])).targets] == others
@@ -57,12 +57,12 @@ def test_copied_partitions_switch_and_last_ones_do_so_immediately():
 
 @pytest.mark.parametrize("node", ["n1", "n5"])
 @pytest.mark.parametrize("says", [{"copied": frozenset()}, {"epoch": 1}, {"epoch": 3}])
-def test_switch_needs_current_report_from_every_new_replica(node, says):
+def test_cutover_needs_current_report_from_every_new_replica(node, says):
     after = next_of(surveyed(GROWING, copied=ALL, **{node: says})) or GROWING
     assert after.targets == {p: nodes for p, nodes in GROWING.targets.items() if node in nodes}
 
 
-def test_overdue_joining_node_is_set_to_wait():
+def test_overdue_joining_node_is_put_on_hold():
     after = next_of(surveyed(GROWING, silent=["n5"]), overdue=["n5"])
     assert (after.target_replicas, after.members["n5"].state) == (
         FOUR.replicas,

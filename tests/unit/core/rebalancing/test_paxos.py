@@ -174,5 +174,5 @@ def test_at_most_one_value_is_decided():
 @pytest.mark.parametrize(
     "flawed", [ForgetsPromises, ForgetsValues, HidesLostDisks, RemovesEachOther]
 )
-def test_two_values_are_decided_if_a_rule_is_broken(flawed):
+def test_model_detects_planted_paxos_bugs(flawed):
     assert any(len(flawed(seed).decided()) > 1 for seed in SEEDS)

@@ -19,7 +19,7 @@ def states(report):
     return {share.node: share.state for share in report.nodes if share.state != "member"}
 
 
-def test_a_preview_counts_copies_bytes_and_time():
+def test_preview_estimates_transfer_size_and_duration():
     preview = preview_of("p", REPLACING, surveyed(FOUR, n5={}).progress_by_node)
     assert (preview.copies, preview.copies_moving, preview.risks) == (96, 24, [])
     assert preview.moving_bytes == preview.nodes[4].bytes_then == 24 * COPY_BYTES
@@ -32,7 +32,7 @@ def test_a_preview_counts_copies_bytes_and_time():
     ]
 
 
-def test_preview_lists_dead_nodes_silent_nodes_and_few_zones_as_risks():
+def test_preview_lists_risks():
     survey = surveyed(born(6, "ab"), silent=["n5", "n6"])
     after = planned_placement(MembershipChanges(dead=["n6"]), survey)
     risks = preview_of("p", after, survey.progress_by_node).risks
@@ -40,7 +40,7 @@ def test_preview_lists_dead_nodes_silent_nodes_and_few_zones_as_risks():
         assert fact in risk
 
 
-def test_copies_count_as_done_before_and_after_their_switch():
+def test_finished_copies_count_as_done_before_and_after_cutover():
     for placement in REPLACING, finish_moves(REPLACING, REPLACING.members, MOVING[:4]):
         status = move_status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
         assert (status.copies_done, status.copies_moving) == (10, 14)
@@ -62,14 +62,14 @@ def test_measured_copy_rate_replaces_assumed_rate():
     assert move_status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
 
 
-def test_blocked_move_reports_blocker_instead_of_estimate():
+def test_blocked_rebalance_reports_cause_instead_of_estimate():
     stuck = {"copy_s": 2.0, "obstacle": "is full"}
     for silent, wait in ([], ("n5", 24, "is full")), (["n4"], ("n4", 24, "does not answer")):
         status = move_status_of(surveyed(REPLACING, silent=silent, n5=stuck))
         assert ([*map(astuple, status.waits)], status.left_s) == ([wait], None)
 
 
-def test_removed_node_is_reported_dead_and_does_not_block_move():
+def test_removed_node_is_reported_dead_and_does_not_block_rebalance():
     status = move_status_of(surveyed(REPLACING, removed=["n4"]))
     assert (states(status)["n4"], status.waits) == ("dead", [])
 
@@ -81,7 +81,7 @@ def test_auto_admitted_node_is_reported_as_joining():
     assert (status.waiting, states(status)) == (["n5", "n6"], {"n5": "joining"})
 
 
-def test_majority_report_shows_shortfall_only_without_voter_quorum():
+def test_status_reports_needed_and_reachable_voters():
     wiped = {"seat": SEAT._replace(voter=b"new")}
     for survey, needed_and_reached in [
         (surveyed(FOUR), (3, 4)),

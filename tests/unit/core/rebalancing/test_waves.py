@@ -64,7 +64,7 @@ def test_queued_partition_is_served_by_old_replicas_only():
         assert not ring.is_moving(partition)
 
 
-def test_the_status_counts_queued_copies_too():
+def test_status_includes_queued_copies():
     status = move_status_of(surveyed(growing()))
     assert (status.copies_moving, status.copies_done, status.is_settled) == (48, 0, False)
 

@@ -35,7 +35,7 @@ def test_unsatisfiable_quorums_are_predicted():
     assert ("type default" in working, "type default" in failing) == (True, False)
 
 
-def test_refilling_node_counts_for_writes_but_not_reads():
+def test_rebuilding_node_counts_for_writes_but_not_reads():
     now = QuorumOutlook(HealthSummary(situation(3, down=["n3"], n2={"refills": True}))).now
     assert ("all reads" in now, "writes" in now) == (True, False)
 
@@ -68,7 +68,7 @@ def failing(names, down, refilling, quorums):
 
 
 @given(data=st.data(), count=st.integers(1, 6), n=st.integers(1, 4), sloppy=st.booleans())
-def test_outlook_matches_request_tallies(data, count, n, sloppy):
+def test_predicted_quorum_failures_match_request_outcomes(data, count, n, sloppy):
     names = [f"n{i + 1}" for i in range(count)]
     down = data.draw(st.sets(st.sampled_from(names))) - {"n1"}
     refilling = data.draw(st.sets(st.sampled_from(names), max_size=2))
@@ -126,7 +126,9 @@ def failing_on_machines(machines, down, quorums):
 
 
 @given(data=st.data(), count=st.integers(1, 8), n=st.integers(1, 4), sloppy=st.booleans())
-def test_outlook_matches_tallies_with_shared_machines(data, count, n, sloppy):
+def test_predicted_quorum_failures_match_request_outcomes_on_shared_machines(
+    data, count, n, sloppy
+):
     machines = {f"n{i + 1}": data.draw(st.sampled_from("abcd")) for i in range(count)}
     down = data.draw(st.sets(st.sampled_from([*machines]), max_size=3)) - {"n1"}
     nodes, confirms = data.draw(st.integers(1, n)), data.draw(st.integers(0, n))

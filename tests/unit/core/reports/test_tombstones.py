@@ -9,7 +9,7 @@ def keys(count: int) -> list[bytes]:
     return [encode_key(Key(b"default", b"b", b"%d" % number)) for number in range(count)]
 
 
-def test_tally_tracks_count_and_oldest() -> None:
+def test_tally_tracks_tombstone_count_and_oldest_timestamp() -> None:
     waiting = TombstoneTally()
     assert (waiting.owned, waiting.oldest_ms) == (0, None)
     waiting.add_uncollected(2, 5)

@@ -16,7 +16,7 @@ def test_hot_key_is_detected_with_bounded_memory():
     assert 1000 - 20_000 / COUNTED_KEYS_MAX <= keys.counts["hot"] <= 1000
 
 
-def test_rates_are_summed_and_slow_requests_do_not_displace_failure():
+def test_traffic_report_sums_rates_and_always_includes_failed_request():
     name = ("t", "b", "k")
     slow = [NodeNotableRequest(age, name, "get", 60, None, "{}") for age in range(30)]
     failed = NodeNotableRequest(900, name, "put", 1, "timeout", "no receipt")

@@ -75,14 +75,14 @@ CASES = {
 
 
 @pytest.mark.parametrize(("now", "tone", "facts"), CASES.values(), ids=CASES)
-def test_verdict_has_expected_tone_and_facts(now, tone, facts):
+def test_health_status_has_expected_severity_and_details(now, tone, facts):
     verdict = judge_health(now)
     assert verdict.tone == tone
     assert [fact for fact in facts if fact not in verdict.sentence] == []
 
 
 @pytest.mark.parametrize("now", [case[0] for case in CASES.values()], ids=CASES)
-def test_urgency_is_consistent_with_tone_and_can_wait(now):
+def test_urgency_is_consistent_with_severity_and_advice(now):
     verdict = judge_health(now)
     for finding in (verdict, *verdict.also):
         assert finding.presses == finding.can_wait.startswith(("No.", "No:"))
@@ -101,7 +101,7 @@ def test_down_node_is_urgent_if_another_disk_is_filling():
     assert (verdict.presses, "n3" in verdict.sentence, "n2" in verdict.can_wait) == (True,) * 3
 
 
-def test_minor_finding_does_not_call_single_copy_safe():
+def test_minor_finding_does_not_describe_unreplicated_data_as_safe():
     now = situation(2, ns=(1,), joining=["n2"], moving=MoveSummary(partitions=9))
     assert "safe" not in judge_health(now).meaning
 
@@ -123,7 +123,7 @@ def test_data_is_not_called_safe_with_one_replica_left(count, ns, down):
 
 
 @pytest.mark.parametrize("name", ["writes_unmet", "http_shed", "commits_failed", "hints_refused"])
-def test_past_failures_do_not_affect_verdict(name):
+def test_past_failures_do_not_affect_health_status(name):
     recent, well = EventCounts(node_puts=1000, **{name: 900}), EventCounts(node_puts=9)
     failing = judge_health(
         situation(n2={"recent": recent, "current": replace(well, **{name: 900})})
@@ -148,7 +148,7 @@ def test_past_failures_do_not_affect_verdict(name):
         ("commits_failed", True),
     ],
 )
-def test_recovery_ends_only_failures_that_unreachable_peers_cause(name, is_current):
+def test_recovery_clears_only_failures_caused_by_unreachable_peers(name, is_current):
     counts = EventCounts(node_puts=1000, **{name: 900})
     report = {"recent": counts, "current": counts, "has_recovered": True}
     assert judge_health(situation(n2=report)).presses is is_current

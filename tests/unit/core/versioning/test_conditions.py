@@ -17,5 +17,5 @@ CURRENT = ResourceState(exists=True, tag="tag", modified_at_ms=5_999, contexts=[
         (Condition(if_unmodified_since_s=4), Mismatch.IF_UNMODIFIED_SINCE),
     ],
 )
-def test_condition_fails_only_if_the_object_has_changed_since(condition, expected):
+def test_condition_fails_only_if_object_has_changed(condition, expected):
     assert find_mismatch(condition, CURRENT) is expected

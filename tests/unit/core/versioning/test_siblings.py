@@ -163,7 +163,7 @@ def test_merge_returns_the_same_object_if_nothing_is_new(world: World) -> None:
 
 
 @given(worlds(replicas=2), st.randoms(use_true_random=False))
-def test_clocks_merge_like_their_states(world: World, rng: random.Random) -> None:
+def test_merged_clocks_equal_clock_of_merged_states(world: World, rng: random.Random) -> None:
     mine, theirs = (replica.state for replica in world.replicas)
     clocks = [mine.clock(), theirs.clock()]
     rng.shuffle(clocks)
@@ -222,7 +222,7 @@ def test_context_covers_only_read_values_and_their_history(world: World, number:
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_seven_interleaved_writers_never_leave_more_than_seven_siblings(replicas: int) -> None:
+def test_sibling_count_never_exceeds_number_of_interleaved_writers(replicas: int) -> None:
     writers = 7
     rng = random.Random(7)
     actors = [Actor(bytes([n]) * 8) for n in range(replicas)]

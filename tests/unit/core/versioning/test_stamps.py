@@ -32,7 +32,7 @@ def of_update(base, term=FIRST, floor_us=0, serial=5):
     return stamps.stamp_after(base, stamps.ballot_of_ordered_update(OWN, floor_us, term), serial)
 
 
-def test_update_sorts_between_its_base_and_next_set():
+def test_update_stamp_sorts_between_its_base_and_next_set():
     first = of_update(base := of_set(10))
     later = [of_update(first, serial=6), of_update(base, SECOND, serial=1), of_set(3, base)]
     assert sorted({base, first, *later}) == [base, first, *later]
@@ -42,7 +42,7 @@ def test_update_outranks_sets_only_up_to_its_floor():
     assert of_update(of_set(20), SECOND) < of_update(b"", floor_us=20) < of_set(21)
 
 
-def test_winning_stamps_are_highest_per_cluster_and_unstamped_values():
+def test_winning_stamps_keeps_highest_stamp_per_cluster_and_empty_stamp():
     highest = {b"", of_set(2), of_set(1, cluster=OTHER)}
     assert stamps.winning_stamps([of_set(1), *highest]) == highest
 

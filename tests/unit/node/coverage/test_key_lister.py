@@ -146,7 +146,7 @@ async def test_bucket_is_listed_if_first_key_is_disputed_and_deleted():
     assert await three.buckets() == [b"b"]
 
 
-async def test_bucket_is_not_listed_for_skipped_deleted_key():
+async def test_bucket_with_only_deleted_keys_is_not_listed_despite_stale_replicas():
     three = Three()
     await three.hold(b"1k", DEAD, LIVE)
     await three.hold(b"2k", LIVE, DEAD)

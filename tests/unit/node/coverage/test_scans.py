@@ -303,13 +303,13 @@ def while_moving(others):
 
 @pytest.mark.parametrize("holders", [(N2, N3), (N4, N5)])
 @pytest.mark.parametrize("failing", NODES)
-async def test_moving_partition_lists_keys_from_either_replica_set(holders, failing):
+async def test_scan_during_rebalance_lists_keys_from_either_replica_set(holders, failing):
     others = Others(dict.fromkeys(holders, dict.fromkeys(NAMES, True)), {failing: 0})
     assert await scan_keys(PartitionScan(0, while_moving(others))) == (sorted(NAMES), [])
 
 
 @pytest.mark.parametrize("failing", [(N2, N3), (N4, N5)])
-async def test_a_moving_partition_needs_a_quorum_of_each_set(failing):
+async def test_scan_during_rebalance_needs_quorum_in_each_replica_set(failing):
     with pytest.raises(QuorumError) as caught:
         await scan_keys(PartitionScan(0, while_moving(Others({}, dict.fromkeys(failing, 0)))))
     assert (caught.value.got, caught.value.needed) == (1, 2)
@@ -332,7 +332,7 @@ async def test_scan_resumes_on_new_replicas_after_stale_epoch(monkeypatch):
 
 
 @pytest.mark.parametrize("reachable", [(N1, N2), (N2, N3), (N3, N4), (N4, N5)])
-async def test_only_sloppy_scan_accepts_any_two_nodes_during_move(reachable):
+async def test_only_sloppy_scan_accepts_any_two_nodes_during_rebalance(reachable):
     of_all = while_moving(Others({reachable[1]: dict.fromkeys(NAMES, True)}))
     of_all.view.reachable = set(reachable)
     with pytest.raises(QuorumError):
@@ -341,7 +341,7 @@ async def test_only_sloppy_scan_accepts_any_two_nodes_during_move(reachable):
     assert await scan_keys(PartitionScan(0, of_all)) == (sorted(NAMES), [])
 
 
-async def test_sloppy_scan_needs_quorum_of_each_reachable_set():
+async def test_sloppy_scan_needs_quorum_in_each_reachable_replica_set():
     of_all = while_moving(Others({}, {N2: 0, N3: 0}))
     of_all.quorum = ReadQuorum(n=3, r=2)
     with pytest.raises(QuorumError):

@@ -37,7 +37,7 @@ def fill(known: ClusterView) -> int:
     raise AssertionError("there is no bound")
 
 
-def test_fact_size_limit_is_well_above_client_limit() -> None:
+def test_gossip_record_size_limit_is_well_above_client_limit() -> None:
     known = view()
     count = fill(known)
     assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
@@ -47,7 +47,7 @@ def test_fact_size_limit_is_well_above_client_limit() -> None:
     assert known.merge_fact(later(0)._replace(version=b"2"))
 
 
-def test_the_number_of_facts_is_limited() -> None:
+def test_number_of_gossip_records_is_limited() -> None:
     known = view()
     for number in range(FACTS_MAX - MEMBERS_MIN):
         known.merge_fact(later(number))

@@ -15,7 +15,7 @@ from dynamo.storage.tables import Table
 OLD, NEW = Fact(b"mn1", b"1", b"old"), Fact(b"mn1", b"2", b"new")
 
 
-async def test_newest_facts_are_loaded_after_a_restart() -> None:
+async def test_newest_records_are_loaded_after_restart() -> None:
     disk = SimulatedDisk()
     registry = FactRegistry([OLD, Fact(b"mn2", b"1", b"x")])
     memory = FactStore(MemoryEngine(disk), registry)
@@ -26,14 +26,14 @@ async def test_newest_facts_are_loaded_after_a_restart() -> None:
     assert sorted(loaded) == [NEW, Fact(b"mn2", b"1", b"x")]
 
 
-async def test_write_stores_fact_that_is_not_in_registry() -> None:
+async def test_write_stores_record_that_is_not_in_registry() -> None:
     disk = SimulatedDisk()
     memory = FactStore(MemoryEngine(disk), FactRegistry([OLD]))
     await memory.write(NEW)
     assert FactStore(MemoryEngine(disk), FactRegistry()).load() == [NEW]
 
 
-async def test_load_skips_malformed_fact() -> None:
+async def test_load_skips_malformed_record() -> None:
     disk = SimulatedDisk()
     memory = FactStore(MemoryEngine(disk), FactRegistry([NEW]))
     await memory.save_durably(b"mn1")
@@ -63,7 +63,7 @@ async def test_failed_background_save_is_retried(
     assert sorted(memory.load()) == [OLD, Fact(b"mn2", b"1", b"x")]
 
 
-async def test_longest_valid_fact_name_can_be_stored() -> None:
+async def test_longest_valid_record_name_can_be_stored() -> None:
     name = b"?" * NAME_BYTES_MAX
     assert decode_fact(encode_fact(Fact(name, b"1", b"x"))).name == name
     memory = FactStore(MemoryEngine(SimulatedDisk()), FactRegistry([Fact(name, b"1", b"x")]))

@@ -48,14 +48,14 @@ class Publishing:
         return None if properties is None else properties.r
 
 
-async def test_publish_applies_fact_and_pushes_it_to_peers() -> None:
+async def test_publish_applies_record_and_pushes_it_to_peers() -> None:
     node = Publishing()
     await node.publish(1)
     assert node.r == 1
     assert len(node.pushes.facts) == 1
 
 
-async def test_publish_applies_fact_but_raises_outcome_unknown_if_commit_fails() -> None:
+async def test_publish_applies_record_but_raises_outcome_unknown_if_commit_fails() -> None:
     node = Publishing()
     node.engine.fail_next_commit(CommitFault.FULL)
     with pytest.raises(OutcomeUnknown) as failed:

@@ -75,7 +75,7 @@ async def test_requests_waiting_for_lagging_peer_are_limited(monkeypatch):
     assert [request for _, request, _ in sender.asked] == [REQUEST] * 2
 
 
-async def test_only_latest_learn_request_waits_for_disk():
+async def test_only_latest_learn_placement_request_waits_for_disk():
     node, replies = Sender().epochs, []
     for _ in range(3):
         ask(node, LearnPlacement(encode_fact(NEXT)), replies.append)

@@ -184,7 +184,7 @@ async def test_hint_is_kept_if_key_has_one_replica():
 
 
 @pytest.mark.parametrize(("other", "left"), [(N3, 1), (N1, 0)])
-async def test_expiry_keeps_write_on_two_machines(other, left):
+async def test_hint_expires_only_if_write_remains_on_two_machines(other, left):
     """With two replicas, the copy and the hint are on two machines, unless this node has both."""
     keeper = Keeper([N2, other])
     await keeper.keep(b"k")

@@ -44,7 +44,7 @@ def in_loop(
 
 
 @pytest.mark.parametrize("name", [KEYS[0], LONG[0]], ids=["short key", "long key"])
-def test_scrub_adds_missing_head_and_reads_large_object_off_event_loop(name) -> None:
+def test_scrub_indexes_large_object_and_reads_it_off_event_loop(name) -> None:
     async def scenario(kept: Kept) -> None:
         large = state(A, bytes(LARGE_BYTES_MIN))
         await kept.merge(name, large)

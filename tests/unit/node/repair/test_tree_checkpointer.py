@@ -316,7 +316,7 @@ def test_index_only_store_gains_snapshots_while_accepting_writes():
     run(scenario)
 
 
-def test_draining_on_a_full_disk_defers_new_entries_and_frees_the_rows_of_removals():
+def test_journal_drain_on_full_disk_applies_removals_and_defers_insertions():
     async def scenario(kept):
         await kept.filled(MANY[:100])
         await kept.checkpointer.close()

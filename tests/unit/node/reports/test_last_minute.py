@@ -25,7 +25,7 @@ def test_counts_before_first_sample_are_excluded():
     assert Counted().minute.increases() == {"reads": 0}
 
 
-def test_increase_expires_after_one_minute():
+def test_counter_increase_expires_after_one_minute():
     counted = Counted()
     counted.pass_by(10)
     counted.count += 5
@@ -39,7 +39,7 @@ def test_increase_expires_after_one_minute():
     assert counted.minute.increases() == {"reads": 0}
 
 
-def test_increase_during_sampling_gap_counts_as_recent():
+def test_counter_increase_during_sampling_gap_counts_as_recent():
     counted = Counted()
     counted.pass_by(5)
     counted.count += 9

@@ -7,7 +7,7 @@ from tests.support.http_client import serving_client
 from tests.support.redis_client import front_end
 
 
-def test_cpu_cores_is_cpu_time_per_second_or_none():
+def test_cpu_cores_reports_cpu_time_per_second():
     now = {"s": 0, "cpu_seconds": 0}
     recorder = MetricsRecorder(Stats(int), lambda: now["s"], int)
     assert recorder.cpu_cores(60) is None

@@ -5,7 +5,7 @@ from dynamo.errors import NotReady
 from dynamo.node.reports.single_flight import SingleFlight
 
 
-async def test_result_or_error_is_shared_until_stamp_changes():
+async def test_result_or_error_is_cached_until_invalidated():
     failure, stamps = NotReady("joining"), []
     shared = SingleFlight(AsyncMock(side_effect=[1, failure, 2]), 60, lambda: len(stamps))
     for expected in (1, failure, 2):

@@ -132,7 +132,7 @@ class Clients:
         self.world.collect()
 
 
-async def test_heads_are_equivalent_to_full_context_in_random_histories() -> None:
+async def test_expanded_short_context_is_equivalent_to_full_context() -> None:
     compared = 0
     for seed in range(100):
         clients = Clients(random.Random(seed))

@@ -106,13 +106,13 @@ async def test_hedged_read_matches_full_read(r, pr, how):
 @pytest.mark.slow
 @pytest.mark.parametrize("r", [1, 2])
 @pytest.mark.parametrize("notfound_ok", [True, False])
-async def test_hedged_read_matches_full_read_during_move(r, notfound_ok):
+async def test_hedged_read_matches_full_read_during_rebalance(r, notfound_ok):
     # Strict, because a sloppy read that fails during a rebalance is repeated on fewer nodes.
     quorum = ReadQuorum(n=3, r=r, notfound_ok=notfound_ok, sloppy=False)
     await check_ends_alike(route((), new=(N1, N2, N4)), quorum)
 
 
-async def test_read_during_move_queries_replicas_in_both_sets():
+async def test_read_during_rebalance_prefers_nodes_in_both_replica_sets():
     replicas = Replicas()
     begun(replicas, route((), new=(N4, N2, N3)), ReadQuorum(n=3, r=2))
     await replicas.until([N2, N3])
@@ -132,7 +132,7 @@ def test_departing_replica_reads_local_copy_without_counting_it():
     )
 
 
-def test_read_during_move_avoids_slow_peer():
+def test_read_during_rebalance_avoids_slow_peer():
     latencies = PeerLatencies(N1, lambda _: "")
     latencies.record_answer(N3, 0.002)
     latencies.record_overdue(N2)
@@ -168,7 +168,7 @@ async def test_invalid_reply_is_not_counted(reply):
     assert replicas.names() == [N2, N3]
 
 
-def test_remote_zone_is_chosen_only_if_faster_or_local_is_overdue():
+def test_remote_zone_is_chosen_only_if_faster_or_local_peer_is_overdue():
     latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
     latencies.record_answer(N1, 0.002)
     latencies.record_answer(N2, 0.003)

@@ -4,7 +4,7 @@ from dynamo.errors import DeadlineExceeded
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, RequestObservers
 
 
-def test_slow_request_limit_exempts_failures_and_resets_each_second():
+def test_slow_request_reporting_is_rate_limited_but_failures_are_not():
     now_s = 5.0
     observers = RequestObservers(None, None, lambda: now_s, None)
     assert (

@@ -13,7 +13,7 @@ from dynamo.node.extensions.updates import paxos_steps
 from tests.unit.http.nodes import running
 
 
-async def test_merging_write_after_read_always_needs_write_back():
+async def test_merging_a_write_that_arrives_after_the_read_requires_write_back():
     arrived = EMPTY.write(b"a" * 8, encode_value(encode_version(DatatypeVersion({}), 0)), {}, 0)
     quorums = ReadQuorum(n=1, r=1, sloppy=False), WriteQuorum(n=1, w=1, sloppy=False)
     async with running() as node:

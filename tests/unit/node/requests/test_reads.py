@@ -166,7 +166,7 @@ async def test_late_newer_reply_is_fetched_and_propagated() -> None:
     assert {type(request) for _, request, _ in replicas.asked} == {ReplicaPut}
 
 
-async def test_repairs_are_counted_as_missing_or_behind() -> None:
+async def test_read_repairs_of_missing_and_stale_copies_are_counted_separately() -> None:
     replicas, counters = Replicas(), Counters()
     read = _read(replicas, counters=counters)
     read.start()
@@ -178,7 +178,7 @@ async def test_repairs_are_counted_as_missing_or_behind() -> None:
 
 
 @pytest.mark.parametrize("repair_for_s", [None, -1.0])
-async def test_no_repair_if_disabled_or_too_late(repair_for_s: float | None) -> None:
+async def test_read_repair_is_skipped_if_disabled_or_too_late(repair_for_s: float | None) -> None:
     replicas, counters = Replicas(), Counters()
     read = _read(replicas, counters=counters, repair_for_s=repair_for_s)
     read.start()
@@ -258,7 +258,7 @@ async def test_stalled_fetch_is_retried_on_equivalent_replica() -> None:
     assert read.done.result() == NEW
 
 
-async def test_failed_object_replica_does_not_make_the_read_wait() -> None:
+async def test_read_fetches_object_elsewhere_immediately_if_replica_fails() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)
     read.start()
@@ -290,7 +290,7 @@ async def test_quorum_error_reports_needed_and_got() -> None:
         await read.done
 
 
-async def test_all_missing_replies_read_as_empty_without_notfound_ok() -> None:
+async def test_read_without_notfound_ok_is_empty_once_all_replicas_report_missing() -> None:
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()

@@ -43,7 +43,7 @@ def writing(*answers):
     return replicas, write
 
 
-async def test_empty_newcomer_is_awaited_but_not_repaired():
+async def test_empty_incoming_replica_is_awaited_but_not_repaired():
     replicas, read = reading((N1, CopyReply(STATE)), (N3, CopyReply(clock_of(STATE))))
     assert not read.done.done()
     replicas.answer(N4, CopyReply(MISSING))
@@ -52,7 +52,7 @@ async def test_empty_newcomer_is_awaited_but_not_repaired():
     assert not replicas.asked
 
 
-async def test_newcomer_with_lost_disk_is_not_counted():
+async def test_incoming_replica_with_lost_disk_is_not_counted():
     _, read = reading(
         (N1, CopyReply(MISSING)), (N3, CopyReply(MISSING)), (N4, CopyReply(MISSING, may_lack=True))
     )
@@ -81,7 +81,7 @@ async def test_primary_with_unknown_epoch_gets_hint_but_no_stand_in():
     assert replicas.request_to(N1) == ReplicaPut(b"key", STATE, N2)
 
 
-async def test_late_stale_epoch_resends_write_without_counting_it():
+async def test_late_stale_epoch_reply_causes_resend_that_is_not_counted_as_ack():
     replicas, write = writing((N1, Done()), (N2, Done()), (N4, PASSED))
     assert replicas.request_to(N4) == ReplicaPut(b"key", STATE, "")
     replicas.answer(N4, Done())

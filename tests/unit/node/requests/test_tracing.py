@@ -196,7 +196,9 @@ async def test_trace_wait_ends_at_deadline() -> None:
     assert replicas_of(traced.write_account())[N2] == (Outcome.NO_ANSWER, "")
 
 
-async def test_invalid_forwarded_receipt_is_ignored(caplog: pytest.LogCaptureFixture) -> None:
+async def test_invalid_trace_of_forwarded_write_is_ignored(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     traced = Traced()
     traced.trace.record_forward(N2, N1)
     with caplog.at_level(logging.ERROR):

@@ -35,7 +35,7 @@ async def test_coordinator_with_lost_promises_does_not_count_local_copy():
             await increment(node)
 
 
-async def test_set_ballot_must_exceed_floor():
+async def test_plain_set_is_rejected_unless_ballot_exceeds_promised_floor():
     at, above = (stamp_after(b"", ballot_of_plain_set(b"here", at_us), 1) for at_us in (7, 8))
     async with running() as node:
         node.stores.promises.promise({}, 7, lambda _: None)
@@ -44,7 +44,7 @@ async def test_set_ballot_must_exceed_floor():
             node.terms.acceptor.check_write(encode_key(KEY), at)
 
 
-async def test_merging_write_after_write_back_needs_another_write_back():
+async def test_merging_a_write_that_arrives_after_write_back_requires_another():
     value = encode_value(encode_version(DatatypeVersion({}), 0))
     replicated = EMPTY.write(b"a" * 8, value, {}, 0)
     async with running() as node:

@@ -68,7 +68,7 @@ def hint_for(primary: NodeId) -> ReplicaPut:
     return ReplicaPut(b"key", b"state", primary)
 
 
-async def test_write_is_sent_to_all_slots_except_local_store() -> None:
+async def test_write_is_sent_to_all_replicas_that_have_not_stored_it() -> None:
     replicas = Replicas()
     _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N3))).start(b"state", stored_by=N1)
     assert replicas.names() == [N4, N3]
@@ -175,7 +175,7 @@ async def test_expired_write_reports_acks_and_is_indefinite() -> None:
 # -- the coordinator's own hints -------------------------------------------------------------------
 
 
-async def test_coordinator_stores_hint_for_primary_without_slot() -> None:
+async def test_coordinator_stores_hint_for_down_primary_without_stand_in() -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N1), Slot(N4, N2)), w=2)
     write.start(b"state", stored_by=None)
@@ -267,7 +267,7 @@ async def test_full_coordinator_succeeds_if_other_nodes_meet_quorum():
     await write.done
 
 
-async def test_any_two_nodes_suffice_during_move_with_full_coordinator():
+async def test_any_two_nodes_suffice_during_rebalance_if_coordinator_disk_is_full():
     replicas, slots = Replicas(), (Slot(ME, N1), Slot(N3), Slot(N4))
     write = _write(replicas, slots, moves_to=(N1, N2, N4), check_free_space=full)
     write.replace_self_if_hint_full(b"state")
@@ -297,7 +297,7 @@ async def test_write_fails_definitely_if_all_nodes_are_full():
 
 
 @pytest.mark.parametrize("others", [BadRequest("too many"), PeerLost("gone"), Done()])
-async def test_bad_request_skips_stand_in_and_is_definite_if_all_reject(others):
+async def test_bad_request_is_not_retried_on_stand_in_and_is_definite_if_all_reject(others):
     replicas = Replicas()
     slots = (Slot(N3, N1), Slot(N4, N2))
     write = _write(replicas, slots, stand_ins=(N5,), check_free_space=full)
@@ -329,7 +329,7 @@ async def test_overloaded_primary_is_replaced_only_if_needed_for_quorum(reply: D
     await write.done
 
 
-async def test_any_two_nodes_suffice_during_move_with_overloaded_primary() -> None:
+async def test_any_two_nodes_suffice_during_rebalance_with_overloaded_primary() -> None:
     replicas = Replicas()
     write = _write(replicas, (*PRIMARIES, Slot(N4)), moves_to=(N1, N2, N4))
     write.start(b"state", stored_by=None)
@@ -351,7 +351,7 @@ async def test_overloaded_stand_in_is_retried() -> None:
     await write.done
 
 
-async def test_slow_local_disk_gets_stand_in_and_still_counts() -> None:
+async def test_slow_local_write_is_hedged_but_still_counts_toward_quorum() -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4,), me=N1, w=2)
     write.start(b"state", stored_by=N1)
@@ -366,7 +366,7 @@ async def test_slow_local_disk_gets_stand_in_and_still_counts() -> None:
     ("me", "storing", "is_alone"),
     [(N4, (N4, N5), True), (N4, (N4, N3), False), (N3, (N4, N5), False)],
 )
-async def test_write_detects_storage_on_stand_ins_only(me, storing, is_alone) -> None:
+async def test_write_reports_whether_only_stand_ins_stored_it(me, storing, is_alone) -> None:
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1), Slot(N5, N2), Slot(N3)), me=me, w=2)
     write.start(b"state", stored_by=None)

@@ -7,7 +7,7 @@ from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
 
-async def test_rate_of_large_move_survives_small_move_and_restart():
+async def test_rate_measured_in_large_rebalance_survives_small_rebalance_and_restart():
     now_s, engine = 0.0, MemoryEngine(SimulatedDisk())
     pace = MoveMeter(engine, lambda: now_s)
     assert pace.bytes_per_s == 0

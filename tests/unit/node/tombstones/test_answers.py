@@ -184,7 +184,7 @@ async def test_held_partitions_include_recently_held_hints() -> None:
     assert await held(member, cluster.now_s) == []
 
 
-async def test_all_partitions_are_reported_after_detached_write_or_restart() -> None:
+async def test_all_partitions_count_as_held_after_detached_write_or_restart() -> None:
     cluster = Cluster()
     member = cluster.owner
     member.detached.append(cluster.key)

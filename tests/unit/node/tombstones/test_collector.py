@@ -44,7 +44,7 @@ async def deleted_everywhere() -> Cluster:
 # -- what is collected ---------------------------------------------------------------------------
 
 
-async def test_tombstone_is_collected_on_all_primaries_and_owner_last() -> None:
+async def test_tombstone_is_collected_on_all_primaries_with_owner_last() -> None:
     cluster = await deleted_everywhere()
     assert await cluster.owner.look() == {}
     assert cluster.holders() == []
@@ -84,7 +84,7 @@ async def test_recently_deleted_key_waits_without_any_check() -> None:
 
 
 @pytest.mark.parametrize("is_restart", [False, True])
-async def test_long_scan_switches_to_newer_clock_polls(monkeypatch, is_restart: bool) -> None:
+async def test_long_collection_pass_uses_latest_clock_poll(monkeypatch, is_restart: bool) -> None:
     monkeypatch.setattr(collector, "CHECKED_AT_ONCE", 2)
     monkeypatch.setattr(collector, "KEYS_MAX", 2)
     cluster = Cluster()

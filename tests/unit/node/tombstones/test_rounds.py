@@ -26,7 +26,7 @@ def settled_s(cluster: Cluster) -> float | None:
     return None if settled is None else settled.clocks[NAMES[0]].clock_ms / 1000
 
 
-async def test_a_round_is_settled_after_two_waits() -> None:
+async def test_round_is_settled_after_two_waiting_periods() -> None:
     cluster = Cluster()
     first_s = cluster.now_s + ROUND_S
     while settled_s(cluster) is None:
@@ -38,7 +38,7 @@ async def test_a_round_is_settled_after_two_waits() -> None:
     assert settled_s(cluster) == first_s + ROUND_S
 
 
-async def test_waits_last_longer_if_a_clock_stops() -> None:
+async def test_waiting_period_is_extended_if_a_node_clock_stops() -> None:
     cluster = Cluster()
     await cluster.settle()
     slept = cluster.members[cluster.others[0]]

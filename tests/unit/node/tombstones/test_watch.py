@@ -95,7 +95,7 @@ def test_a_hint_with_an_unknown_key_may_be_in_any_partition() -> None:
 
 
 @pytest.mark.parametrize("removed", [1000, 50_000])
-def test_few_keys_share_a_slot_with_a_removed_one(removed: int) -> None:
+def test_false_positive_rate_of_removal_tracker_is_low(removed: int) -> None:
     watch = Clocked()
     before = watch.now()
     watch.now_s += 5

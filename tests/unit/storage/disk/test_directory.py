@@ -97,7 +97,7 @@ def test_directory_with_foreign_files_is_rejected_unchanged(tmp_path):
     assert [file.name for file in tmp_path.iterdir()] == ["thesis.tex"]
 
 
-def test_lost_found_and_leftover_files_count_as_empty(tmp_path):
+def test_directory_with_only_lost_and_found_or_leftover_files_counts_as_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "lock").write_text("12\n")
     (tmp_path / "format.json.new").write_text("{")
@@ -111,7 +111,7 @@ def test_newer_format_is_rejected(tmp_path):
     assert "99" in refusal(tmp_path)
 
 
-def test_format_is_kept_until_level_is_raised(tmp_path):
+def test_format_is_kept_until_feature_level_is_raised(tmp_path):
     def started():
         directory = opened(tmp_path)
         directory.migrate(map_bytes_max=2**24)
@@ -125,7 +125,7 @@ def test_format_is_kept_until_level_is_raised(tmp_path):
     assert (directory.level, version) == (2, 7)
 
 
-def test_format_10_is_upgraded_only_at_level_6(tmp_path):
+def test_format_10_is_upgraded_only_at_feature_level_6(tmp_path):
     file = of_format(tmp_path, 10)
     directory = opened(tmp_path)
     directory.migrate(map_bytes_max=2**24)

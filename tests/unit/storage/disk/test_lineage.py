@@ -41,7 +41,7 @@ def test_detached_lineage_round_trips(tmp_path):
         assert store.read() == lineage
 
 
-async def test_lineage_points_persist_and_later_write_wins_over_async_save(tmp_path):
+async def test_lineage_persists_and_pending_async_save_does_not_overwrite_later_write(tmp_path):
     store = LineageFile(tmp_path)
     ticked = replace(
         record_process_start(store, DRAWN).with_run_counter_raised(),
@@ -64,7 +64,7 @@ def test_file_from_earlier_release_is_readable(tmp_path):
     )
 
 
-def test_full_disk_falls_back_to_last_start():
+def test_startup_on_full_disk_reuses_previous_lineage():
     before = record_process_start(MemoryLineageStore(), DRAWN)
     assert record_process_start(FullDisk(before), DRAWN[::-1]) == before
     with pytest.raises(StartupError):

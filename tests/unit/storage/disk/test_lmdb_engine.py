@@ -245,7 +245,7 @@ async def test_full_store_keeps_accepting_votes_and_placements(tmp_path):
     await engine.close()
 
 
-async def test_removals_use_reserve_but_leave_space_for_votes(tmp_path):
+async def test_removals_use_reserved_space_but_leave_room_for_paxos_votes(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     await filled(engine)
     errors = asyncio.Queue()

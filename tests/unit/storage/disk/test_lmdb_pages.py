@@ -149,7 +149,7 @@ def test_first_count_after_crash_prefetches_logged_keys(path, cache):
         lambda engine: engine.may_hold(OBJECTS, [(key, key + b"x") for key in KEYS[::100]]),
     ],
 )
-async def test_cold_step_reads_pages_in_background_thread(path, cache, read, monkeypatch):
+async def test_step_on_cold_store_reads_pages_in_background_thread(path, cache, read, monkeypatch):
     monkeypatch.setattr(ReaderThreads, "_sample_misses", lambda *_: None)
     engine = LmdbEngine(path)
     names = "get", "get_all", "scan", "keys", "may_hold"

@@ -44,20 +44,20 @@ def coldness(system, steps):
     return simulate(main, limit_s=100)
 
 
-def test_fast_disk_is_briefly_cold_only_after_many_page_faults(system):
+def test_store_on_fast_disk_is_marked_cold_briefly_after_many_page_faults(system):
     system.read_s = 0.0001
     steps = [(1, 0, 0.5), (1, 0, 0.1), (300, 0, 0.1), (0, 0, 0.5), (0, 0, 1)]
     assert coldness(system, steps) == [False, False, True, True, False]
 
 
 @pytest.mark.parametrize("read_s", [0.001, None])
-def test_slow_disk_stays_cold_while_page_faults_continue(system, read_s):
+def test_store_on_slow_disk_stays_cold_while_page_faults_continue(system, read_s):
     system.read_s = read_s
     steps = [(0, 0, 1), (1, 0, 8), (0, 1, 8), (0, 1, 8), (0, 0, 4)]
     assert coldness(system, steps) == [False, True, True, True, False]
 
 
-def test_fast_disk_turns_cold_if_latency_or_read_rate_rises(system):
+def test_store_on_fast_disk_is_marked_cold_if_latency_or_read_rate_rises(system):
     cold_flags = []
 
     async def main(loop):
@@ -91,7 +91,7 @@ def test_checkpoint_page_faults_count_only_on_slow_disk(system, read_s, is_cold)
     assert cold_flags[-1] is is_cold
 
 
-def test_cpu_contention_does_not_make_fast_disk_cold(system):
+def test_cpu_contention_does_not_mark_store_as_cold(system):
     cold_flags = []
 
     async def main(loop):
@@ -105,7 +105,7 @@ def test_cpu_contention_does_not_make_fast_disk_cold(system):
     assert not any(cold_flags[-60:])
 
 
-def test_idle_store_is_sampled_rarely_but_detects_cold_quickly(system):
+def test_idle_store_is_sampled_rarely_but_cold_cache_is_detected_quickly(system):
     cold_flags = []
 
     async def main(loop):

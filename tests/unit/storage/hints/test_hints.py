@@ -507,7 +507,7 @@ async def test_merge_exceeding_hint_limits_is_rejected(limit, held, more):
     assert opened.store.get(N1, K) == resolved
 
 
-async def test_hint_over_limits_accepts_non_growing_merge():
+async def test_oversized_hint_accepts_merge_that_does_not_grow_it():
     opened = Opened()
     held = state(A, b"1", b"2", b"3", b"4")
     await opened.merge(N1, K, held)

@@ -52,7 +52,7 @@ async def paused(tmp_path, monkeypatch):
     await asyncio.wait_for(engine.close(), 10)
 
 
-async def test_writes_do_not_wait_for_a_pause(paused):
+async def test_writes_do_not_wait_for_paused_checkpoint(paused):
     async with asyncio.timeout(10):
         for batch in range(12):  # three generations
             rows = [PutRow(OBJECTS, b"%d-%d" % (batch, key), b"") for key in range(STEP_KEYS)]
@@ -60,12 +60,12 @@ async def test_writes_do_not_wait_for_a_pause(paused):
     assert paused.count(OBJECTS) == len(OLD) + 12 * STEP_KEYS
 
 
-async def test_a_value_that_fills_the_log_ends_the_pauses_before_the_next_write(paused):
+async def test_paused_checkpoint_resumes_when_a_value_fills_the_log(paused):
     assert await committed(paused, PutRow(OBJECTS, b"large", bytes(LIMITS.bytes_max))) is None
     await wait_for_steps(paused, STEPS)
 
 
-async def test_a_crash_during_a_pause_keeps_newer_writes_and_deletes(paused, tmp_path):
+async def test_crash_during_paused_checkpoint_keeps_newer_writes_and_deletes(paused, tmp_path):
     # LMDB already has the old values of the first two keys, but not those of the last two.
     first, second, *_, second_last, last = OLD
     newer = dict.fromkeys((first, last), b"new")

@@ -237,7 +237,7 @@ async def test_failed_checkpoint_stops_writes_without_data_loss(store, monkeypat
 # -- space ---------------------------------------------------------------------------------------
 
 
-async def test_deletes_free_space_in_full_map(store):
+async def test_deletes_free_space_when_lmdb_map_is_full(store):
     limits = LogLimits(bytes_max=2**18, keys_max=100)
     engine = LmdbEngine(store, map_bytes_max=2**23, log_limits=limits)
     await write(engine, [0])
@@ -253,7 +253,7 @@ async def test_deletes_free_space_in_full_map(store):
     assert await numbers_in(store) == list(range(10, stored + 1))
 
 
-async def test_log_exceeding_map_is_recovered_after_deletes(store):
+async def test_log_too_large_for_store_is_recovered_after_deletes(store):
     engine = LmdbEngine(store)
     await write(engine, range(10, 50), size=25_000)
     await engine.close()
