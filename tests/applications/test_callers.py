@@ -37,7 +37,7 @@ def test_lost_request_has_no_effect_and_retry_succeeds(real_ports):
 
 
 @both_ways
-def test_pause_caller_expires_lock_without_firing_callers_timeout(real_ports):
+def test_lock_expires_while_caller_is_paused_but_client_does_not_time_out(real_ports):
     async def test(cluster):
         url, events = cluster.redis_url("n1"), []
         # On real time, the pause must not take as long as the timeout, however slow the machine.
@@ -61,7 +61,7 @@ def test_pause_caller_expires_lock_without_firing_callers_timeout(real_ports):
 
 
 @pytest.mark.parametrize("started_by", ["under_faults", "application"])
-def test_pause_outlasts_another_callers_sleep_on_real_time(started_by):
+def test_paused_caller_resumes_after_shorter_sleep_of_another_caller(started_by):
     def test(cluster):
         store = redis.from_url(cluster.redis_url("n1"), socket_timeout=None)
 
@@ -115,7 +115,7 @@ def test_timeline_lists_a_held_request_when_it_takes_effect(real_ports, fault, s
 
 
 @both_ways
-def test_kill_caller_skips_finally_and_keeps_last_write(real_ports):
+def test_killed_caller_skips_finally_block_and_its_last_write_persists(real_ports):
     async def test(cluster):
         events = []
         async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
@@ -134,7 +134,7 @@ def test_kill_caller_skips_finally_and_keeps_last_write(real_ports):
     passes(test, "kill-caller at 1", real_ports=real_ports)
 
 
-def test_kill_caller_spares_other_coroutines_in_virtual_time():
+def test_killing_a_caller_does_not_affect_other_coroutines():
     async def test(cluster):
         async def count():
             async with redis.asyncio.from_url(cluster.redis_url("n1")) as store:
@@ -147,7 +147,7 @@ def test_kill_caller_spares_other_coroutines_in_virtual_time():
 
 
 @pytest.mark.parametrize("where", ["itself", "pool", "process"])
-def test_kill_caller_skips_finally_in_threads_and_subprocesses(where):
+def test_killed_caller_skips_finally_block_in_threads_and_subprocesses(where):
     def test(cluster):
         url = cluster.redis_url("n1")
         store = redis.from_url(url)
@@ -172,7 +172,7 @@ def test_kill_caller_skips_finally_in_threads_and_subprocesses(where):
 
 
 @both_ways
-def test_fault_records_sending_line(real_ports):
+def test_fault_records_source_line_of_affected_request(real_ports):
     async def count(store):
         await store.get("n")
         with suppress(redis.RedisError):

@@ -61,7 +61,7 @@ def test_manual_example_fails_and_its_fix_passes(tmp_path):
     assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in output
 
 
-def test_readme_example_finds_partition(tmp_path):
+def test_fault_search_fails_readme_example_with_a_network_partition(tmp_path):
     [test] = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
     (tmp_path / "test_cart.py").write_text(test)
     output = pytest_in(tmp_path, AMPLE)

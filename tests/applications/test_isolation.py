@@ -120,13 +120,13 @@ def test_ordinary_test_runs_once_and_keeps_its_changes(tmp_path):
     assert "KeyError: 'expected'" in output
 
 
-def test_search_is_isolated_unless_its_marker_shares_state(tmp_path):
+def test_fault_search_is_isolated_unless_marker_opts_out(tmp_path):
     output = run_tests(tmp_path, SEARCHES)
     assert "4 passed, 1 skipped" in output, output
     assert "visible: ['shared']" in output
 
 
-def test_ini_option_shares_state_unless_the_marker_isolates(tmp_path):
+def test_marker_overrides_ini_option_that_disables_isolation(tmp_path):
     output = run_tests(tmp_path, SEARCHES, "-o", "dynamo_isolate=false")
     assert "4 passed, 1 skipped" in output, output
     assert "visible: ['default', 'helper', 'shared']" in output
@@ -139,6 +139,6 @@ def test_invalid_ini_option_is_rejected(tmp_path):
     assert "dynamo_isolate must be true or false" in output, output
 
 
-def test_run_in_pytests_process_times_out(tmp_path):
+def test_hanging_test_times_out_without_process_isolation(tmp_path):
     output = run_tests(tmp_path, HANGS)
     assert "Hang: the test was still waiting here" in output, output

@@ -46,13 +46,13 @@ async def test_any_exception_fails(dynamo_simulation, client):
     await dynamo_simulation.under_faults(client.bucket("b").put("k", b"v"))
 
 @pytest.mark.dynamo_faults(seed=3)
-async def test_misspelled(dynamo_simulation): ...
+async def test_misspelled_marker_argument(dynamo_simulation): ...
 
 @pytest.mark.dynamo_faults(faults="split")
-async def test_no_list(dynamo_simulation): ...
+async def test_non_list_faults_argument(dynamo_simulation): ...
 
 @pytest.mark.dynamo_faults(nodes=3, faults=["ring"])
-async def test_small_ring(dynamo_simulation): ...
+async def test_ring_fault_with_too_few_nodes(dynamo_simulation): ...
 
 def test_blocking(dynamo_simulation):
     with dynamo_simulation.sync_client("n1") as client, dynamo_simulation.split("n1"):
@@ -249,7 +249,7 @@ async def test_it(dynamo_simulation, is_strict):
 
 
 @pytest.mark.parametrize("name", NEIGHBOURS)
-def test_search_reports_pass_and_failure_with_other_libraries(tmp_path, name):
+def test_fault_search_works_alongside_other_libraries(tmp_path, name):
     (tmp_path / "test_it.py").write_text(BRIEF + NEIGHBOURS[name])
     output = pytest_in(tmp_path, plugins=["anyio.pytest_plugin", "_hypothesis_pytestplugin"])
     assert "1 failed, 1 passed" in output, output

@@ -50,7 +50,7 @@ def test_killed_node_refuses_connections_until_restarted():
     passes(test)
 
 
-def test_beside_prevents_failover_across_partition():
+def test_client_beside_isolated_node_cannot_reach_other_nodes():
     def test(cluster):
         cluster.split("n1")
         with cluster.sync_client() as anywhere:
@@ -119,7 +119,7 @@ def test_unhandled_thread_exception_fails_run():
     assert isinstance(running.run(test, real_ports=True).error, ZeroDivisionError)
 
 
-def test_thread_pool_started_before_search_works_in_fork():
+def test_thread_pool_started_before_fault_search_works_in_forked_process():
     with ThreadPoolExecutor(1) as pool:
         pool.submit(int).result()
         passes(lambda _: pool.submit(int).result())
@@ -170,7 +170,7 @@ def test_request_order_is_independent_of_cpu_time():
     assert first == second
 
 
-def test_fault_records_sending_line_for_sync_client():
+def test_fault_records_source_line_of_sync_client_request():
     def put(client):
         with suppress(DynamoError):
             client.bucket("b").put("k", b"v")

@@ -37,7 +37,7 @@ def search(tmp_path):
     return run
 
 
-def test_check_status_decides_result_and_printed_command_replays(search):
+def test_exit_status_of_check_command_determines_result(search):
     steps = ["--setup", f"{SEND} SET n 5", "--check", f"n=$({SEND} GET n); echo $n; [ $n = 6 ]"]
     status, output = search(*BRIEF, *steps, "--", "sh", "-c", f"{SEND} INCR n || {SEND} INCR n")
     assert status == 1, output
@@ -51,7 +51,7 @@ def test_check_status_decides_result_and_printed_command_replays(search):
     assert "every single fault at 1 request" in output
 
 
-def test_command_status_decides_result_without_check_and_recover_url_ends_faults(search):
+def test_exit_status_of_main_command_determines_result_if_there_is_no_check(search):
     assert search(*BRIEF, "--", *shlex.split(SEND), "INCR", "n")[0] == 1
     recover = "import os, urllib.request as u; u.urlopen(os.environ['DYNAMO_RECOVER_URL'])"
     work = f"{SEND} INCR n; {shlex.join([sys.executable, '-c', recover])} && {SEND} GET n"
@@ -78,7 +78,7 @@ def test_killed_command_sends_no_further_requests(search):
         (["--replay", "kill n1", "--", "true"], 2, "invalid replay string"),
     ],
 )
-def test_invalid_or_inconclusive_search_exits_with_error(search, words, status, message):
+def test_invalid_or_inconclusive_fault_search_exits_with_error(search, words, status, message):
     actual_status, output = search(*words)
     assert actual_status == status, output
     assert message in " ".join(output.split())
@@ -100,7 +100,7 @@ def wait_until(holds):
 
 
 @pytest.mark.parametrize("end", ["SIGINT", "SIGTERM", "SIGKILL", "hang", "crash"])
-def test_search_does_not_leak_processes_or_ports(tmp_path, end):
+def test_fault_search_does_not_leak_processes_or_ports(tmp_path, end):
     base_port, mark = free_base_port(3), f"search-{os.getpid()}-{end}"
     daemon = "" if end in ("SIGKILL", "crash") else "setsid sleep 900 &"
     last = "kill -9 $PPID; sleep 900" if end == "crash" else "sleep 900"

@@ -32,7 +32,7 @@ def typed(line, status):
     return " ".join(done.output.split())
 
 
-def test_unmet_expectation_fails_and_run_replays_without_file(monkeypatch):
+def test_run_with_unmet_expectation_fails_and_can_be_replayed(monkeypatch):
     Path("quick.toml").write_text(STALE_IN_A_SPLIT)
     output = typed("run quick.toml --simulated --seed 1", status=1)
     assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0%"]

@@ -174,7 +174,9 @@ async def test_client_link_reaches_http_port(net: Network) -> None:
 
 
 @pytest.mark.parametrize("kind", CutKind)
-async def test_split_blocks_only_links_between_sides(net: Network, kind: CutKind) -> None:
+async def test_network_partition_blocks_only_links_between_groups(
+    net: Network, kind: CutKind
+) -> None:
     within = {(N1, N2), (N2, N1), (N3, N4), (N4, N3)}
     await net.cut("halves", split(([N1, N2], [N3, N4])), kind)
     assert await net.reached() == within
@@ -184,7 +186,7 @@ async def test_split_blocks_only_links_between_sides(net: Network, kind: CutKind
 
 
 @pytest.mark.parametrize("kind", [CutKind.DROP, CutKind.STALL])
-async def test_one_way_cut_blocks_requests_and_replies_of_source(
+async def test_one_way_fault_blocks_both_requests_and_replies_from_source_node(
     net: Network, kind: CutKind
 ) -> None:
     await net.cut("deaf", one_way([N1], [N2]), kind)
@@ -205,7 +207,7 @@ async def test_requests_and_replies_can_be_dropped_separately(net: Network) -> N
     assert net.got[N1] == before + len(ECHO_FRAME), "it was asked, and only the reply was lost"
 
 
-async def test_client_cut_does_not_affect_node_links(net: Network) -> None:
+async def test_cutting_client_links_does_not_affect_node_links(net: Network) -> None:
     await net.cut("lonely", between("c1", N2), CutKind.REFUSE)
     with pytest.raises(ConnectionRefusedError):
         await ProbeConnection.open(net.mesh.address_of(Link("c1", N2)))
@@ -216,7 +218,9 @@ async def test_client_cut_does_not_affect_node_links(net: Network) -> None:
 
 
 @pytest.mark.parametrize("kind", CutKind)
-async def test_latency_survives_cut_and_heal(net: Network, kind: CutKind) -> None:
+async def test_latency_fault_persists_after_link_is_cut_and_healed(
+    net: Network, kind: CutKind
+) -> None:
     slow = latency(UP, 20, 5)
     await toxify(net.mesh, "wan", all_links(NODES), slow)
     before = await net.mesh.read_link_states()
@@ -239,7 +243,7 @@ async def test_latency_survives_cut_and_heal(net: Network, kind: CutKind) -> Non
         (CutKind.STALL, CutKind.REFUSE),
     ],
 )
-async def test_shared_link_heals_with_last_cut(
+async def test_link_with_overlapping_faults_recovers_only_when_all_are_healed(
     net: Network, first: CutKind, second: CutKind
 ) -> None:
     await net.cut("pair", between(N1, N2), first)
@@ -283,7 +287,7 @@ async def test_fault_with_same_name_replaces_previous(net: Network) -> None:
 # Stalls: what was seen to block the server for good, or to let bytes slip through
 
 
-async def test_stall_delivers_all_bytes_despite_other_changes(
+async def test_stalled_link_delivers_all_bytes_after_other_faults_change(
     net: Network,
 ) -> None:
     links = [Link(N1, N2)]
@@ -308,7 +312,7 @@ async def test_stall_delivers_all_bytes_despite_other_changes(
     }
 
 
-async def test_stall_heals_promptly_after_clients_disconnect(net: Network) -> None:
+async def test_stalled_link_heals_promptly_after_clients_disconnect(net: Network) -> None:
     connections = [await net.dial(N1, N2) for _ in range(4)]
     for connection in connections:
         assert await connection.request_echo() is ProbeAnswer.OK
@@ -331,7 +335,7 @@ async def test_stall_heals_promptly_after_clients_disconnect(net: Network) -> No
 # Honesty
 
 
-async def test_time_bounds_enclose_all_proxy_requests(
+async def test_fault_time_bounds_span_all_proxy_api_calls(
     proxy_api: ToxiproxyClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ticks = itertools.count()

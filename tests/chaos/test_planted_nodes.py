@@ -443,7 +443,9 @@ CHECKS: Final = {
 
 @pytest.mark.parametrize("planted", [True, False], ids=["planted", "sound"])
 @pytest.mark.parametrize("bug", CHECKS)
-async def test_bug_shows_only_when_planted(tmp_path: Path, bug: str, planted: bool) -> None:
+async def test_check_detects_bug_only_when_it_is_planted(
+    tmp_path: Path, bug: str, planted: bool
+) -> None:
     check = CHECKS[bug]
     pattern = NodeConfig(node_id=NodeId("n1"), data_dir=Path("data"), **(QUICK | check.settings))
     shared = Settings(cluster=ClusterConfig(bucket_defaults={"allow_mult": True}), node=pattern)

@@ -63,7 +63,7 @@ async def test_half_closed_client_gets_full_reply():
 
 
 @pytest.mark.parametrize("linger", [b"\0" * 8, b"\1\0\0\0\0\0\0\0"], ids=["close", "reset"])
-async def test_disconnect_during_cut_leaks_no_tasks(linger):
+async def test_disconnecting_while_link_is_cut_does_not_leak_tasks(linger):
     tasks = asyncio.all_tasks()
     async with connected(echo_at_the_end) as (proxy, _, writer):
         for stream in Stream:
@@ -75,7 +75,7 @@ async def test_disconnect_during_cut_leaks_no_tasks(linger):
         await until_only_these_tasks_run(tasks)
 
 
-async def test_stall_applies_backpressure_without_data_loss():
+async def test_stalled_link_applies_backpressure_without_data_loss():
     async def count(reader, writer):
         total = 0
         while content := await reader.read(1 << 20):

@@ -10,7 +10,7 @@ from chaos.cli import main
 
 
 @pytest.mark.quick
-def test_correct_store_passes_simulated_split(tmp_path, monkeypatch):
+def test_correct_store_passes_simulated_network_partition(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)  # the charts would take half of the time
     monkeypatch.setattr("platform.platform", lambda: "Linux")  # it would run `uname`
     words = ["run", "half-split", "--simulated", "--cut=drop", "--seed=1", f"--out={tmp_path}"]

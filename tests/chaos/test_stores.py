@@ -16,7 +16,9 @@ from dynamo.core.ids import Address
 pytestmark = pytest.mark.chaos
 
 
-async def test_isolated_primary_keeps_clients_and_is_replaced(toxiproxy, tmp_path):
+async def test_sentinel_replaces_isolated_primary_while_local_clients_still_use_it(
+    toxiproxy, tmp_path
+):
     plan = next(
         plan for plan in LeaderComparison().plan_trials(["drop"], 1) if plan.name == "cut-redis"
     )

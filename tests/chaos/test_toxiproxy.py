@@ -45,7 +45,7 @@ async def test_all_fault_probes_pass(proxy_api: ToxiproxyClient) -> None:
     assert await proxy_api.proxies() == before
 
 
-async def test_no_op_fault_matches_no_primitive(
+async def test_healthy_link_is_not_mistaken_for_any_fault_primitive(
     proxy_api: ToxiproxyClient,
 ) -> None:
     async with EchoServer().run_server(proxy_api) as echo:

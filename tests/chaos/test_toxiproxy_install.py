@@ -56,7 +56,7 @@ def elsewhere(tmp_path: Path, **names: str) -> dict[str, str]:
     return {"PATH": "", "XDG_CACHE_HOME": str(tmp_path), "TOXIPROXY_URL": closed_url()} | names
 
 
-async def test_find_checks_environment_path_and_cache(
+async def test_find_toxiproxy_searches_all_supported_locations(
     toxiproxy_bin: Path, toxiproxy: ToxiproxyClient, tmp_path: Path
 ) -> None:
     assert await find_toxiproxy(print, elsewhere(tmp_path)) is None

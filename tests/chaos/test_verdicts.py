@@ -71,7 +71,7 @@ def test_planted_bug_fails_its_experiment(bug: str, toxiproxy_bin: Path, tmp_pat
     assert broken.get(rule) == "fail", broken
 
 
-def test_soak_seed_generates_scenario_for_planted_bugs():
+def test_soak_seed_generates_scenario_needed_to_expose_planted_bugs():
     [drawn] = draw_rounds(SOAK_SEED, SOAK_S, [one.name for one in CREW], [CutKind.REFUSE])
     needed = {FEATURES[name][0].mode for name in ("expiry", "loose locks", "rival TTLs")}
     assert needed <= {flow.mode for flow in drawn.load}
@@ -90,7 +90,7 @@ def test_planted_bug_fails_soak(bug, toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 6))]
 )
-def test_only_ordered_database_is_linearizable(seed, toxiproxy_bin, tmp_path):
+def test_correct_store_passes_linearizability_experiment(seed, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "linearizable", seed=seed) == (PASS, {})
 
 
@@ -103,7 +103,7 @@ def test_bypassed_link_makes_run_invalid(toxiproxy_bin: Path, tmp_path: Path) ->
 
 
 @pytest.mark.exclusive
-def test_correct_store_passes_half_split(toxiproxy_bin, tmp_path):
+def test_correct_store_passes_half_split_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
 

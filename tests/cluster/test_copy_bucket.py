@@ -16,7 +16,7 @@ RECIPE = Path(__file__).parents[2] / "docs/recipes/copy_bucket.py"
 pytestmark = pytest.mark.cluster
 
 
-async def test_recipe_copies_keys_written_since_partition_began(tmp_path):
+async def test_copy_bucket_recipe_copies_only_keys_written_after_given_time(tmp_path):
     ports = free_base_port(1), free_base_port(1)
     urls = [f"http://127.0.0.1:{port}" for port in ports]
     async with (

@@ -136,7 +136,9 @@ async def test_node_starts_on_full_disk_and_recovers_when_space_is_freed(tmp_pat
             assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_logged_writes_are_checkpointed_on_externally_filled_disk(tmp_path: Path) -> None:
+async def test_logged_writes_are_checkpointed_when_another_program_fills_the_disk(
+    tmp_path: Path,
+) -> None:
     async with small_disk(tmp_path, "-t tmpfs -o size=32m none") as disk:
         engine = LmdbEngine(disk.path, log_limits=LogLimits(2**21, 1000, rest_s=3600))
         assert await committed(engine, PutRow(Table.OBJECTS, b"logged", bytes(1_900_000))) is None
@@ -169,7 +171,7 @@ async def test_failed_first_start_on_full_disk_does_not_block_next_start(
             assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_externally_filled_disk_stores_votes_but_not_data(tmp_path):
+async def test_votes_can_be_stored_when_another_program_fills_the_disk(tmp_path):
     async with small_disk(tmp_path) as disk:
         engine = LmdbEngine(disk.path)
         reserve.write_reserve_file(disk.path, partitions=256)

@@ -248,7 +248,9 @@ def test_output_matcher_detects_mismatches() -> None:
     assert not parts.is_shown_by("a\nbread\nb\nmilky\n")
 
 
-async def test_directives_copy_last_match_and_allow_only_given_status(tmp_path: Path) -> None:
+async def test_doc_directives_substitute_output_and_allow_expected_exit_status(
+    tmp_path: Path,
+) -> None:
     directions = "<!-- copy ID from id (\\d) -->\n<!-- goes on after status 3 -->\n"
 
     async def run(commands: str) -> str:

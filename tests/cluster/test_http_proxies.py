@@ -135,7 +135,7 @@ async def test_proxy_preserves_keys_values_and_headers(cluster, tmp_path, proxy)
 
 @in_shared_loop
 @pytest.mark.parametrize("proxy", PROXIES)
-async def test_lost_response_repeats_reads_but_not_writes(cluster, tmp_path, proxy):
+async def test_only_reads_are_retried_after_lost_response(cluster, tmp_path, proxy):
     relay = LossyRelay()
     async with relay.serving(cluster) as urls, client_through(proxy, tmp_path, urls) as client:
         bucket = client.bucket(proxy, bucket_type="exact")

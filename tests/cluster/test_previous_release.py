@@ -53,7 +53,7 @@ async def wait_until_all_forward(nodes):
         await eventually(partial(writes_to_all_primaries, node), within_s=90, what=what)
 
 
-async def test_rolling_upgrade_and_rollback_fail_no_request_and_lose_no_write(old, nodes):
+async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(old, nodes):
     urls, clients = [node.url for node in nodes], Witnesses("rolling", keys=200)
 
     async def restart(node, program):

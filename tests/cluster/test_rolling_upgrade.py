@@ -34,7 +34,7 @@ async def nodes(tmp_path):
     await asyncio.gather(*(node.stop() for node in made))
 
 
-async def test_upgrade_rollback_and_level_raise_succeed_under_load(release, old, nodes):
+async def test_rolling_upgrade_and_rollback_succeed_under_load(release, old, nodes):
     n1, n2, n3 = nodes
     urls, clients = [node.url for node in nodes], Witnesses("rolling", keys=200)
 

@@ -102,7 +102,7 @@ async def test_large_tls_response_reaches_slow_client_without_leaking_buffers(tm
 
 
 @pytest.mark.thorough
-async def test_enabling_security_and_renewing_certs_fails_no_request(tmp_path):
+async def test_requests_succeed_while_enabling_security_and_renewing_certificates(tmp_path):
     async def in_turn(**settings):
         for node in cluster.nodes.values():
             node.reconfigure(partial(replace, certs_dir=str(certs / node.node_id), **settings))

@@ -241,7 +241,7 @@ async def test_cli_put_get_locate_and_delete(
         assert await up.ends(signal.SIGTERM) == 0
 
 
-async def test_single_node_up_prints_matching_banner_and_serves(tmp_path: Path) -> None:
+async def test_up_with_one_node_prints_single_node_instructions(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     options = ("--nodes", 1, "--base-port", base_port, "--data-dir", tmp_path)
     async with dynamo("up", *options) as up:
@@ -273,7 +273,7 @@ async def test_unwritable_stdout_gives_one_line_error(tmp_path: Path) -> None:
         assert errors == b"Error: cannot write the output: No space left on device\n"
 
 
-async def test_up_grows_cluster_and_restarts_without_departed_node(tmp_path):
+async def test_up_adds_nodes_and_does_not_restart_departed_node(tmp_path):
     base_port = free_base_port(2)
     options = ("--base-port", base_port, "--data-dir", tmp_path / "data")
     quick = tmp_path / "quick.toml"  # a leaver keeps its copies for three times as long

@@ -105,7 +105,7 @@ def test_error_pages_compare_only_status_and_allow_header() -> None:
 
 
 @pytest.mark.parametrize("name", ["etag", "x-riak-vclock"])
-def test_value_repeated_by_riak_must_be_repeated(name: str) -> None:
+def test_header_must_stay_the_same_if_it_did_in_riak(name: str) -> None:
     exchange = _recorded(_response("v", headers=OBJECT))
     pairs = Pairs()
     learn(exchange, _response("v"), pairs)
@@ -114,7 +114,7 @@ def test_value_repeated_by_riak_must_be_repeated(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["etag", "x-riak-vclock"])
-def test_value_changed_by_riak_must_change(name: str) -> None:
+def test_header_must_change_if_it_did_in_riak(name: str) -> None:
     pairs = Pairs()
     learn(_recorded(_response("v", headers=OBJECT)), _response("v"), pairs)
     news = _recorded(_response("v", headers=OBJECT | {name: '"riaks-next"'}))
@@ -137,7 +137,7 @@ def test_json_is_compared_by_value() -> None:
 
 
 @pytest.mark.parametrize("name", ["keys", "buckets"])
-def test_name_stream_ignores_chunking_but_must_be_complete(name: str) -> None:
+def test_streamed_listings_are_compared_regardless_of_chunking(name: str) -> None:
     recorded = f'{{"{name}":["a"]}}{{"{name}":["b","c"]}}{{"{name}":[]}}'
     exchange = _recorded(_json(recorded))
     same = f'{{"{name}":["c","a"]}}{{"{name}":["b"]}}{{"{name}":[]}}'
@@ -188,7 +188,7 @@ def test_vtags_are_paired_by_value() -> None:
     assert pairs.translated("/buckets/b/keys/k?vtag=r2") == "/buckets/b/keys/k?vtag=o2"
 
 
-def test_translation_prefers_longest_match() -> None:
+def test_recorded_values_are_translated_by_longest_match() -> None:
     pairs = Pairs()
     pairs.learn("abc", "1")
     pairs.learn("abcdef", "2")

@@ -55,7 +55,7 @@ async def test_large_collections_round_trip_from_redis_through_file(tmp_path):
             assert await at.new.ask("TTL", "z") == pytest.approx(600, abs=120)
 
 
-async def test_chunked_keys_fitting_one_response_compare_equal(tmp_path):
+async def test_import_verifies_chunked_collections_that_fit_in_one_response(tmp_path):
     pairs = [word for pair in enumerate(NAMES[:500]) for word in pair]
     async with both(tmp_path) as at:
         await at.old.pipeline(*[(verb, verb, *pairs) for verb in ("ZADD", "HSET", "SADD", "RPUSH")])
@@ -86,7 +86,7 @@ async def test_import_stores_nothing_for_key_with_mismatched_parts(tmp_path, sec
         assert await at.new.ask("EXISTS", "s") == 0
 
 
-def test_large_member_does_not_multiply_chunks_built_on_import():
+def test_importing_large_member_does_not_build_excess_chunks():
     collection = SpooledCollection(dict.fromkeys(NAMES[:1000], b"") | {b"large": bytes(2**19)})
     with patch.object(
         ChunkWorkspace, "make_chunk", autospec=True, side_effect=ChunkWorkspace.make_chunk
@@ -143,7 +143,7 @@ async def test_import_keeps_key_created_during_chunk_upload(tmp_path, monkeypatc
         assert "imported 0 keys" in done.output
 
 
-async def test_export_with_few_members_over_object_limit_can_be_imported(tmp_path):
+async def test_collection_over_object_size_limit_survives_export_and_import(tmp_path):
     async with both(tmp_path, object_bytes_max=2**16) as at:
         for field in range(10):
             await at.new.ask("HSET", "h", field, "v" * 10_000)

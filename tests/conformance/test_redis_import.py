@@ -45,7 +45,7 @@ async def test_import_copies_all_databases_types_and_ttls_idempotently(tmp_path)
         assert await at.new.ask("TTL", "ranks") == pytest.approx(600, abs=60)
 
 
-async def test_import_of_empty_database_lists_non_empty_ones(tmp_path):
+async def test_importing_empty_database_lists_databases_that_have_keys(tmp_path):
     async with both(tmp_path) as at:
         await at.old.pipeline(("SELECT", 7), ("SET", "k", 1))
         done = await at.imports(path="/0")

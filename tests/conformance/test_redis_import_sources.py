@@ -69,7 +69,7 @@ async def test_import_rejects_partly_readable_cluster(at):
     assert await at.new.ask("DBSIZE") == sum(key_slot(key) < 2 * 5462 for key in KEYS)
 
 
-async def test_down_cluster_is_importable_after_suggested_fix(at):
+async def test_failed_redis_cluster_can_be_imported_after_suggested_fix(at):
     first, second, third, _ = await at.cluster(KEYS)
     await third.ask("SHUTDOWN", "NOSAVE")
     for node in (first, second):

@@ -10,7 +10,7 @@ from tests.console.canned import thirty_nodes
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 
 
-async def test_every_view_meets_wcag_in_light_and_dark_and_fits_390_px(tab, client):
+async def test_every_view_meets_wcag_in_both_themes_and_fits_narrow_screen(tab, client):
     page, key = tab.page, "long" * 40
 
     async def check():
@@ -47,7 +47,7 @@ async def test_every_view_meets_wcag_in_light_and_dark_and_fits_390_px(tab, clie
     await check()
 
 
-async def test_chart_key_editor_and_ring_work_with_keyboard_only(tab, client):
+async def test_console_can_be_operated_with_keyboard_only(tab, client):
     page, keyboard = tab.page, tab.page.keyboard
 
     async def reach(role, name, by="Tab"):

@@ -144,7 +144,7 @@ async def test_evicted_keys_are_counted_for_the_cluster_and_for_each_node(tab, r
     await tab.shows("Evicted keys1,234", ".details")
 
 
-async def test_fact_lists_fit_390_px_without_breaking_words(tab, reports):
+async def test_definition_lists_fit_narrow_screen_without_breaking_words(tab, reports):
     await serve(tab, reports)
     await tab.page.set_viewport_size({"width": 390, "height": 900})
     await tab.open("overview")
@@ -154,7 +154,7 @@ async def test_fact_lists_fit_390_px_without_breaking_words(tab, reports):
     assert await tab.page.evaluate("document.documentElement.scrollWidth") <= 390
 
 
-async def test_regions_card_shows_clocks_slow_keys_and_restore(tab, reports):
+async def test_regions_card_shows_replication_problems(tab, reports):
     await serve(tab, reports)
     await tab.open("overview")
     for text in ("behind", "in redis/0: transfer in progress", "deletes win"):

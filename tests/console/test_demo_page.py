@@ -72,7 +72,7 @@ async def totals_after(tab, kind, requests):
     return found
 
 
-async def test_tour_runs_cart_and_sign_up_scenarios_twice_on_real_nodes(tab, demo):
+async def test_guided_tour_can_be_completed_twice(tab, demo):
     async def step(button, command, output=""):
         await tab.do(button)
         await tab.shows(command, ".terminal code")
@@ -340,7 +340,7 @@ async def test_gossip_spreads_after_partition_heals_and_page_meets_wcag(tab, dem
     await expect(tab.page.locator("table")).not_to_contain_text("not yet")
 
 
-async def test_disk_controls_fill_and_wipe_and_predictions_are_hidden_while_full(tab, demo):
+async def test_disk_can_be_filled_and_wiped_from_the_page(tab, demo):
     await tab.do("Resume load", "fill-disk n2")
     await tab.shows("the disk of n2 is full", "h1")
     await expect(tab.row("n2")).to_contain_text("bad disk")
@@ -387,7 +387,7 @@ async def test_consistent_put_is_rejected_if_key_changed_since_last_get(tab):
     await expect(tab.page.locator(".sibling bdi")).to_have_count(0)
 
 
-async def test_get_returns_full_values_and_short_message_for_long_siblings(tab):
+async def test_get_returns_long_siblings_in_full_but_keeps_message_short(tab):
     where, values = {"bucket": "b", "key": "k", "node": "n1"}, [str(at) * 500 for at in range(8)]
     for value in values:
         await post(tab, "key", action="put", value=value, **where)

@@ -177,7 +177,7 @@ async def test_stored_value_cannot_run_script_in_console_origin(tab, client):
         assert await page.evaluate("[window.ran, origin]") == [None, "null"]
 
 
-async def test_first_value_after_delete_does_not_replace_unseen_write(tab, client):
+async def test_recreating_deleted_key_does_not_overwrite_concurrent_write(tab, client):
     tab.excused = ["412"]
     fruit = client.bucket("fruit")
     await fruit.put("plum", b"old")
@@ -208,7 +208,7 @@ async def test_editor_rejects_non_utf8_charset(tab, carts):
     assert await bodies(carts, "latin") == ["café".encode()]
 
 
-async def test_dialog_lists_every_discarded_value_and_line(tab, carts):
+async def test_conflict_dialog_lists_everything_that_will_be_discarded(tab, carts):
     for body in (b"\0a", b"\0b", b"tea\ntea", b"tea\ntea"):
         await carts.put("twice", body, content_type="text/plain")
     await tab.open("keys/shop/carts/twice")
@@ -297,7 +297,7 @@ async def test_ttl_is_shown_and_kept_on_edit(tab, carts):
     await tab.shows("has expired", "h1")
 
 
-async def test_search_as_you_type_and_lookup_in_current_bucket(tab, client):
+async def test_key_search_updates_results_while_typing(tab, client):
     page, logins = tab.page, client.bucket("logins")
     for key, (user, age) in {"a:1": ("ann", 9), "a:2": (MARKUP, 10), "b:1": ("anna", 30)}.items():
         entries = {"user_bin": user, "age_int": age}
@@ -324,7 +324,7 @@ async def test_search_as_you_type_and_lookup_in_current_bucket(tab, client):
     await tab.shows("logins/b:1 has one value", "h1")
 
 
-async def test_search_falls_back_to_listing_without_query_grant(tab, client):
+async def test_key_search_falls_back_to_listing_without_query_permission(tab, client):
     tab.excused = ["403"]
     await client.bucket("herbs").put_many({"mint": b"", "dill": b"", "mace": b""})
     await tab.page.route("**/index/**", lambda route: route.fulfill(status=403))

@@ -84,7 +84,7 @@ async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client
     await tab.shows("All 4 nodes are up")
 
 
-async def test_traffic_shows_hot_key_and_slow_replica(tab, cluster, client):
+async def test_traffic_view_shows_hot_key_and_slow_replica(tab, cluster, client):
     bucket = client.bucket("busy")
     key, _ = await key_held_by(bucket, "n1", "n3")
     for _ in range(200):

@@ -50,7 +50,7 @@ with BreakableCluster(2, data_dir=os.environ["DATA"]) as cluster:
 
 
 @pytest.mark.parametrize("replacement", REPLACEMENTS)
-def test_split_works_when_the_standard_library_is_patched(tmp_path, replacement):
+def test_network_partition_works_when_the_standard_library_is_patched(tmp_path, replacement):
     program = [sys.executable, "-c", SPLITS, tmp_path, REPLACEMENTS[replacement]]
     output = subprocess.check_output(program, text=True, timeout=120)
     assert "['n1', 'n2'] n1 cut off from n2" in output
@@ -69,7 +69,7 @@ async def test_forked_worker_does_not_affect_the_cluster_lifetime(tmp_path, endi
         await until_none_is_left(tmp_path)
 
 
-async def test_control_process_preserves_error_types_and_its_death_raises_cluster_error(tmp_path):
+async def test_control_process_failures_raise_specific_error_types(tmp_path):
     (tmp_path / "file").touch()
     with pytest.raises(StartupError):
         BreakableCluster(1, data_dir=tmp_path / "file").__enter__()

@@ -108,7 +108,7 @@ def test_rolling_update_waits_30_s_after_each_pod_is_ready(kubernetes):
     assert time.time() - ready_s >= 30, "minReadySeconds needs Kubernetes 1.34"
 
 
-def test_fourth_pod_needs_fourth_machine_and_is_retired_with_its_volume(kubernetes):
+def test_fourth_pod_can_be_added_on_new_machine_and_removed(kubernetes):
     def is_kept_apart():
         pod = kubernetes.get("pods").get("dynamo-3")
         conditions = pod["status"].get("conditions", ()) if pod else ()

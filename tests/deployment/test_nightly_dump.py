@@ -10,7 +10,7 @@ from tests.deployment.hosts import ROOT
 
 
 @pytest.mark.parametrize(("command", "succeeds"), [("true", True), ("false", False)])
-def test_script_prunes_and_records_success_only_after_a_good_dump(command, succeeds, tmp_path):
+def test_old_dumps_are_pruned_only_after_successful_dump(command, succeeds, tmp_path):
     script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", command)
     script = script.replace("=/var/", "=./")
     (dumps := tmp_path / "backups/dynamo").mkdir(parents=True)

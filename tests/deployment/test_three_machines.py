@@ -72,7 +72,7 @@ def machines(debian, tmp_path):
         yield made
 
 
-def test_documented_deploy_grow_repair_and_link_procedures_work(machines):
+def test_documented_operating_procedures_work(machines):
     do, front, n2 = partial(follow, machines), machines[FRONTS["front"]].do, machines[NODES[1]].do
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 

@@ -53,7 +53,7 @@ async def cluster(world: World) -> Names:
 
 
 @pytest.mark.parametrize("how", ["down", "unreachable"])
-def test_write_goes_to_stand_in_d_when_a_is_unavailable(how: str) -> None:
+def test_write_goes_to_stand_in_when_primary_is_unavailable(how: str) -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         if how == "down":
@@ -84,7 +84,7 @@ def test_requests_use_first_n_healthy_nodes_of_preference_list() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_hint_on_d_names_a_as_its_target() -> None:
+def test_hint_names_the_unavailable_primary_as_its_target() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)
@@ -125,7 +125,7 @@ def test_hints_are_scanned_periodically() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_d_delivers_hint_when_a_recovers() -> None:
+def test_stand_in_delivers_hint_when_primary_recovers() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)
@@ -139,7 +139,7 @@ def test_d_delivers_hint_when_a_recovers() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_d_drops_delivered_hint_without_reducing_replica_count() -> None:
+def test_stand_in_drops_delivered_hint_without_reducing_replica_count() -> None:
     async def scenario(world: World) -> None:
         names = await cluster(world)
         world.crash(names.a)

@@ -114,7 +114,7 @@ def test_preference_list_spans_data_centres() -> None:
         assert {ring.placement.members[node].zone for node in primaries} == {"dc0", "dc1", "dc2"}
 
 
-def test_e_stands_in_when_b_is_unreachable() -> None:
+def test_next_node_on_ring_stands_in_for_unreachable_primary() -> None:
     up = {A, C, D, E, F, G}
     slots = FIGURE_2.preference_list(K, 3).sloppy_slots_among(up)
     assert slots == ((E, B), (C, None), (D, None))

@@ -42,7 +42,7 @@ def test_lists_only_direct_children(inspector, shell):
 
 
 @pytest.mark.parametrize("inspector", PRECISE, ids=name_of)
-async def test_tree_is_idle_until_a_descendant_computes(inspector, shell):
+async def test_process_tree_is_idle_until_a_descendant_uses_cpu(inspector, shell):
     def is_idle():
         before = inspector.read_activity(shell.pid)
         return before is not None and before == inspector.read_activity(shell.pid)

@@ -60,7 +60,7 @@ def wait_until_writers_exit(process):
     assert process.stdout.read() == ""
 
 
-def test_search_finds_the_partition_in_the_readme_example(tmp_path):
+def test_fault_search_fails_readme_example_with_a_network_partition(tmp_path):
     example = re.search(r"```python\n(.*?)```", README.read_text(), re.S)[1]
     assert "cut off from" in run_pytest(tmp_path, example)
 

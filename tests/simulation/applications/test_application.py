@@ -200,7 +200,7 @@ async def injected(cluster, words):
 
 
 @pytest.mark.parametrize("kind", list(CutKind))
-def test_beside_places_client_on_nodes_side_of_fault(kind):
+def test_client_beside_node_is_on_same_side_of_network_partition(kind):
     async def program(world, app):
         async with injected(SimulatedCluster(world, [CLIENT]), f"split n1 --how {kind}"):
             assert await status("n2") == 200

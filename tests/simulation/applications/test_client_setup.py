@@ -43,7 +43,7 @@ def n_vals(world):
 
 @pytest.mark.parametrize("seed", [0, 5])
 @pytest.mark.parametrize("requested", [[2] * 6, [1, 2] * 3], ids=["equal", "conflicting"])
-def test_racing_workers_succeed_exactly_if_their_definition_is_active_everywhere(seed, requested):
+def test_concurrent_ensure_calls_succeed_only_for_the_winning_definition(seed, requested):
     async def program(world):
         async def worker(node, n_val, delay_s):
             await asyncio.sleep(delay_s)
@@ -64,7 +64,7 @@ def test_racing_workers_succeed_exactly_if_their_definition_is_active_everywhere
     run(program, seed)
 
 
-def test_activation_known_to_one_node_is_spread_before_the_call_returns():
+def test_ensure_bucket_type_propagates_activation_before_returning():
     async def program(world):
         async with Client(url("n1")) as client:
             await client.create_bucket_type("t", {"n_val": 2})
@@ -76,7 +76,7 @@ def test_activation_known_to_one_node_is_spread_before_the_call_returns():
     run(program)
 
 
-def test_existing_type_is_compared_on_requested_and_fixed_properties():
+def test_ensure_bucket_type_compares_requested_and_immutable_properties():
     async def program(world):
         await ensure("n1", {"props": {"consistent": "true", "n_val": 2}})
         world.crash("n3")
@@ -103,7 +103,7 @@ def test_conflicting_inactive_definition_is_neither_replaced_nor_activated():
     run(program)
 
 
-def test_invalid_definition_fails_at_once_and_a_down_node_at_the_deadline():
+def test_ensure_bucket_type_retries_for_down_node_but_not_invalid_definition():
     async def program(world):
         clock_s = asyncio.get_running_loop().time
         began_s = clock_s()

@@ -58,7 +58,7 @@ def answering(answer):
 
 
 @pytest.mark.parametrize("inside", [in_seal, in_application])
-def test_retained_patch_calls_original_after_simulation(sites, inside):
+def test_saved_reference_to_patched_function_calls_original_after_simulation(sites, inside):
     with pytest.MonkeyPatch.context() as patch:
         for owner, name in sites:
             patch.setattr(owner, name, answering(name))
@@ -108,7 +108,7 @@ def test_patch_does_not_leak_into_next_run(sites):
         assert in_application(read_then_patch) == in_application(read_then_patch)
 
 
-def test_retained_function_uses_current_simulation():
+def test_saved_reference_to_patched_function_uses_current_simulation():
     sleep, urandom = in_seal(lambda: (time.sleep, os.urandom))
     sleep(0)
     with pytest.raises(RealIoError, match=r"time\.sleep"):

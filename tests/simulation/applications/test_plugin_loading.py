@@ -127,7 +127,7 @@ async def test_each_run_has_new_fixtures(dynamo_simulation, seen):
 
 
 @pytest.mark.parametrize("module", ["chaos/errors.py", "dynamo/tables.py"])
-def test_shadowing_package_is_reported_and_remedy_works(run_pytest, module):
+def test_shadowing_package_is_reported_with_a_working_fix(run_pytest, module):
     folder = f"tests/{Path(module).parent}"
     files = {f"{folder}/__init__.py": "", f"tests/{module}": ""}
     output = run_pytest(files | {f"{folder}/test_it.py": PLAIN_TEST + SIMULATED_TEST})

@@ -66,7 +66,7 @@ def test_under_faults_waits_for_clock_resynchronization():
     passes(test, "clock n5 -30 at 1 for 15s")
 
 
-def test_beside_prevents_failover_across_partition():
+def test_client_beside_isolated_node_cannot_reach_other_nodes():
     async def test(cluster):
         await cluster.split("n1")
         async with cluster.client() as anywhere:
@@ -78,7 +78,7 @@ def test_beside_prevents_failover_across_partition():
     passes(test)
 
 
-def test_request_log_parses_http_and_redis_and_triggers_fault():
+def test_request_log_records_http_and_redis_requests():
     async def test(cluster):
         async with (
             aiohttp.ClientSession() as http,
@@ -199,7 +199,7 @@ def test_leftover_task_is_cancelled_before_nodes_stop():
     assert answers == [True]
 
 
-def test_reset_before_paused_node_accepts_is_not_logged(caplog):
+def test_connection_reset_before_paused_node_accepts_it_is_not_logged(caplog):
     async def test(cluster):
         await cluster.pause("n1")
         _, writer = await asyncio.open_connection("n1", 8098)
@@ -223,7 +223,7 @@ def test_base_port_routes_to_nodes_in_virtual_time():
     assert [one.node for one in done.work] == ["n2"]
 
 
-def test_search_rejects_code_without_requests():
+def test_fault_search_rejects_code_that_sends_no_requests():
     async def test(cluster):
         await cluster.under_faults(asyncio.sleep(1))
 
@@ -231,7 +231,7 @@ def test_search_rejects_code_without_requests():
         search_of(test).find_failure()
 
 
-def test_search_rejects_code_with_only_invalid_requests():
+def test_fault_search_rejects_code_that_sends_only_invalid_requests():
     async def test(cluster):
         async with cluster.client("n1") as client:
             with suppress(DynamoError):
@@ -286,7 +286,7 @@ def test_recovery_timeout_is_reported_as_store_bug(monkeypatch):
     )
 
 
-def test_search_rejects_seeds_that_affect_no_requests():
+def test_fault_search_fails_if_no_fault_affects_a_request():
     runs = itertools.count()
 
     async def test(cluster):
@@ -396,7 +396,7 @@ def test_node_wiped_during_partition_rejoins_after_heal(words):
 
 
 @pytest.mark.parametrize("kind", ["fill-disk", "slow-disk", "wipe", "old-disk", "power-cut"])
-def test_search_tries_requested_disk_faults(kind):
+def test_fault_search_injects_requested_disk_faults(kind):
     async def test(cluster):
         async with cluster.client("n1") as client:
 

@@ -169,7 +169,7 @@ def test_dump_waits_for_write_held_only_by_stand_ins():
     in_world(0, replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)), scenario)
 
 
-def test_dump_tolerates_one_down_node_unless_a_bucket_has_w_1():
+def test_dump_tolerates_one_down_node_unless_a_write_quorum_is_one():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "v", W2)
@@ -382,7 +382,7 @@ def test_restoring_data_types_is_complete_and_idempotent():
     in_world(0, OTHER, target)
 
 
-def test_restore_requires_w_primaries_and_others_catch_up():
+def test_restore_succeeds_only_with_write_quorum_of_primaries():
     async def target(world):
         await world.start_all()
         world.crash("n3")
@@ -427,7 +427,7 @@ def test_restore_adapts_bucket_properties_to_smaller_cluster():
     in_world(0, OTHER, target)
 
 
-def test_restore_at_level_1_rejects_unsupported_values():
+def test_restore_at_feature_level_1_rejects_unsupported_values():
     async def fill(world):
         asked = KEY, Value(body=b"v"), None, RequestOptions(ttl_s=100), 5
         await world.ask("n1", lambda api: api.objects.put(*asked))

@@ -61,7 +61,7 @@ def test_startup_rejects_consistent_type_until_eviction_is_disabled():
     in_world(1, OPTIONS, scenario)
 
 
-def test_startup_rejects_consistent_type_until_it_is_unshared():
+def test_startup_rejects_consistent_type_while_replicated_across_regions():
     async def scenario(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="seats")
@@ -84,7 +84,7 @@ def test_startup_tolerates_harmless_contradictions(stored):
     in_world(1, OPTIONS, scenario)
 
 
-def test_activation_rejects_consistent_type_with_leftover_eviction():
+def test_activation_rejects_consistent_type_if_a_bucket_has_eviction_enabled():
     async def scenario(world):
         await world.start_all()
         await update(world, HALL, eviction="allkeys-random")
@@ -114,7 +114,7 @@ def test_type_update_reaches_a_stopped_node_and_survives_restarts(bucket_type):
     in_world(1, OPTIONS, scenario)
 
 
-def test_type_update_preserves_the_conflict_policy_of_a_shared_bucket():
+def test_type_update_preserves_the_conflict_policy_of_a_replicated_bucket():
     async def scenario(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="default", bucket="b")

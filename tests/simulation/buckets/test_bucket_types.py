@@ -191,7 +191,7 @@ def test_member_known_only_to_a_peer_blocks_activation() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
-def test_briefly_active_type_cannot_be_redefined(seed: int) -> None:
+def test_type_cannot_be_redefined_after_activating_node_crashes(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)

@@ -85,7 +85,7 @@ def test_exactly_one_concurrent_write_wins_despite_clock_skew(key):
 
 
 @in_each_bucket
-def test_exactly_one_of_concurrent_put_and_delete_wins(key):
+def test_either_put_or_delete_wins_when_they_race(key):
     @story(key)
     async def _(world, first, second, third, *_):
         await write(world, first, key, b"old", w=3)
@@ -162,7 +162,7 @@ def test_conditional_delete_of_data_type_requires_current_version(bucket):
         assert await redis(world, first, "SCARD k") == [1]
 
 
-def test_each_partition_side_has_one_winner_even_without_primary():
+def test_one_write_wins_on_each_side_of_network_partition():
     @story()
     async def _(world, *nodes):
         split(world, nodes[3:], Cut.REFUSE)
@@ -193,7 +193,7 @@ def test_stand_ins_alone_cannot_create_key_in_bucket_without_siblings():
 
 
 @pytest.mark.parametrize("cut", list(Cut))
-def test_partition_rejects_no_more_conditional_writes_than_at_level_5(cut):
+def test_rejections_in_network_partition_do_not_exceed_feature_level_5_baseline(cut):
     async def refusals(world, *_):
         async def sign_up(number):
             await asyncio.sleep(number * 0.05)
@@ -248,7 +248,7 @@ def test_conditional_write_returns_object_and_advances_session():
         assert view.context == (await read(world, first, KEY)).context
 
 
-def test_condition_is_checked_without_forwarding_below_level_6():
+def test_condition_is_checked_without_forwarding_below_feature_level_6():
     @story(level=5)
     async def _(world, first, second, *_):
         assert await write(world, second, KEY, b"a", ONLY_CREATES)

@@ -138,7 +138,7 @@ def test_context_of_different_key_does_not_match():
         assert not await remove(world, first, other, context=foreign)
 
 
-def test_key_report_context_identifies_version_or_tombstone():
+def test_context_from_key_report_can_be_used_in_conditional_writes():
     @story()
     async def _(world, first, second, _):
         async def reported():
@@ -174,7 +174,7 @@ def test_request_cannot_weaken_quorum(asked):
             await read(world, first, KEY, **asked)
 
 
-def test_only_side_with_majority_of_primaries_serves_requests():
+def test_network_partition_leaves_key_available_only_with_majority_of_primaries():
     @story(FIVE)
     async def _(world, first, second, third, fourth, fifth):
         old = await created(world, first)
@@ -193,7 +193,7 @@ def test_only_side_with_majority_of_primaries_serves_requests():
 # -- versions ------------------------------------------------------------------------------------
 
 
-def test_restamping_preserves_etag_and_context():
+def test_etag_and_context_are_preserved_when_coordinator_changes():
     @story()
     async def _(world, first, second, _):
         old = await created(world, first)
@@ -256,7 +256,7 @@ def test_lost_forwarding_reply_is_reported_as_unknown_outcome(cut):
 
 
 @pytest.mark.parametrize("answer", ["read", "refusal", "repeat"])
-def test_stranded_write_cannot_override_observed_state(answer):
+def test_unacknowledged_write_cannot_override_observed_state(answer):
     @story()
     async def _(world, first, second, _):
         old = await created(world, first)
@@ -272,7 +272,7 @@ def test_stranded_write_cannot_override_observed_state(answer):
         assert bodies(await read(world, first, KEY, r=3)) == [expected]
 
 
-def test_condition_failure_caused_by_stranded_write_commits_it():
+def test_unacknowledged_write_is_committed_once_it_causes_a_condition_to_fail():
     @story()
     async def _(world, first, second, third):
         old = await created(world, first)
@@ -290,7 +290,7 @@ def test_condition_failure_caused_by_stranded_write_commits_it():
         assert bodies(await read(world, third, KEY)) == [b"stranded"]
 
 
-def test_write_overtaken_by_flush_is_not_evaluated_twice():
+def test_condition_of_write_concurrent_with_flush_is_evaluated_once():
     @story(replace(THREE, commit_s=(0.02, 0.02)))
     async def _(world, first, second, third):
         copies, overtaken = world.node(first).stores.objects, 0
@@ -364,7 +364,7 @@ def test_bulk_request_checks_version_of_each_key():
 
 
 @pytest.mark.parametrize("size_bytes", [1000, 3 * 2**20])
-def test_values_support_metadata_compression_and_key_count(size_bytes):
+def test_consistent_bucket_supports_ordinary_object_features(size_bytes):
     @story()
     async def _(world, first, second, _):
         value = Value(body=b"x" * size_bytes, meta=(("a", "b"),), indexes=(("user_bin", "ann"),))
@@ -385,7 +385,7 @@ def test_data_type_update_is_rejected():
             )
 
 
-def test_restore_into_other_cluster_is_ordered_with_writes():
+def test_restore_into_other_cluster_does_not_undo_later_writes():
     async def source(world, first, *_):
         return await created(world, first), await dumped(world)
 
@@ -463,7 +463,7 @@ def test_no_increment_is_lost_while_replicas_change(change):
         assert bodies(await read(world, others[0], KEY)) == [b"%d" % count]
 
 
-def test_consistent_bucket_cannot_be_shared_across_regions():
+def test_consistent_bucket_cannot_be_replicated_across_regions():
     async def sharing(globe):
         await globe.link("eu", "us")
         types = globe.worlds["eu"].node("eu1").bucket_types
@@ -479,7 +479,7 @@ def test_consistent_bucket_cannot_be_shared_across_regions():
 # -- levels --------------------------------------------------------------------------------------
 
 
-def test_consistent_buckets_require_level_6():
+def test_consistent_buckets_require_feature_level_6():
     @story(level=5)
     async def _(world, first, *_):
         touch = RequestOptions(ttl_s=5)
@@ -510,7 +510,7 @@ async def restart_with_full_disks(world, coordinator, reserve_bytes=0):
 
 
 @pytest.mark.parametrize("options", [THREE, FIVE], ids=["three nodes", "five nodes"])
-def test_reading_a_settled_key_needs_no_disk_space(options):
+def test_read_needs_no_disk_space_when_replicas_agree(options):
     @story(options)
     async def _(world, first, second, *_others):
         await created(world, first)
@@ -518,7 +518,7 @@ def test_reading_a_settled_key_needs_no_disk_space(options):
         assert bodies(await read(world, second, KEY)) == [b"old"]
 
 
-def test_read_needing_rewrite_leaves_disk_reserve_for_deletes():
+def test_read_that_must_rewrite_key_does_not_use_space_reserved_for_deletes():
     @story()
     async def _(world, first, _second, third):
         old = await created(world, first)
@@ -530,7 +530,7 @@ def test_read_needing_rewrite_leaves_disk_reserve_for_deletes():
 
 
 @pytest.mark.parametrize("is_hint", [False, True], ids=["copy", "hint"])
-def test_a_key_is_not_settled_while_a_former_primary_holds_an_unseen_write(is_hint):
+def test_read_fails_on_full_disks_if_former_primary_holds_an_unseen_write(is_hint):
     @story(replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)))
     async def _(world, first, second, _third, other, _last):
         await created(world, first)

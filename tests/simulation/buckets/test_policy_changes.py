@@ -92,7 +92,7 @@ def test_sibling_survives_delete_by_node_with_stale_policy():
             assert await bodies(world) == [b"kept"]
 
 
-def test_scrub_enables_collection_of_key_without_recorded_policy():
+def test_scrub_allows_collection_of_tombstone_with_no_recorded_conflict_policy():
     @story
     async def _(world):
         node = world.node(primaries(world.node("n1"), KEY)[0])

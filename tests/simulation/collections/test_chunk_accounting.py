@@ -99,7 +99,7 @@ def test_hinted_handoff_delivers_all_collection_types():
 
 @pytest.mark.parametrize("then", [f"HSET h f y{LONG}", "SET h small", "DEL h", "FLUSHDB"])
 @pytest.mark.parametrize("is_hinted", [True, False], ids=["hinted", "no space for its hint"])
-def test_hint_with_freed_chunks_delivers_newer_state(then, is_hinted):
+def test_hint_delivers_newer_state_if_its_chunks_were_freed(then, is_hinted):
     @story()
     async def _(world):
         await down(world, "n3")
@@ -188,7 +188,7 @@ def test_hint_delivery_does_not_wait_for_lagging_primary():
         await until(lambda: not hints(world, KEY), within_s=ONLY_HINTS.settings.replica_timeout_s)
 
 
-def test_large_collection_is_not_hinted_below_level_5():
+def test_large_collection_is_not_hinted_below_feature_level_5():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 4
@@ -202,7 +202,7 @@ def test_large_collection_is_not_hinted_below_level_5():
 
 
 @pytest.mark.parametrize("by", ["hint", "anti-entropy", "refill", "move"])
-def test_background_copies_are_paced_on_sender_and_receiver(slow_pacers, by):
+def test_background_transfers_are_throttled_on_sender_and_receiver(slow_pacers, by):
     settings = replace(
         ONLY_HINTS.settings,
         anti_entropy=by in ("anti-entropy", "refill"),
@@ -235,7 +235,7 @@ def test_background_copies_are_paced_on_sender_and_receiver(slow_pacers, by):
         assert sent > HUGE_BYTES / UNIT_BYTES
 
 
-def test_paced_copy_does_not_block_small_hints_or_writes(slow_pacers):
+def test_throttled_transfer_does_not_block_small_hints_or_writes(slow_pacers):
     @story()
     async def _(world):
         await down(world, "n3")

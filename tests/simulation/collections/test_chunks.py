@@ -103,7 +103,7 @@ def test_restarted_node_receives_only_differing_chunks():
 
 
 @pytest.mark.parametrize("rank", [0, 2])
-def test_writes_succeed_while_wiped_node_is_refilled(rank):
+def test_writes_succeed_while_wiped_node_is_rebuilt(rank):
     @story(replace(THREE, commit_s=(0.06, 0.08)))
     async def _(world):
         wiped, other = replicas(world)[rank], replicas(world)[1]
@@ -187,7 +187,9 @@ def test_expired_key_keeps_chunks_for_late_ttl_extension():
 
 @pytest.mark.parametrize("slice_steps", [4000, 10**6], ids=["long join", "short join"])
 @pytest.mark.parametrize(("late", "left"), [("HDEL h f1", []), ("HSET h late v", ["late"])])
-def test_scrub_frees_chunks_deleted_by_sibling(monkeypatch, slice_steps, late, left):
+def test_scrub_frees_chunks_of_concurrently_deleted_collection(
+    monkeypatch, slice_steps, late, left
+):
     monkeypatch.setattr("dynamo.core.chunks.workspace.SLICE_STEPS", slice_steps)
 
     @story()
@@ -353,7 +355,7 @@ def test_dump_of_continuously_written_key_is_a_snapshot():
         check([replace_fields(page, pieces=page.pieces[1:]) for page in dump[1]])
 
 
-def test_dump_restarts_key_when_resumed_too_late():
+def test_dump_rereads_large_key_if_its_snapshot_is_gone():
     @story()
     async def dump(world):
         async def between():

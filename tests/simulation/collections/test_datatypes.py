@@ -61,7 +61,7 @@ def without_hints():
     return replaced(HintStore, "merge", lambda _: lambda *_: None)
 
 
-def test_increments_count_on_both_partition_sides_even_without_primary():
+def test_increments_on_both_sides_of_network_partition_are_preserved():
     async def scenario(world):
         await world.start_all()
         owners = primaries(world.node("n1"), KEY)
@@ -78,7 +78,7 @@ def test_increments_count_on_both_partition_sides_even_without_primary():
 
 
 @pytest.mark.parametrize("has_context", [True, False])
-def test_only_concurrent_add_survives_delete(has_context):
+def test_delete_removes_set_members_except_those_added_concurrently(has_context):
     async def scenario(world):
         await world.start_all()
         await update(world, "n1", KEY, *ALL, Add(Kind.SET, (b"old",)))
@@ -93,7 +93,7 @@ def test_only_concurrent_add_survives_delete(has_context):
 
 
 @pytest.mark.parametrize(("bug", "left"), [(nullcontext, 1), (bugs.updates_skip_the_read, None)])
-def test_increment_counts_on_replica_that_missed_earlier_delete(bug, left):
+def test_increment_is_preserved_if_its_replica_missed_an_earlier_delete(bug, left):
     async def scenario(world):
         await world.start_all()
         await update(world, "n3", KEY, *ALL, PLUS_ONE)
@@ -124,7 +124,9 @@ def test_ordered_increments_return_unique_values_across_nodes():
 @pytest.mark.parametrize(
     ("bug", "winners_max"), [(nullcontext, 1), (bugs.winner_is_not_confirmed, 2)]
 )
-def test_claim_through_two_coordinators_has_at_most_one_winner(claim, bug, winners_max):
+def test_conditional_updates_through_two_coordinators_have_at_most_one_winner(
+    claim, bug, winners_max
+):
     async def scenario(world):
         async def wins(at, key, after_s):
             await asyncio.sleep(after_s)
@@ -151,7 +153,7 @@ def test_claim_through_two_coordinators_has_at_most_one_winner(claim, bug, winne
         assert max(in_world(seed, THREE, scenario) for seed in (1, 2, 3)) == winners_max
 
 
-def test_minority_rejects_claim_regardless_of_quorum():
+def test_conditional_update_requires_majority_regardless_of_requested_quorum():
     async def scenario(world):
         await world.start_all()
         await split(world, ["n1"])
@@ -243,7 +245,7 @@ def test_fully_deleted_counter_is_not_read_or_listed():
     assert in_world(1, THREE, scenario) == (2, False, [])
 
 
-def test_level_1_rejects_data_types_and_keeps_old_tombstone_format():
+def test_feature_level_1_rejects_data_types_and_keeps_old_tombstone_format():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 1

@@ -72,7 +72,7 @@ def test_pop_rejected_with_oom_does_not_remove_element():
 
 
 @pytest.mark.parametrize(("reserve_bytes", "is_kept"), [(2**20, True), (5000, False)])
-def test_pin_is_released_for_removals_only_when_reserve_is_exhausted(reserve_bytes, is_kept):
+def test_removals_release_pinned_chunks_only_when_disk_reserve_is_exhausted(reserve_bytes, is_kept):
     @story
     async def _(world, nodes):
         await say(world, "SADD", "k", *jobs(0, 200))
@@ -92,7 +92,7 @@ def test_deleting_missing_key_stores_tombstone_on_full_disks():
         assert sum(bool(world.node(n).stores.objects.get(encode_key(KEY))) for n in nodes) >= 2
 
 
-def test_long_list_commands_succeed_through_stale_full_node():
+def test_long_list_can_be_read_through_stale_node_with_full_disk():
     @story
     async def _(world, nodes):
         await say(world, "RPUSH", "k", *jobs(0, 900))

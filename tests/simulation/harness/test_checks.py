@@ -52,11 +52,11 @@ def test_valid_history_passes(writes: list[Write], final: str) -> None:
 
 
 @pytest.mark.parametrize("final", ["a", "b"])
-def test_unknown_write_may_or_may_not_take_effect(final: str) -> None:
+def test_write_with_unknown_outcome_may_or_may_not_take_effect(final: str) -> None:
     assert rules([write("a"), write("b", "a", INFO)], final) == []
 
 
-def test_unknown_write_may_be_superseded_by_its_reader() -> None:
+def test_write_with_unknown_outcome_may_be_superseded_once_it_is_read() -> None:
     writes = [write("a"), write("b", "a", INFO), write("c", "b")]
     assert rules(writes, "c", ["a", "b"]) == []
 
@@ -86,7 +86,7 @@ def test_valid_history_with_deletes_passes(writes: list[Write], final: str) -> N
 
 
 @pytest.mark.parametrize("final", ["", "a"])
-def test_unknown_delete_may_or_may_not_take_effect(final: str) -> None:
+def test_delete_with_unknown_outcome_may_or_may_not_take_effect(final: str) -> None:
     assert rules([write("a"), delete("d", "a", INFO)], final) == []
 
 
@@ -166,7 +166,7 @@ def test_failed_delete_must_not_remove_values() -> None:
     assert rules([write("a"), delete("d", "a", FAIL)], "") == [("lost", "a")]
 
 
-def test_unknown_delete_must_be_atomic() -> None:
+def test_delete_with_unknown_outcome_must_be_atomic() -> None:
     writes = [write("a"), write("b"), delete("d", "a b", INFO)]
     assert rules(writes, "a") == [("lost", "b")]
 
@@ -195,7 +195,7 @@ def test_value_never_written_to_key_is_reported() -> None:
     assert rules([write("a")], "a z") == [("stranger", "z")]
 
 
-def test_unknown_write_must_not_be_sibling_of_its_predecessor() -> None:
+def test_write_with_unknown_outcome_must_not_be_sibling_of_its_predecessor() -> None:
     writes = [write("a", outcome=INFO), write("b", "a", INFO)]
     assert rules(writes, "a b") == [("siblings", "siblings")]
 

@@ -127,6 +127,6 @@ def test_failed_and_unwritten_values_must_not_be_visible():
         (delete("d", 3, "b", outcome=FAIL), ["k"], [("lost", "b")]),
     ],
 )
-def test_older_sibling_visible_after_newer_is_deleted(last, with_siblings, broken):
+def test_visibility_of_older_sibling_after_newer_one_is_deleted(last, with_siblings, broken):
     writes = [write("a", 1), write("b", 2), last]
     assert rules(writes, "a", changing=["k"], with_siblings=with_siblings) == broken

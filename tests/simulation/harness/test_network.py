@@ -108,7 +108,7 @@ def test_bytes_arrive_in_order_despite_fragmentation() -> None:
     with_pair(scenario, LatencyProfile(split_share=0.5))
 
 
-def test_split_share_controls_fragmentation() -> None:
+def test_split_share_setting_controls_fragmentation() -> None:
     async def scenario(pair: Pair) -> int:
         client = await pair.dial()
         client.transport.write(b"0123456789")
@@ -293,7 +293,7 @@ def test_paused_writer_is_resumed() -> None:
 # -- cuts ----------------------------------------------------------------------------------------
 
 
-def test_refuse_cut_resets_connections_and_refuses_new_ones() -> None:
+def test_link_in_refuse_mode_resets_connections_and_refuses_new_ones() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         pair.network.cut("a", "b", Cut.REFUSE)
@@ -308,7 +308,7 @@ def test_refuse_cut_resets_connections_and_refuses_new_ones() -> None:
 
 
 @pytest.mark.parametrize(("source", "target", "arrived"), [("a", "b", b""), ("b", "a", b"x")])
-def test_one_way_drop_silently_breaks_connection_permanently(
+def test_dropping_data_in_one_direction_silently_breaks_connection(
     source: str, target: str, arrived: bytes
 ) -> None:
     async def scenario(pair: Pair) -> None:
@@ -328,7 +328,7 @@ def test_one_way_drop_silently_breaks_connection_permanently(
     with_pair(scenario)
 
 
-def test_idle_connection_survives_drop_cut() -> None:
+def test_idle_connection_survives_link_in_drop_mode() -> None:
     async def scenario(pair: Pair) -> None:
         client = await pair.dial()
         pair.network.cut("a", "b", Cut.DROP)
@@ -361,7 +361,9 @@ def test_stalled_bytes_arrive_in_order_after_heal() -> None:
 
 @pytest.mark.parametrize("mode", [Cut.DROP, Cut.STALL])
 @pytest.mark.parametrize(("source", "target"), [("a", "b"), ("b", "a")])
-def test_dial_through_silent_cut_waits_for_heal(mode: Cut, source: str, target: str) -> None:
+def test_connecting_over_unresponsive_link_waits_until_it_heals(
+    mode: Cut, source: str, target: str
+) -> None:
     async def scenario(pair: Pair) -> None:
         loop = asyncio.get_running_loop()
         pair.network.cut(source, target, mode)

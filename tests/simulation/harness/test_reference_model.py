@@ -19,14 +19,14 @@ def rules(changes, *reads):
     return [rule for rule, _ in reference.broken()]
 
 
-def test_unknown_del_may_later_remove_members_added_before_deadline():
+def test_del_with_unknown_outcome_may_later_remove_members_added_before_deadline():
     assert rules([added("b", 5)], (6, "ab"), (20, "")) == []
 
 
-def test_unknown_del_must_not_remove_members_added_after_deadline():
+def test_del_with_unknown_outcome_must_not_remove_members_added_after_deadline():
     assert rules([added("b", 11)], (12, "b")) == []
     assert rules([added("b", 11)], (12, "")) == ["lost"]
 
 
-def test_unknown_del_must_not_remove_members_added_after_it_is_observed():
+def test_del_with_unknown_outcome_must_not_remove_members_added_after_it_is_observed():
     assert rules([added("b", 3)], (2, ""), (4, "")) == ["lost"]

@@ -82,7 +82,7 @@ def test_forwarded_writes_succeed_while_their_coordinator_stops():
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_drain_closes_ports_after_sentinels_drop_node_and_before_it_stops():
+def test_draining_node_closes_client_ports_before_it_stops():
     async def scenario(world):
         await start_with_sentinels(world)
         server = Server(world, "n1")

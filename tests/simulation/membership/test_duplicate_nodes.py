@@ -85,7 +85,7 @@ async def both_join(world: World) -> NodeId:
 
 
 @pytest.mark.slow
-def test_only_duplicate_with_listed_disk_serves_after_partition_heals():
+def test_only_duplicate_node_with_registered_disk_serves_after_partition_heals():
     async def scenario(world: World) -> None:
         twin = await both_join(world)
         await asyncio.sleep(60)
@@ -99,7 +99,7 @@ def test_only_duplicate_with_listed_disk_serves_after_partition_heals():
 
 
 @pytest.mark.slow
-def test_joined_duplicates_are_reported_and_back_off_while_undecided(monkeypatch) -> None:
+def test_unresolved_duplicate_nodes_are_reported_and_back_off(monkeypatch) -> None:
     monkeypatch.setattr(MoveDriver, "_has_turn", lambda *_: False)
 
     async def scenario(world: World) -> None:

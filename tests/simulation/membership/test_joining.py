@@ -299,7 +299,7 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> Pieces:
 
 @pytest.mark.parametrize("kind", ["a new node", "a node that was away", "an empty disk"])
 @pytest.mark.slow
-def test_node_does_not_serve_until_it_has_all_facts(
+def test_node_does_not_serve_until_it_has_all_gossiped_records(
     kind: str, pieces: Pieces, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario(world: World) -> None:
@@ -335,7 +335,7 @@ def test_node_does_not_serve_until_it_has_all_facts(
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_node_with_partial_facts_serves_when_no_peer_is_reachable(
+def test_node_with_incomplete_gossip_state_serves_when_no_peer_is_reachable(
     seed: int, pieces: Pieces
 ) -> None:
     async def scenario(world: World) -> None:
@@ -356,7 +356,7 @@ def test_node_with_partial_facts_serves_when_no_peer_is_reachable(
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
-def test_gossip_converges_when_both_sides_filled_property_registry(seed: int) -> None:
+def test_gossip_converges_when_merged_properties_exceed_size_limit(seed: int) -> None:
     """The size limit applies to client changes, but not to changes accepted by other nodes."""
 
     async def scenario(world: World) -> None:
@@ -454,7 +454,7 @@ def test_founder_with_overloaded_disk_founds_only_one_cluster(nodes: int) -> Non
 
 
 @pytest.mark.parametrize("informed", [["n1", "n2"], ["n3", "n4"]])
-def test_node_joining_during_partition_learns_properties_from_both_sides(informed):
+def test_node_joining_during_network_partition_learns_all_bucket_properties(informed):
     async def scenario(world):
         await world.start_all()
         for link in world.network.links_among(world.machines):

@@ -42,7 +42,7 @@ async def after_the_heal(world, stays, stops, removed):
 
 
 @pytest.mark.slow
-def test_one_half_stops_and_serves_its_writes_after_detach():
+def test_half_stopped_by_mutual_removal_serves_its_data_after_detach():
     async def scenario(world):
         await after_the_heal(world, ["n1", "n3"], ["n2", "n4"], removed=["n1", "n3"])
         for name in ("n2", "n4"):
@@ -59,7 +59,7 @@ def test_one_half_stops_and_serves_its_writes_after_detach():
 
 
 @pytest.mark.slow
-def test_removed_nodes_cannot_stop_the_side_that_removed_them():
+def test_removed_nodes_cannot_shut_down_the_nodes_that_removed_them():
     async def scenario(world):
         stays = ["n3", "n4", "n5"]
         await after_the_heal(world, stays, ["n1", "n2"], removed=["n3", "n4"])
@@ -75,7 +75,7 @@ def test_removed_nodes_cannot_stop_the_side_that_removed_them():
     in_world(1, WorldOptions(nodes=5, partitions=8), scenario)
 
 
-def test_sides_merge_if_each_removed_only_a_dead_node():
+def test_partitioned_groups_merge_if_each_removed_only_a_dead_node():
     async def scenario(world):
         await world.start_all()
         world.retire("n5")
@@ -89,7 +89,7 @@ def test_sides_merge_if_each_removed_only_a_dead_node():
     in_world(1, WorldOptions(nodes=6, partitions=8), scenario)
 
 
-def test_sides_are_not_rivals_if_removed_nodes_had_no_partitions():
+def test_mutual_removal_of_nodes_without_ring_partitions_is_not_split_brain():
     """This happens when two nodes leave concurrently, and each side learns of only one."""
 
     async def scenario(world):

@@ -91,7 +91,7 @@ def test_replaced_disk_is_permanently_rejected():
     in_world(1, THREE, scenario)
 
 
-def test_old_disk_is_refilled_if_replacement_was_never_listed():
+def test_old_disk_is_rebuilt_if_its_replacement_was_never_registered():
     async def scenario(world):
         await world.start_all()
         world.crash("n2")
@@ -127,7 +127,7 @@ def test_stale_snapshot_is_rejected_by_peer_that_was_offline():
     in_world(1, THREE, scenario)
 
 
-def test_snapshot_missing_a_vote_does_not_fork_placement():
+def test_disk_snapshot_missing_a_vote_does_not_cause_conflicting_placements():
     async def forks(world):
         await world.start_all()
         snapshot = snapshot_of(world.machines["n2"])
@@ -162,7 +162,7 @@ def test_restarted_nodes_can_replace_dead_node():
 
 
 @pytest.mark.slow
-def test_removed_node_does_not_refill_empty_disk():
+def test_wiped_node_is_not_rebuilt_from_removed_node():
     async def scenario(world):
         await filled(world)
         world.crash("n4")

@@ -27,7 +27,7 @@ def locks(world):
     return [machine.level_lock.level for machine in world.machines.values()]
 
 
-def test_new_cluster_reaches_highest_level_before_serving():
+def test_new_cluster_reaches_highest_feature_level_before_serving():
     async def scenario(world):
         await asyncio.gather(*map(world.start, world.names))
         while not all(node.is_serving for node in world.running_nodes()):
@@ -41,7 +41,7 @@ def test_new_cluster_reaches_highest_level_before_serving():
     in_world(1, THREE, scenario)
 
 
-def test_new_cluster_raises_level_once_missing_seed_joins():
+def test_new_cluster_raises_feature_level_once_missing_seed_joins():
     async def scenario(world):
         await world.start("n1")
         await world.wait_until_healthy()
@@ -53,7 +53,7 @@ def test_new_cluster_raises_level_once_missing_seed_joins():
 
 
 @pytest.mark.parametrize("late_s", [2, 3.25, 4.5, 5.75])
-def test_new_cluster_is_not_healthy_until_level_is_raised(late_s):
+def test_new_cluster_is_not_healthy_until_feature_level_is_raised(late_s):
     """A script waits with `dynamo status --wait-s`, and then adds users or sends Redis commands."""
 
     async def scenario(world):
@@ -112,7 +112,7 @@ def test_upgrade_fails_and_names_old_or_down_node(trouble):
     in_world(1, THREE, scenario)
 
 
-def test_level_2_request_is_not_sent_to_older_release():
+def test_feature_level_2_request_is_not_sent_to_older_release():
     async def scenario(world):
         await at_level_1(world, old=["n3"])
         with pytest.raises(PeerUnreachable, match="older release"):
@@ -169,7 +169,7 @@ def test_older_release_cannot_join_upgraded_cluster():
     in_world(1, THREE, scenario)
 
 
-def test_upgrade_fails_if_a_peer_knows_an_unprepared_member():
+def test_upgrade_fails_if_a_peer_reports_a_member_that_is_not_prepared():
     async def scenario(world):
         await at_level_1(world)
         record = world.node("n2").view.my_record
@@ -181,7 +181,7 @@ def test_upgrade_fails_if_a_peer_knows_an_unprepared_member():
     in_world(1, THREE, scenario)
 
 
-def test_wiped_node_adopts_cluster_level():
+def test_wiped_node_adopts_cluster_feature_level():
     async def scenario(world):
         await world.start_all()
         world.crash("n1")
@@ -193,7 +193,7 @@ def test_wiped_node_adopts_cluster_level():
 
 
 @pytest.mark.parametrize("settings", [{}, {"machine": "m1"}], ids=["plain", "with a machine"])
-def test_isolated_wiped_founder_does_not_raise_level(settings):
+def test_isolated_wiped_founder_does_not_raise_feature_level(settings):
     async def scenario(world):
         await at_level_1(world)
         world.machines["n1"].settings = settings
@@ -209,7 +209,7 @@ def test_isolated_wiped_founder_does_not_raise_level(settings):
     in_world(1, THREE, scenario, excused=["a fact was refused"])
 
 
-def test_wiped_only_seed_does_not_upgrade_its_former_cluster():
+def test_sole_seed_node_does_not_upgrade_its_former_cluster_after_wipe():
     async def scenario(world):
         await at_level_1(world)
         for name in world.names:

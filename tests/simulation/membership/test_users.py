@@ -56,7 +56,7 @@ def test_user_changes_merge_after_partition_and_survive_restarts():
     in_world(1, THREE, scenario)
 
 
-def test_creating_user_fails_at_level_1():
+def test_creating_user_fails_at_feature_level_1():
     async def scenario(world):
         await at_level_1(world)
         with pytest.raises(LevelTooLow):

@@ -100,7 +100,7 @@ def test_join_does_not_hide_writes(seed):
 
 
 @pytest.mark.slow
-def test_move_in_waves_does_not_hide_writes():
+def test_rebalance_in_waves_does_not_hide_writes():
     async def scenario(world):
         await world.start_all()
 
@@ -196,7 +196,7 @@ async def stuck_join(world, machines=1):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", STAGES)
-def test_move_resumes_after_all_nodes_lose_power(stage):
+def test_rebalance_resumes_after_all_nodes_lose_power(stage):
     async def scenario(world):
         await filled(world)
         epoch = world.node("n1").ring.epoch
@@ -241,7 +241,7 @@ def test_reads_do_not_rely_on_empty_replicas_when_growing_to_three_nodes():
 
 
 @pytest.mark.slow
-def test_key_listing_is_complete_during_move():
+def test_key_listing_is_complete_during_rebalance():
     async def listed(node):
         bucket, quorum = Bucket(b"default", BUCKET), MIX.read_quorums[0]
         pages = node.key_lister.list_keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
@@ -259,7 +259,7 @@ def test_key_listing_is_complete_during_move():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("side", [("n1", "n2"), ("n3", "n4"), ("n4", "n5")])
-def test_any_two_nodes_serve_sloppy_requests_during_move_without_majority(side):
+def test_sloppy_requests_succeed_without_majority_during_rebalance(side):
     async def scenario(world):
         await filled(world)
         for name in await stuck_join(world, 3):
@@ -277,7 +277,7 @@ def test_any_two_nodes_serve_sloppy_requests_during_move_without_majority(side):
 
 
 @pytest.mark.slow
-def test_stuck_move_reports_blocker_and_can_be_aborted_and_retried():
+def test_stuck_rebalance_reports_cause_and_can_be_aborted_and_retried():
     async def scenario(world):
         await filled(world)
         before = world.node("n1").ring.placement.replicas
@@ -296,7 +296,7 @@ def test_stuck_move_reports_blocker_and_can_be_aborted_and_retried():
 
 
 @pytest.mark.slow
-def test_cut_link_blocks_only_its_partitions_and_is_reported():
+def test_link_failure_blocks_only_partition_transfers_that_use_the_link():
     async def scenario(world):
         await filled(world)
         new = world.add_machine()
@@ -330,7 +330,7 @@ def test_remaining_time_includes_pauses_between_waves():
 
 
 @pytest.mark.slow
-def test_refill_is_not_delayed_by_epoch_changes_of_a_move():
+def test_rebuild_is_not_delayed_by_epoch_changes_during_rebalance():
     async def scenario(world):
         await filled(world)
         await stuck_join(world)
@@ -348,7 +348,7 @@ def test_refill_is_not_delayed_by_epoch_changes_of_a_move():
 
 
 @pytest.mark.slow
-def test_move_is_aborted_if_joining_node_stays_down(monkeypatch):
+def test_rebalance_is_aborted_if_joining_node_stays_down(monkeypatch):
     async def scenario(world):
         await filled(world)
         await stuck_join(world)
@@ -360,7 +360,7 @@ def test_move_is_aborted_if_joining_node_stays_down(monkeypatch):
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_plan_commits_through_any_node_unless_members_changed():
+def test_plan_can_be_committed_through_any_node_unless_membership_changed():
     async def scenario(world):
         await world.start_all()
         one = await world.call(
@@ -381,7 +381,7 @@ def test_plan_commits_through_any_node_unless_members_changed():
 
 
 @pytest.mark.slow
-def test_zones_are_applied_by_plan_and_not_by_settings():
+def test_zone_changes_take_effect_through_a_plan_and_not_through_settings():
     async def scenario(world):
         await filled(world)
         before = world.node("n1").ring.epoch
@@ -403,7 +403,7 @@ def test_zones_are_applied_by_plan_and_not_by_settings():
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
-def test_wiped_only_seed_regains_its_replica_slots(is_cut_off):
+def test_sole_seed_node_regains_its_partitions_after_wipe(is_cut_off):
     async def scenario(world):
         await filled(world)
         before = world.node("n2").ring.placement.replicas
@@ -443,7 +443,7 @@ def test_cluster_without_majority_recovers_after_dead_nodes_are_removed():
 
 
 @pytest.mark.slow
-def test_deputy_drives_move_if_first_voter_has_full_disk():
+def test_another_node_drives_rebalance_if_first_voter_has_full_disk():
     async def scenario(world):
         await world.start_all()
         world.machines["n1"].disk.exhausted = True
@@ -453,7 +453,7 @@ def test_deputy_drives_move_if_first_voter_has_full_disk():
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_stray_tokens_do_not_replace_decided_placement():
+def test_ring_tokens_of_unknown_nodes_do_not_replace_agreed_placement():
     async def hear(node):
         for token, name in enumerate(["stray", "its-peer"]):
             node.view.publish_member_record(

@@ -84,7 +84,7 @@ def test_queue_stays_available_while_two_replicas_leave(link):
 
 
 @pytest.mark.thorough
-def test_queue_created_during_move_stays_available():
+def test_queue_created_during_rebalance_stays_available():
     @story(nodes=5)
     async def _(world, first, *others):
         partition_of = world.node(first).ring.partition_of
@@ -124,7 +124,7 @@ def test_pops_fail_without_effect_while_old_replicas_are_not_a_quorum():
         assert {error.split()[0] for error in errors} == {"TRYAGAIN"}
 
 
-def test_refill_keeps_partly_copied_key_during_long_partition():
+def test_rebuild_keeps_partly_copied_key_during_long_partition():
     @story(nodes=3)
     async def _(world, first, _, wiped):
         await push(world, first)

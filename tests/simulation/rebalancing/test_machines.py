@@ -58,7 +58,7 @@ def test_keys_stay_available_when_one_of_three_machines_fails():
     in_world(1, WorldOptions(nodes=12, seeds=3, shared=3), scenario)
 
 
-def test_stand_in_is_chosen_on_failed_nodes_machine():
+def test_stand_in_is_chosen_to_keep_replicas_on_distinct_machines():
     async def scenario(world):
         await world.start_all()
         world.crash("n3", silent=True)
@@ -73,7 +73,7 @@ def test_stand_in_is_chosen_on_failed_nodes_machine():
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("lost", [("n1", "n4", "n7"), ("n3", "n6", "n9")])
-def test_machine_is_refilled_after_disk_loss(lost):
+def test_machine_is_rebuilt_after_disk_loss(lost):
     async def scenario(world):
         await world.start_all()
         for key in KEYS:
@@ -113,7 +113,7 @@ def test_first_machine_founds_cluster_once_second_seed_starts():
 @pytest.mark.parametrize(
     "settings", [{"machine": "n1"}, pytest.param({"weight": 0}, marks=pytest.mark.thorough)]
 )
-def test_node_needing_level_2_waits_until_upgrade(settings):
+def test_node_needing_feature_level_2_waits_until_upgrade(settings):
     async def scenario(world):
         await at_level_1(world)
         await world.start(world.add_machine(**settings))
@@ -192,7 +192,7 @@ def test_member_can_become_gateway_and_leave():
     in_world(1, replace(THREE, nodes=4), scenario)
 
 
-def test_plans_beyond_limit_are_rejected_immediately():
+def test_concurrent_plan_requests_over_the_limit_are_rejected():
     async def scenario(world):
         await world.start_all()
         asked = [

@@ -110,7 +110,7 @@ async def misses(world, at):
 
 
 @pytest.mark.slow
-def test_stale_node_reads_old_set_if_replicas_accept_old_epochs():
+def test_stale_node_misses_write_if_replicas_accept_old_epochs():
     async def story(world):
         await move(world)
         await write(world, "n4")
@@ -120,7 +120,7 @@ def test_stale_node_reads_old_set_if_replicas_accept_old_epochs():
 
 
 @pytest.mark.slow
-def test_read_misses_write_if_it_asks_only_the_old_set():
+def test_read_misses_write_if_it_queries_only_old_replicas():
     async def story(world):
         await move(world, also_to=[SLEEPER])
         cut(world, [SLEEPER], NEW)
@@ -131,7 +131,7 @@ def test_read_misses_write_if_it_asks_only_the_old_set():
 
 
 @pytest.mark.slow
-def test_empty_nodes_serve_if_switch_does_not_wait_for_copy():
+def test_read_misses_write_if_ownership_changes_before_transfer_completes():
     async def story(world):
         await write(world, "n1")
         cut(world, OLD, NEW)
@@ -154,7 +154,7 @@ def test_write_is_missed_if_only_one_old_replica_is_compared():
 
 
 @pytest.mark.slow
-def test_old_set_serves_after_restart_if_epoch_is_not_persisted():
+def test_old_replicas_serve_stale_data_after_restart_if_epoch_is_not_persisted():
     async def story(world):
         await move(world)
         await write(world, "n4")
@@ -206,7 +206,7 @@ def test_write_is_missed_if_stand_ins_replace_rejecting_primaries():
 
 
 @pytest.mark.slow
-def test_placement_forks_if_voter_forgets_promise():
+def test_placements_diverge_if_voter_forgets_paxos_promise():
     async def story(world):
         cut(world, ["n1"], world.names[2:])
         await changed(world, MembershipChanges(weight={"n1": 2}), at="n1")

@@ -164,7 +164,7 @@ def test_strict_majorities_tolerate_one_failure_while_n_val_changes(old_n, new_n
     in_world(1, WorldOptions(nodes=5, cluster=cluster), scenario)
 
 
-def test_status_is_unsettled_between_n_val_change_and_its_move():
+def test_status_is_unsettled_after_n_val_change_until_rebalance_completes():
     async def change(node):
         assert (await node.rebalancing.plans.status()).is_settled
         await node.bucket_properties.change(Bucket(b"default", b"b"), {"n_val": 4})

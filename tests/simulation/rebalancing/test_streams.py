@@ -53,7 +53,7 @@ def copied(world):
 
 
 @pytest.mark.slow
-def test_new_replica_streams_each_key_once_without_fetching_by_name(asked):
+def test_new_replica_receives_each_key_once_without_per_key_requests(asked):
     async def scenario(world):
         await filled(world)
         await grown(world)
@@ -102,7 +102,7 @@ def test_stream_completes_on_link_too_slow_for_large_pages(asked, monkeypatch):
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_move_copies_large_states_long_keys_and_keys_damaged_on_one_source():
+def test_rebalance_transfers_large_values_despite_corrupt_source():
     large, keys = KEYS[:6], [*KEYS[:20], *(key_of(f"{'k' * 600}{n}") for n in range(100))]
 
     async def scenario(world):
@@ -120,7 +120,7 @@ def test_move_copies_large_states_long_keys_and_keys_damaged_on_one_source():
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_move_at_level_1_uses_only_level_1_messages(asked):
+def test_rebalance_at_feature_level_1_uses_only_supported_messages(asked):
     def as_release_0_1_0(request):
         return ReadDigests(request.keys[:32]) if type(request) is ReadDigests else request
 
@@ -217,7 +217,7 @@ def test_orphan_written_during_range_drop_is_not_lost(monkeypatch, pages_before)
 
 
 @pytest.mark.slow
-def test_root_digest_does_not_confirm_write_whose_commit_fails():
+def test_partition_digest_is_withheld_if_pending_commit_fails():
     async def write_and_ask(node):
         node.stores.objects.merge(key := encode_key(KEYS[0]), V, lambda _error: None)
         answer = asyncio.get_running_loop().create_future()

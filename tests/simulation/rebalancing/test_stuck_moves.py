@@ -77,7 +77,7 @@ def test_full_nodes_serve_reads_while_a_node_joins():
 
 
 @pytest.mark.slow
-def test_new_node_frees_space_in_full_cluster_with_missed_writes():
+def test_adding_node_frees_space_in_full_cluster_with_diverged_replicas():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS + [key_of(f"more{number}") for number in range(400)])
@@ -99,7 +99,7 @@ def test_new_node_frees_space_in_full_cluster_with_missed_writes():
     in_world(1, replace(THREE, settings=no_hints), scenario, excused=FULL_DISK)
 
 
-def test_move_finishes_while_source_trees_are_unloaded():
+def test_rebalance_finishes_while_source_merkle_trees_are_not_loaded():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
@@ -184,7 +184,7 @@ def test_leaving_node_reports_primary_that_does_not_confirm_copies():
 # -- changing n_val ------------------------------------------------------------------------------
 
 
-def test_refill_restores_all_keys_if_n_val_is_lowered_meanwhile():
+def test_rebuild_restores_all_keys_if_n_val_is_lowered_meanwhile():
     async def scenario(world):
         await world.start_all()
         split(world, ["n3"], ["n1", "n2"])

@@ -57,7 +57,7 @@ def test_waiters_are_served_fifo_across_nodes():
         assert sum(one.read() for one in metrics if one.name == "wake_ups_sent") <= 3 * len(tasks)
 
 
-def test_served_multi_key_waiter_does_not_block_waiters_on_other_key():
+def test_client_waiting_on_two_keys_does_not_block_other_waiters():
     @story()
     async def _(world, first, second, third):
         for number in range(4):
@@ -150,7 +150,7 @@ def test_idle_waiters_send_no_per_waiter_messages():
         assert await pops == [None] * 300
 
 
-def test_lists_and_blocking_pops_require_level_4():
+def test_lists_and_blocking_pops_require_feature_level_4():
     @story(level=3)
     async def _(world, first, *_):
         for command in "BZPOPMIN k 1", "RPUSH k 1":
@@ -215,7 +215,7 @@ def test_waiters_survive_damaged_record_on_cold_disk():
         tasks[1].cancel()
 
 
-def test_failed_commit_rechecks_all_queues_during_pending_disk_read():
+def test_all_queues_are_rechecked_if_commit_fails_during_disk_read():
     @story()
     async def _(world, first, *_others):
         tasks, queues = await waiting_on_a_slow_disk(world, first)

@@ -89,7 +89,7 @@ def test_rename_moves_each_member_once_during_concurrent_adds(add, take, padding
         assert sorted(one.rstrip(".") for one in found) == sorted(added)
 
 
-def test_continuous_sets_do_not_starve_rename():
+def test_continuous_set_commands_do_not_starve_rename():
     @story()
     async def _(world, *nodes):
         async with repeating(world, "SET k {}"):

@@ -219,7 +219,7 @@ def test_expired_hash_is_not_resurrected_by_restarted_node():
 @pytest.mark.parametrize(
     ("claim", "read"), [("SET k {} NX PX 30000", "GET k"), ("HSETNX k f {}", "HGET k f")]
 )
-def test_losing_claim_does_not_overwrite_winner_or_its_expiry(claim, read):
+def test_losing_conditional_write_does_not_change_value_or_expiry(claim, read):
     @story()
     async def _(world, first, second, third):
         answers = []
@@ -240,7 +240,7 @@ def test_losing_claim_does_not_overwrite_winner_or_its_expiry(claim, read):
 
 @at_each_level
 @pytest.mark.usefixtures("without_hedging")
-def test_one_claim_wins_when_delayed_beyond_ttl(level):
+def test_only_one_set_nx_succeeds_when_delayed_beyond_its_ttl(level):
     @story(level=level)
     async def _(world, first, *others):
         world.pause(first)
@@ -252,7 +252,7 @@ def test_one_claim_wins_when_delayed_beyond_ttl(level):
 
 
 @pytest.mark.parametrize(("level", "reply"), [(MERGING, None), (LEVEL_MAX, "OK")])
-def test_already_expired_claim_succeeds_only_if_ordered(level, reply):
+def test_set_nx_with_past_expiry_succeeds_only_if_commands_are_ordered(level, reply):
     @story(level=level)
     async def _(world, first, *_):
         assert await say(world, first, "SET k v NX PXAT 1") == reply
@@ -376,7 +376,7 @@ def test_repeatedly_recreated_key_does_not_grow(ttl_ms, bytes_max):
         assert size_bytes(world) < bytes_max
 
 
-def test_expired_value_is_pruned_once_all_sloppy_primaries_reply():
+def test_expired_value_in_sloppy_bucket_is_pruned_once_all_primaries_reply():
     @story(HASTY)
     async def _(world, *_):
         def add(member):
@@ -456,7 +456,7 @@ def test_exec_aborts_after_watched_key_expires():
         assert (await client.pipeline(("MULTI",), ("SET", "k", "again"), ("EXEC",)))[-1] is None
 
 
-def test_plain_put_over_stamped_value_raises_promise_floor():
+def test_plain_put_over_ordered_write_raises_paxos_promise_floor():
     @story()
     async def _(world, first, *_):
         await say(world, first, "SET k stamped")

@@ -401,7 +401,9 @@ def test_dbsize_is_exact_even_when_replicas_differ(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("deleted", "page_keys"), [(4, 1), (150, 500)])
-def test_dbsize_can_exceed_timeout_within_one_ring_partition(monkeypatch, deleted, page_keys):
+def test_dbsize_timeout_applies_per_page_and_not_per_ring_partition(
+    monkeypatch, deleted, page_keys
+):
     async def scenario(world):
         await redis(world, "n1", *(f"SET k{n} v" for n in range(160)))
         await isolate(world, "n3")
@@ -451,7 +453,7 @@ def test_acknowledged_flush_applies_in_all_regions():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("of_first", "of_joiner"), [(0, 3), (1, 3), (2, 0)])
-def test_joining_region_adopts_generation_of_shared_bucket(of_first, of_joiner):
+def test_joining_region_adopts_flush_generation_of_replicated_bucket(of_first, of_joiner):
     async def story(globe):
         await globe.link("eu", "us")
         eu, us = globe.worlds["eu"], globe.worlds["us"]
@@ -494,7 +496,7 @@ def test_region_catches_up_after_flush_with_one_node_down():
 
 
 @pytest.mark.slow
-def test_rejoining_region_adopts_generation_again():
+def test_rejoining_region_adopts_flush_generation_again():
     async def story(globe):
         await globe.link("eu", "us")
         eu, us = globe.worlds["eu"], globe.worlds["us"]
@@ -513,7 +515,7 @@ def test_rejoining_region_adopts_generation_again():
 
 
 @pytest.mark.slow
-def test_failed_shared_flush_has_no_effect_after_later_local_flush():
+def test_failed_cross_region_flush_has_no_effect_after_later_local_flush():
     async def story(globe):
         await globe.link("eu", "us")
         await shared(globe)
@@ -533,7 +535,7 @@ def test_failed_shared_flush_has_no_effect_after_later_local_flush():
 # -- planted bugs --------------------------------------------------------------------------------
 
 _missed = test_node_that_missed_flush_hides_flushed_keys
-_joins = test_joining_region_adopts_generation_of_shared_bucket
+_joins = test_joining_region_adopts_flush_generation_of_replicated_bucket
 
 STORIES = {
     flush_bugs.any_nodes_will_do: test_flush_in_minority_fails_without_effect,

@@ -47,7 +47,7 @@ def test_message_is_sent_once_and_only_to_nodes_with_subscribers():
 
 
 @pytest.mark.parametrize("mode", Cut)
-def test_partition_keeps_local_delivery_and_drops_remote_messages(mode):
+def test_messages_reach_only_reachable_subscribers_during_network_partition(mode):
     async def story(world):
         near, far = await subscribed(world, "n2"), await subscribed(world, "n3")
         for other in ("n1", "n2"):
@@ -84,7 +84,7 @@ def test_no_message_is_lost_while_node_loads_subscriptions(monkeypatch):
     in_cluster(story)
 
 
-def test_paused_node_delays_only_one_subscription_and_catches_up():
+def test_paused_node_delays_only_the_first_subscription():
     async def story(world):
         world.pause("n3")
         began_s = world.loop.time()

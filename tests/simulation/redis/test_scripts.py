@@ -57,7 +57,7 @@ def test_losing_script_does_not_change_winning_value_or_expiry(loser, level):
             assert (shown, 50 < ttl_s <= 100) == ("won", True)
 
 
-def test_concurrent_counting_scripts_both_succeed_when_commands_merge():
+def test_concurrent_increment_scripts_both_succeed_in_merging_mode():
     @story(level=MERGING)
     async def _(world, *nodes):
         count = evaluate(COUNT, "k", 1, 100_000)

@@ -56,7 +56,7 @@ async def hit(globe, node, window_s):
     return hits
 
 
-def test_windows_expired_during_outage_are_not_summed():
+def test_rate_limit_windows_that_expired_during_outage_are_not_summed():
     async def story(globe):
         await shared(globe)
         globe.cut("eu", "us", Cut.REFUSE)
@@ -75,7 +75,7 @@ def test_windows_expired_during_outage_are_not_summed():
 
 
 @pytest.mark.parametrize("ahead_s", [2, 7])
-def test_windows_expire_despite_clock_skew_between_regions(ahead_s):
+def test_rate_limit_windows_expire_despite_clock_skew_between_regions(ahead_s):
     async def story(globe):
         for machine in globe._first.machines.values():
             machine.skew_ms = 1000 * ahead_s
@@ -151,7 +151,7 @@ def test_delete_wins_over_concurrent_set_but_not_later_set(via, has_crossed):
     on_globe(story)
 
 
-def test_deletes_win_is_rejected_for_plain_objects():
+def test_deletes_win_policy_is_rejected_outside_redis_databases():
     async def story(globe):
         await globe.link("eu", "us")
         asked = ShareRequest(bucket_type="default", bucket="b", among=["eu", "us"], deletes="win")
@@ -161,7 +161,7 @@ def test_deletes_win_is_rejected_for_plain_objects():
     on_globe(story)
 
 
-def test_non_deciding_region_rejects_only_conditional_scripts():
+def test_only_conditional_scripts_are_rejected_outside_the_claims_region():
     async def story(globe):
         await shared(globe, claims="eu")
         assert await say(globe, "us1", script(COUNT, "limit")) == 1
@@ -191,7 +191,7 @@ def test_scripts_in_different_regions_do_not_conflict():
     on_globe(story)
 
 
-def test_deleted_session_is_collected_when_deletes_win():
+def test_deleted_key_is_garbage_collected_under_deletes_win_policy():
     async def story(globe):
         await shared(globe, deletes="win")
         await say(globe, "eu1", "SET session ann EX 3600")
@@ -264,7 +264,7 @@ def test_unlock_does_not_release_unseen_lock_of_other_region(deletes):
     on_globe(story)
 
 
-def test_script_reading_other_fields_after_increment_has_one_winner():
+def test_lock_script_based_on_hincrby_succeeds_in_only_one_region():
     source = """redis.call('hincrby', KEYS[1], 'bob', 1)
         if redis.call('hlen', KEYS[1]) == 1 then redis.call('pexpire', KEYS[1], 60000) return 1 end
         redis.call('hincrby', KEYS[1], 'bob', -1) return 0"""
@@ -279,7 +279,7 @@ def test_script_reading_other_fields_after_increment_has_one_winner():
 
 
 @pytest.mark.parametrize("via", ["Redis", "HTTP"])
-def test_full_region_can_delete_large_counter_collection(via):
+def test_region_with_full_disks_can_delete_large_sorted_set(via):
     scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(1000)), increments=True)
 
     async def story(globe):

@@ -22,7 +22,7 @@ async def share(globe, *at, prefix="c", among=("eu", "us")):
     await asyncio.sleep(3)
 
 
-def test_only_shared_channels_are_replicated_once_and_in_order():
+def test_only_configured_channels_are_replicated_once_and_in_order():
     async def story(globe):
         await globe.link("eu", "us", "asia")
         eu, us, asia = (globe.worlds[name] for name in ("eu", "us", "asia"))
@@ -44,7 +44,7 @@ def test_only_shared_channels_are_replicated_once_and_in_order():
     on_globe(story)
 
 
-def test_one_sided_channel_share_is_inactive_and_reported():
+def test_channel_replication_enabled_in_only_one_region_is_inactive_and_reported():
     async def story(globe):
         await globe.link("eu", "us")
         eu, socket = globe.worlds["eu"], await subscribed(globe.worlds["us"], "us2")

@@ -41,7 +41,7 @@ async def crash(globe, *machines):
 
 
 @pytest.mark.slow
-def test_single_remote_copy_does_not_end_wait_or_reset_lag():
+def test_replication_is_not_complete_with_only_one_remote_copy():
     async def story(globe):
         await in_step(globe)
         await crash(globe, "us2", "us3")
@@ -59,7 +59,7 @@ def test_single_remote_copy_does_not_end_wait_or_reset_lag():
 
 @pytest.mark.parametrize(("properties", "full"), [({}, 2), ({"w": "all"}, 1)])
 @pytest.mark.slow
-def test_wait_requires_remote_quorum_to_store_key(properties, full):
+def test_replication_wait_requires_quorum_in_remote_region(properties, full):
     async def story(globe):
         await in_step(globe)
         us, bucket = globe.worlds["us"], Bucket(CARTS.encode(), b"b")
@@ -76,7 +76,7 @@ def test_wait_requires_remote_quorum_to_store_key(properties, full):
 
 
 @pytest.mark.slow
-def test_wait_requires_old_and_new_quorums_during_rebalance(monkeypatch):
+def test_replication_wait_requires_old_and_new_quorums_during_rebalance(monkeypatch):
     async def never(*_):
         await asyncio.Event().wait()
 
@@ -129,7 +129,7 @@ def test_initial_sync_does_not_finish_with_single_copy():
 
 
 @pytest.mark.slow
-def test_wait_blocks_while_local_node_has_hints():
+def test_replication_wait_blocks_while_local_node_has_hints():
     async def story(globe):
         await in_step(globe)
         eu = globe.worlds["eu"]
@@ -163,7 +163,7 @@ def test_lag_accounts_for_keys_dropped_from_full_queue(monkeypatch):
     on_globe(story, options_of(10.0, link_queue_keys_max=2))
 
 
-def test_wait_tolerates_one_replica_without_merkle_trees(monkeypatch):
+def test_replication_wait_tolerates_one_replica_without_merkle_trees(monkeypatch):
     async def story(globe):
         await in_step(globe)
         trees = globe.worlds["us"].node("us1").stores.trees

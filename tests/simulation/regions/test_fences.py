@@ -44,7 +44,7 @@ async def fenced(globe, name, why):
 
 
 @pytest.mark.slow
-def test_restored_region_is_fenced_until_bucket_is_reshared():
+def test_restored_region_is_fenced_until_replication_is_reconfigured():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="us")
@@ -122,7 +122,7 @@ def test_departing_region_does_not_fence_remaining_two():
 
 
 @pytest.mark.slow
-def test_delayed_hello_with_old_rollback_counter_does_not_fence():
+def test_delayed_handshake_with_old_rollback_counter_does_not_fence_region():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")

@@ -27,7 +27,7 @@ def disks(globe, *regions):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["v", LARGE.decode()], ids=["small", "large"])
-def test_full_regions_collect_expired_keys_after_link_heals(text):
+def test_regions_with_full_disks_collect_expired_keys_after_link_heals(text):
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")

@@ -38,7 +38,7 @@ def test_clock_skew_over_one_second_is_reported(skew_ms, delay_s):
 
 
 @pytest.mark.slow
-def test_status_shows_differing_delete_policies_without_problem():
+def test_differing_delete_policies_are_shown_but_not_reported_as_a_problem():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", claims="each")
@@ -53,7 +53,7 @@ def test_status_shows_differing_delete_policies_without_problem():
     on_globe(story, CALM)
 
 
-def test_renewed_ca_updates_region_card_and_expiring_ca_warns(monkeypatch):
+def test_ca_expiry_warning_clears_when_remote_region_renews_its_certificate(monkeypatch):
     """Here an authority is the number of days that it has left."""
     offered = [""]
     monkeypatch.setattr(Tap, "renewed_authority", lambda _, card, new: new)

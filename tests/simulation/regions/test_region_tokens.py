@@ -12,7 +12,7 @@ KEY = cart("k")
 
 
 @pytest.mark.slow
-def test_token_for_collected_key_works_offline_in_originating_region():
+def test_session_token_for_collected_key_needs_no_link_in_its_own_region():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -31,7 +31,7 @@ def test_token_for_collected_key_works_offline_in_originating_region():
     on_globe(story)
 
 
-def test_token_needs_link_if_value_was_fetched_but_not_stored():
+def test_session_token_needs_link_if_value_was_fetched_but_not_stored():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -47,7 +47,7 @@ def test_token_needs_link_if_value_was_fetched_but_not_stored():
     on_globe(story, options_of(10.0))
 
 
-def test_level_3_token_is_readable_by_previous_release(monkeypatch):
+def test_session_token_at_feature_level_3_is_readable_by_previous_release(monkeypatch):
     monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
 
     async def story(globe):

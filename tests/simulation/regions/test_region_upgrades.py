@@ -32,7 +32,7 @@ async def both_cross(globe, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_us_the_version", [True, False])
-def test_replication_tolerates_mixed_versions_but_not_mixed_levels(has_us_the_version):
+def test_replication_tolerates_mixed_versions_but_not_mixed_feature_levels(has_us_the_version):
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -64,7 +64,7 @@ def test_replication_tolerates_mixed_versions_but_not_mixed_levels(has_us_the_ve
 
 
 @pytest.mark.slow
-def test_context_is_bound_to_key_once_all_its_regions_reach_level_5(monkeypatch):
+def test_context_is_bound_to_key_once_all_its_regions_reach_feature_level_5(monkeypatch):
     monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 4)
 
     async def versions(api):

@@ -44,7 +44,7 @@ async def add_user(node, name):
 
 
 @pytest.mark.slow
-def test_concurrent_share_requests_all_succeed():
+def test_concurrent_requests_to_replicate_buckets_all_succeed():
     async def story(globe):
         await globe.link("eu", "us")
         await asyncio.gather(
@@ -55,7 +55,7 @@ def test_concurrent_share_requests_all_succeed():
     on_globe(story, CALM)
 
 
-def test_new_region_syncs_and_then_replicates_within_one_trip():
+def test_new_region_receives_existing_keys_and_then_new_writes_promptly():
     async def story(globe):
         await globe.link("eu", "us")
         for number in range(100):
@@ -71,7 +71,7 @@ def test_new_region_syncs_and_then_replicates_within_one_trip():
 
 
 @pytest.mark.slow
-def test_cut_link_reports_lag_with_overflow_and_rejects_tokens():
+def test_link_outage_is_reported_and_region_catches_up_after_queue_overflow():
     async def story(globe):
         await sharing(globe)
         await globe.wait("eu", "us")
@@ -100,7 +100,7 @@ def test_cut_link_reports_lag_with_overflow_and_rejects_tokens():
 
 
 @pytest.mark.slow
-def test_token_fetches_remote_key_and_one_region_decides_claims():
+def test_session_reads_and_conditional_writes_are_consistent_across_regions():
     async def story(globe):
         await sharing(globe, claims="eu")
         session = SessionState()
@@ -118,7 +118,7 @@ def test_token_fetches_remote_key_and_one_region_decides_claims():
 
 
 @pytest.mark.slow
-def test_claims_handover_requires_all_granted_claims():
+def test_changing_claims_region_requires_all_granted_claims_to_be_replicated():
     async def story(globe):
         await sharing(globe, claims="eu")
         claim = SetText(b"me", only_if="missing")
@@ -168,7 +168,7 @@ def test_status_reports_conflict_policy_changed_by_settings():
 
 
 @pytest.mark.slow
-def test_wait_error_explains_why_remote_region_rejects_writes():
+def test_replication_wait_error_explains_why_remote_region_rejects_writes():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", at=["eu"])
@@ -233,7 +233,7 @@ def test_expired_siblings_do_not_accumulate_while_link_is_up():
 
 
 @pytest.mark.slow
-def test_resident_data_never_crosses_link():
+def test_data_in_unreplicated_buckets_never_leaves_its_region():
     """Also with hints, a move, tokens, channels and collection, and if a region asks for it."""
     digests = set()
 
@@ -296,7 +296,7 @@ def test_resident_data_never_crosses_link():
 
 
 @pytest.mark.slow
-def test_resident_keys_are_collected_while_the_link_is_cut():
+def test_unreplicated_keys_are_collected_while_the_region_link_is_down():
     async def story(globe):
         await sharing(globe)
         globe.cut("eu", "us")

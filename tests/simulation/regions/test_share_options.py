@@ -67,7 +67,7 @@ def test_dropped_region_can_be_readded_until_tombstones_may_be_collected(us_does
 
 
 @pytest.mark.slow
-def test_taking_claims_from_paused_region_requires_explicit_request():
+def test_replacing_paused_claims_region_requires_explicit_request():
     async def story(globe):
         await globe.link("eu", "us")
         database = {"bucket_type": "redis", "bucket": "0", "among": ["eu", "us"]}

@@ -102,7 +102,7 @@ def test_large_key_arrives_despite_changing_faster_than_transfer():
 
 
 @pytest.mark.slow
-def test_changing_large_key_arrives_despite_frequent_link_cuts():
+def test_changing_large_key_is_replicated_despite_frequent_link_failures():
     async def story(globe):
         await narrowed(globe)
         for number in range(10):
@@ -120,7 +120,7 @@ def test_changing_large_key_arrives_despite_frequent_link_cuts():
 
 
 @pytest.mark.slow
-def test_level_3_shares_slow_link_and_reports_stuck_key(monkeypatch):
+def test_slow_link_at_feature_level_3_delivers_other_keys_and_reports_stuck_key(monkeypatch):
     monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
 
     async def story(globe):
@@ -139,7 +139,7 @@ def test_level_3_shares_slow_link_and_reports_stuck_key(monkeypatch):
     on_globe(story, BRIEF)
 
 
-def test_invalid_pieces_are_rejected_without_effect():
+def test_invalid_fragments_of_large_key_are_rejected_without_effect():
     async def story(globe):
         await narrowed(globe)
         us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)

@@ -475,7 +475,7 @@ def test_unsendable_orphan_does_not_block_other_orphans(
     in_world(1, LONE, scenario)
 
 
-def test_orphan_repairs_corrupt_only_replica() -> None:
+def test_corrupt_sole_replica_is_repaired_from_orphaned_copy() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         [key, *_] = names = (await orphans_at(world, "n1"))[:1]
@@ -528,7 +528,7 @@ def test_orphans_are_kept_while_a_replica_is_down() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_divergence_reports_differing_keys_with_digests_per_node(seed: int) -> None:
+def test_divergence_report_lists_differing_keys_with_digests_per_node(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(30)
@@ -556,7 +556,7 @@ def test_divergence_reports_differing_keys_with_digests_per_node(seed: int) -> N
     in_world(seed, replace(THREE, settings=still), scenario)
 
 
-def test_divergence_does_not_count_uncommitted_write_on_full_disk() -> None:
+def test_divergence_report_does_not_count_uncommitted_write_on_full_disk() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await wait_until_reported_equal(world)
@@ -569,7 +569,7 @@ def test_divergence_does_not_count_uncommitted_write_on_full_disk() -> None:
     in_world(1, replace(THREE, commit_s=(0.2, 0.2)), scenario, excused=FULL_DISK)
 
 
-def test_divergence_reports_replica_with_unreadable_key_as_silent() -> None:
+def test_divergence_report_marks_replica_with_unreadable_key_as_silent() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await put_all(world, keys(1), "x")
@@ -588,7 +588,7 @@ def test_divergence_reports_replica_with_unreadable_key_as_silent() -> None:
 
 
 @pytest.mark.slow
-def test_divergence_ignores_in_flight_writes() -> None:
+def test_divergence_report_ignores_in_flight_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         names = keys(5)

@@ -114,7 +114,7 @@ def test_replica_with_corrupt_record_does_not_reply_not_found() -> None:
     in_world(1, WorldOptions(settings=settings), scenario)
 
 
-def test_record_repaired_from_older_copy_counts_only_after_verification():
+def test_record_repaired_from_older_copy_counts_toward_quorum_only_once_verified():
     async def scenario(world):
         key, strict = KEYS[0], ReadQuorum(n=3, r=2, sloppy=False)
         await world.start_all()
@@ -150,7 +150,7 @@ async def written_to_n1_alone(world, key, value, **options):
     await until(lambda: len(hints(world, key)) == 2, within_s=10)
 
 
-def test_damaged_only_copy_fails_r_all_reads_until_overwritten():
+def test_read_from_all_replicas_fails_while_the_only_copy_is_damaged():
     async def scenario(world):
         key, of_all = KEYS[0], ReadQuorum(n=3, r=3, sloppy=False)
         await written_to_n1_alone(world, key, "alone")

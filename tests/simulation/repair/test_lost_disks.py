@@ -58,7 +58,7 @@ def test_wiped_node_does_not_count_towards_read_quorum(before):
     in_world(1, WorldOptions(nodes=3, seeds=3, settings=settings), scenario)
 
 
-def test_wiped_node_counts_immediately_without_anti_entropy():
+def test_wiped_node_counts_toward_quorum_immediately_if_anti_entropy_is_disabled():
     async def scenario(world):
         await world.start_all()
         wiped, *others = primaries(world.node("n1"), KEY)
@@ -72,7 +72,7 @@ def test_wiped_node_counts_immediately_without_anti_entropy():
     in_world(1, WorldOptions(nodes=3, settings=settings), scenario)
 
 
-def test_missing_key_reads_as_not_found_after_refill():
+def test_missing_key_reads_as_not_found_after_rebuild():
     async def scenario(world):
         await world.start_all()
         wiped, *others = primaries(world.node("n1"), KEY)
@@ -87,7 +87,7 @@ def test_missing_key_reads_as_not_found_after_refill():
 
 
 @pytest.mark.slow
-def test_pending_refill_survives_restart():
+def test_pending_rebuild_survives_restart():
     async def scenario(world):
         await world.start_all()
         wiped, keeper, _ = primaries(world.node("n1"), KEY)
@@ -107,7 +107,7 @@ def test_pending_refill_survives_restart():
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
-def test_new_and_restarted_nodes_do_not_need_refill():
+def test_new_and_restarted_nodes_do_not_need_rebuild():
     async def scenario(world):
         await world.start_all()
         assert all(node.stores.refill.has_all_data for node in world.running_nodes())

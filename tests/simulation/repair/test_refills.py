@@ -58,7 +58,7 @@ async def refill_s(world):
 
 @pytest.mark.usefixtures("overloaded")
 @pytest.mark.parametrize("rate", [0, RATE])
-def test_refill_meets_minimum_rate_and_copies_each_key_about_once(rate):
+def test_rebuild_meets_minimum_rate_and_copies_each_key_about_once(rate):
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
@@ -71,7 +71,7 @@ def test_refill_meets_minimum_rate_and_copies_each_key_about_once(rate):
     in_world(1, options(refill_bytes_per_s_min=rate), scenario)
 
 
-def test_refill_meets_minimum_rate_on_busy_nodes_with_slow_disks(monkeypatch):
+def test_rebuild_meets_minimum_rate_on_busy_nodes_with_slow_disks(monkeypatch):
     monkeypatch.setattr(pacing, "LIGHT_REQUESTS_MAX", 0)
     huge, rate = state(A, bytes(100_000)), 3 * RATE
 
@@ -87,7 +87,7 @@ def test_refill_meets_minimum_rate_on_busy_nodes_with_slow_disks(monkeypatch):
 
 @pytest.mark.usefixtures("overloaded")
 @pytest.mark.parametrize("is_dead", [False, True])
-def test_move_has_minimum_rate_only_when_replacing_dead_node(is_dead):
+def test_rebalance_has_minimum_rate_only_when_replacing_dead_node(is_dead):
     async def scenario(world):
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
@@ -103,7 +103,7 @@ def test_move_has_minimum_rate_only_when_replacing_dead_node(is_dead):
 
 
 @pytest.mark.usefixtures("overloaded")
-def test_health_report_shows_refill_rate_and_remaining_time():
+def test_health_report_shows_rebuild_rate_and_remaining_time():
     async def report(world):
         health = await world.call("n1", lambda node: node.reports.health())
         [vitals] = [one.vitals for one in health.nodes if one.node == "n3"]
@@ -125,7 +125,7 @@ def test_health_report_shows_refill_rate_and_remaining_time():
     in_world(1, options(refill_bytes_per_s_min=RATE), scenario)
 
 
-def test_refill_fetches_damaged_record_from_other_source():
+def test_rebuild_fetches_damaged_record_from_other_source():
     async def scenario(world):
         await filled(world)
         for first, name in enumerate(["n1", "n2"]):
@@ -141,7 +141,7 @@ def test_refill_fetches_damaged_record_from_other_source():
 
 
 @pytest.mark.usefixtures("overloaded")
-def test_anti_entropy_is_suspended_while_refill_compares_large_partitions(monkeypatch):
+def test_anti_entropy_is_suspended_while_rebuild_compares_large_partitions(monkeypatch):
     monkeypatch.setattr(
         partition_copier, "partition_root_digest", lambda *_: 0
     )  # roots differ during concurrent writes
@@ -158,7 +158,7 @@ def test_anti_entropy_is_suspended_while_refill_compares_large_partitions(monkey
 
 
 @pytest.mark.usefixtures("overloaded")
-def test_refill_meets_minimum_rate_if_source_lacks_some_keys():
+def test_rebuild_meets_minimum_rate_if_source_lacks_some_keys():
     async def scenario(world):
         await world.start_all()
         await hold(world, ["n1", "n3"], KEYS, LARGE)
@@ -169,7 +169,7 @@ def test_refill_meets_minimum_rate_if_source_lacks_some_keys():
     in_world(1, replace(options(refill_bytes_per_s_min=10 * RATE), partitions=4), scenario)
 
 
-def test_refill_does_not_fetch_flushed_keys_by_name(monkeypatch, asked):
+def test_rebuild_does_not_fetch_flushed_keys_by_name(monkeypatch, asked):
     monkeypatch.setattr(sweeper, "PAUSE_S", 1000)  # as in the sweep of millions of keys
 
     async def scenario(world):
@@ -184,7 +184,7 @@ def test_refill_does_not_fetch_flushed_keys_by_name(monkeypatch, asked):
     in_world(1, options(), scenario)
 
 
-def test_stalled_refill_does_not_block_anti_entropy():
+def test_stalled_rebuild_does_not_block_anti_entropy():
     async def scenario(world):
         await filled(world, KEYS[1:50])
         await refill_begun(world)
@@ -219,7 +219,7 @@ def test_hints_are_batched_and_not_repeated_by_anti_entropy(asked):
     in_world(1, options(), scenario)
 
 
-def test_move_copies_little_from_slow_source():
+def test_rebalance_transfers_little_data_from_slow_source():
     slow_units = []
 
     def charge_copy_ms(units, _rate_min):

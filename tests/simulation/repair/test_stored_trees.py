@@ -45,7 +45,7 @@ def test_stored_trees_match_rebuild_after_crashes_and_power_failures():
 @pytest.mark.parametrize(
     "bug", [tree_bugs.replay_drops_the_first_row, tree_bugs.snapshots_leave_out_the_index]
 )
-def test_trees_invariant_detects_planted_bug(bug):
+def test_merkle_tree_invariant_detects_planted_bug(bug):
     with bug():
         assert "trees" in {violation.rule for violation in judged(1).violations}
 

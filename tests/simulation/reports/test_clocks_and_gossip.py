@@ -39,7 +39,7 @@ async def clocks(api):
     return api.admin.key_clocks_report(ANN, await api.objects.get(ANN, NO_OPTIONS, 5))
 
 
-def test_clock_names_removed_stand_in_and_restarted_primary():
+def test_vector_clock_report_identifies_removed_and_restarted_nodes():
     async def scenario(world):
         await world.start_all()
         place = await world.ask("n1", lambda api: api.admin.locate_key(ANN))

@@ -48,7 +48,9 @@ async def named(world, names=()):
     [(3, "3", "12", "12"), (5, "45", "12345", "123")],
     ids=["one of three", "two of five, which have stand-ins only for HTTP"],
 )
-def test_partition_side_without_quorum_is_not_ready_until_healed(nodes, apart, http, redis):
+def test_nodes_without_quorum_are_not_ready_until_network_partition_heals(
+    nodes, apart, http, redis
+):
     async def scenario(world):
         await world.start_all()
         small = {f"n{digit}" for digit in apart}
@@ -68,7 +70,7 @@ def test_partition_side_without_quorum_is_not_ready_until_healed(nodes, apart, h
     in_world(1, WorldOptions(nodes=nodes, settings=SETTINGS), scenario)
 
 
-def test_refilling_node_fails_readiness_only_if_a_peer_has_its_data():
+def test_rebuilding_node_fails_readiness_only_if_a_peer_has_its_data():
     async def scenario(world):
         await world.start_all()
         world.crash("n1")  # so no refill can end
@@ -85,7 +87,7 @@ def test_refilling_node_fails_readiness_only_if_a_peer_has_its_data():
     in_world(1, WorldOptions(seeds=3, partitions=8, settings=SETTINGS), scenario)
 
 
-def test_gateways_do_not_count_toward_partition_side_size():
+def test_gateways_do_not_count_toward_group_size_in_network_partition():
     async def scenario(world):
         await world.start_all()
         for _ in range(2):
@@ -100,7 +102,7 @@ def test_gateways_do_not_count_toward_partition_side_size():
     in_world(1, WorldOptions(partitions=8, settings=SETTINGS), scenario)
 
 
-def test_sentinel_advertises_only_its_own_node_below_level_3():
+def test_sentinel_advertises_only_its_own_node_below_feature_level_3():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 2

@@ -144,7 +144,7 @@ def outcomes(account: QuorumTrace) -> dict[NodeId, Outcome]:
     return {answer.node: answer.outcome for answer in account.replicas}
 
 
-def test_receipts_list_three_matching_replicas_in_healthy_cluster() -> None:
+def test_request_trace_lists_three_matching_replicas_in_healthy_cluster() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -167,7 +167,7 @@ def test_receipts_list_three_matching_replicas_in_healthy_cluster() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_receipt_names_coordinator_of_forwarded_write() -> None:
+def test_request_trace_names_coordinator_of_forwarded_write() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -183,7 +183,7 @@ def test_receipt_names_coordinator_of_forwarded_write() -> None:
 
 
 @pytest.mark.parametrize("forwards", [False, True])
-def test_receipt_maps_stand_ins_to_their_primaries(forwards: bool) -> None:
+def test_request_trace_maps_stand_ins_to_their_primaries(forwards: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -201,7 +201,7 @@ def test_receipt_maps_stand_ins_to_their_primaries(forwards: bool) -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_receipt_names_unresponsive_replica_and_its_stand_in() -> None:
+def test_request_trace_names_unresponsive_replica_and_its_stand_in() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -222,7 +222,7 @@ def test_receipt_names_unresponsive_replica_and_its_stand_in() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_receipt_lists_coordinator_hint_when_no_stand_in_is_available() -> None:
+def test_request_trace_lists_coordinator_hint_when_no_stand_in_is_available() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -239,7 +239,7 @@ def test_receipt_lists_coordinator_hint_when_no_stand_in_is_available() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_read_receipt_lists_repaired_replicas() -> None:
+def test_trace_of_read_lists_repaired_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -262,7 +262,7 @@ def test_read_receipt_lists_repaired_replicas() -> None:
 
 
 @pytest.mark.parametrize("forwards", [False, True])
-def test_failed_write_receipt_lists_replicas_that_stored_it(forwards: bool) -> None:
+def test_trace_of_failed_write_lists_replicas_that_stored_it(forwards: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -282,7 +282,7 @@ def test_failed_write_receipt_lists_replicas_that_stored_it(forwards: bool) -> N
     in_world(1, FIVE, scenario)
 
 
-def test_timed_out_write_receipt_shows_partial_progress() -> None:
+def test_trace_of_timed_out_write_shows_partial_progress() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -301,7 +301,7 @@ def test_timed_out_write_receipt_shows_partial_progress() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_forwarded_write_with_receipt_succeeds_despite_paused_replica() -> None:
+def test_traced_forwarded_write_succeeds_despite_paused_replica() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -315,7 +315,7 @@ def test_forwarded_write_with_receipt_succeeds_despite_paused_replica() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_receipt_contains_only_route_when_coordinator_crashes() -> None:
+def test_request_trace_contains_only_route_when_coordinator_crashes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -329,7 +329,7 @@ def test_receipt_contains_only_route_when_coordinator_crashes() -> None:
     in_world(1, UNHEDGED, scenario)
 
 
-def test_put_latency_excludes_time_waiting_for_receipt() -> None:
+def test_put_latency_excludes_time_waiting_for_trace() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -344,7 +344,7 @@ def test_put_latency_excludes_time_waiting_for_receipt() -> None:
 # -- deletes -------------------------------------------------------------------------------------
 
 
-def test_delete_receipt_includes_read_and_write_phases() -> None:
+def test_trace_of_delete_includes_read_and_write_phases() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of("k")
@@ -415,7 +415,7 @@ def test_delete_fails_before_reading_if_write_quorum_is_unavailable() -> None:
     in_world(1, WorldOptions(nodes=3), scenario)
 
 
-def test_not_found_read_receipt_shows_unmet_quorum() -> None:
+def test_trace_of_read_for_missing_key_shows_unmet_quorum() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         account, failure = await read(

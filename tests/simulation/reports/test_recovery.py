@@ -38,7 +38,7 @@ async def fail_write_in_partition_and_heal(world):
     await until(lambda: all(len(n.view.reachable) == 3 for n in world.running_nodes()), within_s=5)
 
 
-def test_failures_end_when_partition_heals():
+def test_health_status_recovers_when_network_partition_heals():
     async def scenario(world):
         await world.start_all()
         for _ in range(2):
@@ -51,7 +51,7 @@ def test_failures_end_when_partition_heals():
     in_world(1, WorldOptions(), scenario)
 
 
-def test_failures_stay_current_while_link_flaps():
+def test_health_status_reports_failures_while_link_flaps():
     async def scenario(world):
         await world.start_all()
         await fail_write_in_partition_and_heal(world)
@@ -65,7 +65,7 @@ def test_failures_stay_current_while_link_flaps():
     in_world(1, WorldOptions(), scenario)
 
 
-def test_failures_that_continue_after_healing_are_current():
+def test_health_status_reports_failures_that_continue_after_healing():
     async def scenario(world):
         await world.start_all()
         await fail_write_in_partition_and_heal(world)
@@ -78,7 +78,7 @@ def test_failures_that_continue_after_healing_are_current():
     in_world(1, WorldOptions(), scenario, excused=["failed to store a write"])
 
 
-def test_failures_stay_current_while_another_peer_is_unreachable():
+def test_health_status_reports_failures_while_another_peer_is_unreachable():
     async def scenario(world):
         await world.start_all()
         world.crash("n2")

@@ -103,7 +103,7 @@ def test_health_accounts_for_per_bucket_quorums():
     in_world(1, WorldOptions(), scenario)
 
 
-def test_node_is_not_ready_until_refilled():
+def test_node_is_not_ready_until_rebuilt():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "a", ALL)

@@ -64,7 +64,7 @@ def test_replicas_log_request_id_and_version_of_forwarded_write(lines):
     assert version != "none"
 
 
-def test_slow_request_is_logged_with_id_and_receipt(lines):
+def test_slow_request_is_logged_with_id_and_trace(lines):
     async def scenario(world):
         await world.start_all()
         world.pause("n3")

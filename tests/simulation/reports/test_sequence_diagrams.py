@@ -120,7 +120,7 @@ def test_diagram_shows_the_path_of_a_relayed_strict_write():
     in_world(1, OPTIONS, scenario)
 
 
-def test_diagram_shows_no_relayed_delivery_and_a_lost_quorum_when_primaries_are_paused():
+def test_diagram_shows_lost_quorum_when_primaries_are_paused():
     async def scenario(world):
         (first, *paused), _ = await start(world)
         for name in paused:
@@ -151,7 +151,7 @@ def test_diagram_shows_a_forwarded_write_that_is_rejected_before_sending():
     in_world(1, OPTIONS, scenario)
 
 
-def test_hedged_read_does_not_deny_its_earlier_requests():
+def test_diagram_describes_a_hedged_read_as_a_retry():
     async def scenario(world):
         (first, *paused), _ = await start(world)
         for name in paused:
@@ -163,7 +163,7 @@ def test_hedged_read_does_not_deny_its_earlier_requests():
     in_world(1, OPTIONS, scenario)
 
 
-def test_hint_of_a_strict_write_does_not_blame_the_stand_ins():
+def test_diagram_does_not_mention_stand_ins_for_hint_of_a_strict_write():
     async def scenario(world):
         (first, _, third), _ = await start(world)
         world.crash(third)

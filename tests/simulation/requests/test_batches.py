@@ -51,7 +51,7 @@ def names(keys):
     return [{key.key.decode()} for key in keys]
 
 
-def test_batch_uses_one_coordinator_commit_and_counts_each_key():
+def test_batch_is_committed_once_and_each_key_is_counted_in_metrics():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(1)

@@ -71,7 +71,7 @@ def test_rejected_write_is_not_resent_after_straggler_limit():
     in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
 
 
-def test_observers_receive_receipts_of_slow_and_failed_requests():
+def test_observers_receive_traces_of_slow_and_failed_requests():
     async def scenario(world):
         await world.start_all()
         reports = []

@@ -58,7 +58,7 @@ def test_partly_stored_put_is_not_forwarded_to_next_primary():
     assert not error_of(write, replicas_answer=PeerLost).definite
 
 
-def test_detached_put_has_unknown_outcome_if_placement_never_arrives():
+def test_put_has_unknown_outcome_if_coordinator_cannot_retry_in_new_epoch():
     async def write(world, _first, outsider):
         with patch.object(PutSteps, "from_message", side_effect=NotReady("it cannot coordinate")):
             await put(world, outsider, KEY, "x", W2, timeout_s=0.3)

@@ -96,7 +96,7 @@ def test_later_session_write_wins_despite_clock_skew():
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_session_remove_sees_member_added_through_other_node():
+def test_removal_in_session_sees_member_added_through_other_node():
     async def change(world, at, operation, token):
         async def request(api):
             session = api.objects.decode_session_token(token)
@@ -119,7 +119,7 @@ def test_session_remove_sees_member_added_through_other_node():
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_token_for_collected_key_reads_not_found_while_node_is_down():
+def test_session_read_of_collected_key_returns_not_found_while_node_is_down():
     async def scenario(world):
         await world.start_all()
         token = await put(world, "n1", b"v", asked=RequestOptions(w=2, ttl_s=1))

@@ -99,7 +99,7 @@ def p99_s_beside(fault):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sickness", [hung_disk, slow_disk, slow_network])
-def test_p99_with_slow_node_is_within_twice_that_with_dead_node(sickness):
+def test_p99_latency_with_slow_node_is_at_most_twice_that_with_dead_node(sickness):
     assert p99_s_beside(sickness) <= 2 * p99_s_beside(death)
 
 
@@ -141,7 +141,7 @@ def test_no_node_is_bypassed_when_all_links_are_slow():
 
 
 @pytest.mark.parametrize("lost", [["n2"], ["n2", "n3"]])
-def test_node_too_slow_to_dial_does_not_delay_peer_requests(lost):
+def test_node_too_slow_to_reconnect_does_not_delay_peer_requests(lost):
     async def scenario(world):
         await fall_sick(world, slow_network, "n1")
         for name in lost:
@@ -154,7 +154,7 @@ def test_node_too_slow_to_dial_does_not_delay_peer_requests(lost):
     in_world(1, OPTIONS, scenario)
 
 
-def test_node_too_slow_to_dial_still_counts_toward_quorum():
+def test_node_too_slow_to_reconnect_still_counts_toward_quorum():
     async def scenario(world):
         await fall_sick(world, slow_network, "n1")
         world.node("n1").links.peers.reset_connection("n2")
@@ -177,7 +177,7 @@ def test_slow_node_is_not_marked_lagging_if_it_keeps_reporting_healthy():
     in_world(1, replace(OPTIONS, nodes=4), scenario)
 
 
-def test_node_unable_to_dial_back_is_not_bypassed_when_all_are_slow():
+def test_node_unable_to_reconnect_is_not_bypassed_when_all_nodes_are_slow():
     async def scenario(world):
         await fall_sick(world, slow_network, *world.names)
         world.node("n1").links.peers.reset_connection("n2")
@@ -223,7 +223,7 @@ def test_idle_node_fails_readiness_while_degraded(sickness):
 
 
 @pytest.mark.parametrize("sickness", [hung_disk, slow_disk, slow_network])
-def test_no_node_lags_if_all_are_slow(sickness):
+def test_no_node_is_marked_lagging_if_all_are_slow(sickness):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -255,7 +255,7 @@ def test_gateways_are_ignored_when_comparing_disk_latency():
 
 
 @pytest.mark.parametrize(("lag", "avoided"), [("1", "1"), ("12", ""), ("123", "")])
-def test_lagging_nodes_are_avoided_only_while_half_are_healthy(lag, avoided):
+def test_lagging_nodes_are_avoided_only_while_half_the_cluster_is_healthy(lag, avoided):
     async def scenario(world):
         await world.start_all()
         view = world.node("n1").view
@@ -359,7 +359,7 @@ def test_stand_ins_replace_primaries_that_cannot_store_placement(fault):
     )
 
 
-def test_node_lags_while_it_cannot_store_placement():
+def test_node_is_marked_lagging_while_it_cannot_store_placement():
     async def scenario(world):
         await fall_sick(world, exhausted_disk, "n1")
         await world.start(world.add_machine())
@@ -420,7 +420,7 @@ def test_fast_nodes_stay_ready_when_no_node_can_store_placement(slow):
 
 
 @pytest.mark.parametrize("full", [[], ["n1"]])
-def test_cpu_starved_node_lags_only_if_it_cannot_store_placement(full):
+def test_cpu_starved_node_is_marked_lagging_only_if_it_cannot_store_placement(full):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -485,7 +485,7 @@ def test_new_replica_and_stand_in_accept_write_when_last_old_primary_hangs():
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-def test_redis_commands_succeed_when_coordinator_reads_hang(asked):
+def test_redis_commands_succeed_when_disk_reads_hang_on_coordinator(asked):
     async def scenario(world):
         await world.start_all()
         key = key_of(world, "n1")
@@ -533,7 +533,7 @@ def test_large_cluster_detects_lag_when_first_polled_peers_also_hang():
     in_world(1, replace(OPTIONS, nodes=18, partitions=32), scenario)
 
 
-def test_node_lags_while_reads_are_slow_but_completing():
+def test_node_is_marked_lagging_while_its_disk_reads_are_slow():
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
@@ -560,7 +560,7 @@ def test_stand_ins_replace_hung_primaries_only_for_sloppy_reads():
     in_world(1, COLD, scenario)
 
 
-def test_read_fails_and_no_node_lags_when_all_reads_hang():
+def test_no_node_is_marked_lagging_when_disk_reads_hang_on_all_nodes():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))

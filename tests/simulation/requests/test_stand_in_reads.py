@@ -37,7 +37,7 @@ async def delete(world: World, at: str) -> tuple[bool, bool]:
     )
 
 
-def test_minority_read_misses_key_and_reports_zero_primaries() -> None:
+def test_read_without_reachable_primaries_misses_key_and_reports_zero_primaries() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         holders = primaries(world.node("n1"), KEY)
@@ -73,7 +73,7 @@ def test_read_finds_key_with_one_reachable_primary() -> None:
     in_world(1, WorldOptions(nodes=5), scenario)
 
 
-def test_refilling_primary_is_not_counted_as_reached() -> None:
+def test_rebuilding_primary_is_not_counted_as_reached() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         wiped, *keepers = primaries(world.node("n1"), KEY)
@@ -90,7 +90,7 @@ def test_refilling_primary_is_not_counted_as_reached() -> None:
     in_world(1, WorldOptions(nodes=5, seeds=5), scenario)
 
 
-def test_refilling_primaries_count_for_sloppy_updates_but_not_reads() -> None:
+def test_rebuilding_primaries_count_for_sloppy_updates_but_not_reads() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         sloppy = {"sloppy_quorum": True}

@@ -169,7 +169,7 @@ def test_cold_reads_do_not_double_the_latency_of_a_cached_key():
     assert beside_cold_s <= 2 * alone_s
 
 
-def test_single_node_does_not_count_objects(monkeypatch):
+def test_single_node_does_not_count_rows_in_objects_table(monkeypatch):
     """A count looks up every key of the log, and from then on every key that is written."""
     counted, count = set(), MemoryEngine.count
     monkeypatch.setattr(

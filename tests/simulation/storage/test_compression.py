@@ -79,7 +79,7 @@ async def upgraded(world):
     await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
 
 
-def test_compression_starts_at_level_5_and_can_be_disabled_per_bucket():
+def test_compression_requires_feature_level_5():
     async def scenario(world):
         await at_level_4(world)
         assert await written(world) == [False, False]
@@ -98,7 +98,7 @@ def test_compression_starts_at_level_5_and_can_be_disabled_per_bucket():
 
 
 @pytest.mark.parametrize("expiry", [(), ("EX", "99")])
-def test_compact_string_record_round_trips_from_level_5(expiry):
+def test_strings_are_stored_in_compact_format_from_feature_level_5(expiry):
     text = make_incompressible_text(200)
 
     async def saved_bytes(world, name):

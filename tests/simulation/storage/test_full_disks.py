@@ -180,7 +180,7 @@ def test_undelivered_hint_drops_its_expired_value(is_for_hints):
 
 
 @pytest.mark.parametrize(("absent_is_newer", "left"), [(False, []), (True, [b"absent"])])
-def test_expiry_tombstone_hides_only_what_expired_value_hid(absent_is_newer, left):
+def test_tombstone_of_expired_value_supersedes_only_older_values(absent_is_newer, left):
     @story(NO_REPAIR)
     async def _(world):
         for is_absent in (not absent_is_newer, absent_is_newer):
@@ -397,7 +397,9 @@ def test_partly_stored_write_has_unknown_outcome_and_names_full_node():
 @pytest.mark.parametrize(
     ("bucket_type", "ttl_s"), [("nearest", 3600), ("drawn", 3600), ("drawn", 0)]
 )
-def test_evicting_bucket_accepts_all_writes_and_spares_other_buckets(bucket_type, ttl_s, running):
+def test_bucket_with_eviction_accepts_all_writes_without_affecting_other_buckets(
+    bucket_type, ttl_s, running
+):
     @story()
     async def _(world):
         kept = [key("plain"), key("carts"), key("nearest", "without a TTL")]
@@ -504,7 +506,7 @@ def test_write_blocked_by_fragmentation_succeeds_after_more_eviction(failing):
 
 @pytest.mark.parametrize("has_term", [False, True])
 @pytest.mark.parametrize("full", ["n1", "n2", "n3"])
-def test_next_primary_coordinates_if_first_cannot_store_promise(full, has_term):
+def test_next_primary_coordinates_if_first_cannot_store_paxos_promise(full, has_term):
     @story()
     async def _(world):
         await say(world, "n1", "INCRBY k 0" if has_term else "SET k 0")

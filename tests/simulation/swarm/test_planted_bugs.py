@@ -279,7 +279,7 @@ def test_detects_read_repair_with_older_state() -> None:
     assert is_repaired_by_a_read(1)
 
 
-def test_detects_heads_omitting_replaced_values() -> None:
+def test_detects_short_context_omitting_replaced_values() -> None:
     with planted.forgets_what_heads_replaced():
         assert left_after_a_write_where_much_was_missed(1) == {"old", "new"}
     assert left_after_a_write_where_much_was_missed(1) == {"new"}

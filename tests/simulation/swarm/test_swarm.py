@@ -177,7 +177,7 @@ def test_generated_plans_are_valid() -> None:
         assert all(1 <= quorum.r <= quorum.n == plan.n for quorum in plan.mix.read_quorums)
 
 
-def test_plan_has_losses_only_with_destructive_faults() -> None:
+def test_plan_expects_data_loss_only_with_destructive_faults() -> None:
     for plan in map(draw, range(1000)):
         assert plan.has_losses == bool(
             {*LOSSES, *DEATHS} & {*plan.troubles.kinds, *plan.reshapes.kinds}

@@ -423,7 +423,7 @@ def test_key_rewritten_during_collection_keeps_new_value(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_writes_with_pre_collection_context_become_siblings() -> None:
+def test_writes_with_context_older_than_tombstone_collection_become_siblings() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await put(world, "n1", KEY, "old", ALL)

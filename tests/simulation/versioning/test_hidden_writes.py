@@ -79,7 +79,7 @@ async def reported(world, node="n2"):
     return [(one.bucket, one.key, one.writes) for one in report.buckets]
 
 
-def test_lost_update_is_counted_through_any_node():
+def test_lost_update_is_counted_as_hidden_write_through_any_node():
     async def scenario(world):
         await world.start_all()
         for count, node in enumerate(world.names, 1):
@@ -107,7 +107,7 @@ def test_delete_without_context_does_not_hide_later_write():
     in_world(1, FIVE, scenario)
 
 
-def test_partition_counts_one_hidden_write_per_key_despite_repairs():
+def test_hidden_writes_from_network_partition_are_counted_once_per_key():
     async def scenario(world):
         await world.start_all()
         keys = [Key(*BUCKET, b"k%d" % number) for number in range(12)]
@@ -157,7 +157,7 @@ def test_blind_overwrites_and_their_repairs_are_not_counted(repair):
     in_world(1, replace(FIVE, settings=settings), scenario)
 
 
-def test_conditional_write_counts_only_if_context_and_condition_miss_version():
+def test_conditional_write_is_counted_only_if_it_replaces_an_unseen_version():
     any_version = Condition(if_match=(ANY_TAG,))
 
     async def scenario(world):
@@ -193,7 +193,7 @@ def test_write_with_session_token_but_no_context_is_not_counted():
 
 
 @pytest.mark.parametrize("remedy", ["allow_mult", "last_write_wins"])
-def test_bucket_with_explicit_conflict_policy_is_not_counted(remedy):
+def test_hidden_writes_are_not_counted_with_explicit_conflict_policy(remedy):
     async def scenario(world):
         await world.start_all()
         await lose_an_update(world, "n2")
@@ -208,7 +208,7 @@ def test_bucket_with_explicit_conflict_policy_is_not_counted(remedy):
     in_world(1, WorldOptions(partitions=8), scenario)
 
 
-def test_simultaneous_writes_count_once():
+def test_two_simultaneous_writes_count_as_one_hidden_write():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1")

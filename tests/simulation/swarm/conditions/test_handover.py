@@ -44,7 +44,7 @@ async def create(world, key, query=""):
     return (await HttpPorts(world).ask(node, "PUT", path_of(key) + query, headers, b"x")).status
 
 
-def test_strict_write_to_moved_key_succeeds_with_slow_links():
+def test_strict_write_after_rebalance_succeeds_with_slow_links():
     async def scenario(world):
         key, *_ = await start_with_keys_of_n5(world)
         await move_keys_off_n5(world)
@@ -55,7 +55,7 @@ def test_strict_write_to_moved_key_succeeds_with_slow_links():
     in_world(1, OPTIONS, scenario)
 
 
-def test_strict_write_to_moved_key_succeeds_if_old_coordinator_is_full():
+def test_strict_write_after_rebalance_succeeds_if_old_coordinator_has_full_disk():
     async def scenario(world):
         key, *_ = await start_with_keys_of_n5(world)
         disk = world.machines["n5"].disk
@@ -67,7 +67,7 @@ def test_strict_write_to_moved_key_succeeds_if_old_coordinator_is_full():
 
 
 @pytest.mark.slow
-def test_collected_moved_key_can_be_recreated_while_node_is_down():
+def test_deleted_key_can_be_recreated_after_rebalance_while_node_is_down():
     async def scenario(world):
         key, *_ = await start_with_keys_of_n5(world)
         assert await create(world, key) == 204

@@ -140,7 +140,7 @@ def test_strict_write_waits_for_paused_former_coordinator(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_strict_write_sees_earlier_winner_despite_search_timeouts(monkeypatch, seed):
+def test_only_one_conditional_write_succeeds_when_replica_lookup_times_out(monkeypatch, seed):
     async def ask_after_the_winner_has_ended(*arguments, ask=handover.call_all):
         await asyncio.sleep(1.8)
         return await ask(*arguments)

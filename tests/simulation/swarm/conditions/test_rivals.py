@@ -66,12 +66,12 @@ def race_outcomes(bucket_type, views):
 
 @pytest.mark.parametrize("bucket_type", BUCKET_TYPES)
 @pytest.mark.parametrize("views", VIEWS)
-def test_race_has_one_winner_when_lag_views_differ(bucket_type, views):
+def test_race_has_one_winner_when_nodes_disagree_about_which_are_lagging(bucket_type, views):
     assert race_outcomes(bucket_type, VIEWS[views]) == {(204, 412, 412)}
 
 
 @pytest.mark.parametrize("rule", ["_bypassed_primaries", "_grant_claim", "require_no_new_claim"])
-def test_race_has_two_winners_when_a_claim_rule_is_removed(monkeypatch, rule):
+def test_race_has_two_winners_when_a_rival_coordinator_check_is_disabled(monkeypatch, rule):
     monkeypatch.setattr(RivalCoordinators, rule, lambda *_: set())
     assert (204, 204, 412) in race_outcomes("race-strict", VIEWS["each primary chooses itself"])
 

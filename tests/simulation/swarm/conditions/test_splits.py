@@ -58,7 +58,7 @@ def count_failures(seed, cuts, mode, level):
 @pytest.mark.parametrize("mode", Cut, ids=lambda mode: mode.value)
 @pytest.mark.parametrize("shape", CUTS)
 @pytest.mark.sample_combinations
-def test_conditional_writes_fail_no_more_often_than_at_level_5(shape, mode):
+def test_conditional_write_failures_do_not_exceed_feature_level_5_baseline(shape, mode):
     before, now = (count_failures(0, CUTS[shape], mode, level) for level in (5, LEVEL_MAX))
     assert now <= before
 

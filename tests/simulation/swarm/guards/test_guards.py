@@ -27,7 +27,7 @@ pytestmark = pytest.mark.simulation
         pytest.param(3574, "promised sloppy writes", id="two of four cannot store a placement"),
     ],
 )
-def test_guards_cause_no_outage_or_data_loss(seed, promise):
+def test_protective_mechanisms_cause_no_outage_or_data_loss(seed, promise):
     assert has_guards(seed)
     result = run(seed)
     assert not result.violations, str(result)

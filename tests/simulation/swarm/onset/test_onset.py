@@ -38,7 +38,7 @@ def test_strict_write_meets_deadline_with_slow_links_to_both_primaries():
 
 
 @pytest.mark.slow
-def test_consistent_read_in_flight_at_a_cut_off_coordinator_is_repeated():
+def test_consistent_read_is_retried_if_its_coordinator_becomes_unreachable():
     result = follow(
         61000,
         OnsetPlan(
@@ -68,7 +68,7 @@ def test_seeds_cover_every_fault_with_and_without_clock_skew():
         ("delete put", (), False, {"lost"}),
     ],
 )
-def test_history_checks_a_read_after_sequential_writes(verbs, values, merges, expected):
+def test_history_checker_validates_a_read_after_sequential_writes(verbs, values, merges, expected):
     common = {"node": "n1", "outcome": Outcome.ACKNOWLEDGED}
     requests = [
         Request(number=number, verb=verb, began_s=number, ended_s=number + 0.1, **common)

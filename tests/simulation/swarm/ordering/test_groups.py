@@ -139,7 +139,7 @@ class TestMembers:
                 assert (popped, terms_begun(world)) == (job, terms)
             assert pushed.startswith("OOM")
 
-    def test_commands_are_not_grouped_below_level_5(self, send):
+    def test_commands_are_not_grouped_below_feature_level_5(self, send):
         async def scenario(world, nodes):
             assert sorted(await send(world, nodes[1], ["INCR k"] * 6)) == [*range(1, 7)]
             assert not shared(world)

@@ -68,7 +68,7 @@ def test_planted_group_bug_is_detected(bug):
 
 
 @pytest.mark.usefixtures("without_hedging")
-def test_set_error_mentions_clock_jump():
+def test_set_reports_unknown_outcome_after_clock_jump():
     seed = 1798451619009
     result = follow(seed, draw(seed), keep_all=True)
     assert "outcome unknown: the write was delayed by several seconds" in result.trace

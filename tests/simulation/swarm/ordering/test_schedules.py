@@ -78,7 +78,7 @@ def test_wiped_replica_does_not_acknowledge_until_promises_are_recovered():
     assert not [*map(str, play("a incr b b?, c incr b b, withhold c, wipe b"))]
 
 
-def test_failed_set_missing_on_new_replica_is_rewritten_before_read():
+def test_read_replicates_value_of_failed_set_to_new_replica():
     assert not [*map(str, play("withhold abc, leave c, a set cd c, a read cd cd, stored d"))]
 
 
