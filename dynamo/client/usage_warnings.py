@@ -12,7 +12,7 @@ from dynamo.core.support.typos import probably_meant_name
 UNDELETED: Final = "an older value may survive the delete"
 """The warning for a delete that has reached no primary."""
 
-UNREPLACED: Final = "the write is stored, but is concurrent with any older value"
+UNREPLACED: Final = "the write was stored, but might not replace an older value"
 """The warning for a put that has reached no primary."""
 
 _BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")

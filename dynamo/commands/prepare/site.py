@@ -161,8 +161,9 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
                 " --without"
             )
         elif machine.zone not in ("", nodes[node].zone):
+            where = f"in zone {nodes[node].zone}" if nodes[node].zone else "without a zone"
             raise ConfigError(
-                f"{machine.host} was prepared as {node} with {nodes[node].zone or 'no zone'}; to"
+                f"{machine.host} was prepared as node {node} {where}; to"
                 f" change the zone, run `dynamo cluster change --zone {node}={machine.zone}`"
             )
     if len({bool(machine.zone) for machine in nodes.values()}) > 1:

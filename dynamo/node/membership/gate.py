@@ -110,8 +110,8 @@ class MembershipGate(Part):
             ),
             Gauge(
                 "rival_nodes",
-                "nodes seen in the last hour from a group that removed members of this node's"
-                " group, and vice versa",
+                "nodes seen in the last hour from the other side of a split brain, in which each"
+                " side removed members of the other",
                 lambda: len(self.split_brain_nodes),
             ),
         ]

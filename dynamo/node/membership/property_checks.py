@@ -102,4 +102,4 @@ def _audit(view: ClusterView, registry: PropertyRegistry) -> list[Contradiction]
 def _summarize(found: list[Contradiction]) -> str:
     listed = " ".join(f"({number}) {one}." for number, one in enumerate(found[:_LISTED_MAX], 1))
     omitted = len(found) - _LISTED_MAX
-    return f"{listed} Not listed: {omitted} more." if omitted > 0 else listed
+    return f"{listed} ({omitted} more not shown)" if omitted > 0 else listed
