@@ -10,7 +10,7 @@ from dynamo.errors import BadRequest
 
 
 class KeyOptions(TypedDict, total=False):
-    """Keyword options of every request for a key. Omitted ones default to the bucket's properties.
+    """Keyword options for key requests. An omitted option defaults to the bucket's property.
 
     Attributes:
         sloppy_quorum: Whether stand-in (fallback) nodes count towards the quorum.

@@ -72,8 +72,8 @@ class RegionAdmin:
             bucket_type: The bucket type's name, or `"default"` for untyped buckets.
             bucket: The bucket's name, or `""` for all buckets of the type.
             among: The participating regions, including this one. An empty list stops replication.
-            claims: The region that decides conditional writes, `"each"` if every region decides its
-                own, or `""` if no region may decide them.
+            claims: The region that coordinates conditional writes. `"each"` lets every region
+                coordinate them independently, and `""` disallows them in all regions.
             deletes: With `"win"`, a delete in this region also discards concurrent updates to the
                 deleted data. None keeps the current setting, which is initially `"lose"`.
             even_if_paused: Take over conditional writes even if a paused region may still be

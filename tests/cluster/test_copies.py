@@ -65,7 +65,7 @@ async def test_detach_rejects_directory_in_use(tmp_path: Path) -> None:
         assert lineage.read().directory == before
 
 
-async def test_backup_runs_alongside_original_cluster(tmp_path: Path) -> None:
+async def test_cluster_started_from_backup_runs_alongside_original(tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     async with LocalCluster(tmp_path / "live", nodes=3, base_port=free_base_port(3)) as cluster:
         await write(cluster, b"live")

@@ -65,9 +65,10 @@ def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     yield Measurement("answered_afterwards_percent", percent_answered(after))
     yield from make_measurements(refused=len(failed) - unknown, unknown=unknown)
     yield Observation(
-        "Of {requests:request} in {turns:turn}, {answered_while_streams_were_torn_percent}"
-        " succeeded, {refused} were rejected and {unknown} had an unknown outcome. Starting"
-        " {from_s} after the last turn, {answered_afterwards_percent} succeeded.",
+        "Of {requests:request} sent during {turns:fault},"
+        " {answered_while_streams_were_torn_percent} succeeded, {refused} were rejected and"
+        " {unknown} had an unknown outcome. Of the requests sent at least {from_s} after the last"
+        " fault, {answered_afterwards_percent} succeeded.",
         {"requests": len(torn), "turns": len(trial.head.faults), "from_s": RECOVERED_S},
     )
 

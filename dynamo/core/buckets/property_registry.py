@@ -314,8 +314,9 @@ class PropertyRegistry:
             )
         if bucket not in self._changes and len(self._changes) >= REMEMBERED_BUCKETS_MAX:
             raise BadRequest(
-                f"the limit of {REMEMBERED_BUCKETS_MAX} buckets that have ever had custom"
-                " properties has been reached; only those buckets can be changed"
+                "cannot set custom properties on another bucket: the limit of"
+                f" {REMEMBERED_BUCKETS_MAX} buckets has been reached, including buckets whose"
+                " properties were reset"
             )
 
     def reset_fact(self, bucket: Bucket, by: NodeId) -> Fact | None:

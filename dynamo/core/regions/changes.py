@@ -71,8 +71,8 @@ class ShareRequest(
         bucket_type: The bucket type's name, or "default" for untyped buckets.
         bucket: The bucket's name, or empty for all buckets of the type.
         among: The participating regions, including this one. An empty list stops replication.
-        claims: The region that decides conditional writes, "each" if every region decides its own,
-            or "" if no region may decide them.
+        claims: The region that coordinates conditional writes. "each" lets every region coordinate
+            them independently, and "" disallows them in all regions.
         deletes: Whether a delete in this region wins against concurrent updates to the deleted
             data. If omitted, an existing setting is kept, and the default is "lose".
         even_if_paused: Take over conditional writes even if a paused region may still be deciding
@@ -340,8 +340,8 @@ def unshare_warning(share: str, here: str, left: Sequence[str], *, is_ended: boo
     if is_ended:
         return f"To share {share} with {names} again, {here} must first delete all its keys."
     return (
-        f"{names} can be added back only until the other regions also remove it from the share."
-        f" After that, it must first delete all its keys in {share}."
+        f"Once the other regions have also stopped replicating {share} to {names}, all its keys"
+        f" must be deleted from {names} before replication can be enabled again."
     )
 
 

@@ -68,8 +68,8 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         bucket_type: The bucket type's name.
         bucket: The bucket's name, or empty for all buckets of the type.
         among: The participating regions.
-        claims: The region that decides conditional writes, "each" if every region decides its own,
-            or "" if no region may decide them.
+        claims: The region that coordinates conditional writes. "each" lets every region coordinate
+            them independently, and "" disallows them in all regions.
         stage: The setup stage. Clients receive status 503 until it is "serving".
         problem: How another region's configuration differs, or "" if no difference is known.
         keys_received: The number of key copies received from other regions since the nodes started.

@@ -59,7 +59,7 @@ async def test_ttl_is_longest_among_siblings(second, longest_s):
     assert [each.ttl_s for each in found] == [longest_s, 1.5, None]
 
 
-async def test_session_merges_parallel_tokens_and_can_be_resumed():
+async def test_session_merges_tokens_from_concurrent_requests_and_can_be_resumed():
     async with node(gives("a"), gives("b"), gives("c"), gives("d")) as one:
         async with Client([one.url]) as client:
             bucket, session = client.bucket("b"), Session()

@@ -318,7 +318,7 @@ async def test_pause_between_scans_grows_with_scan_duration():
     assert await keeper.look() == 0
 
 
-async def test_no_hint_expires_because_the_wall_clock_is_corrected():
+async def test_wall_clock_correction_does_not_expire_hints():
     keeper = Keeper([N2, N3, N4])
     await keeper.keep(b"k")
     for _ in range(20):
