@@ -30,7 +30,7 @@ async def test_login_is_kept_in_memory_and_cleared_on_logout(browser, tmp_path):
             await page.goto(f"{tab.url}/console#keys/fruit/apple")
         assert "www-authenticate" not in await (await refused.value).all_headers()
         await log_in("wröng")
-        await tab.shows("wrong", "main [role=alert]")
+        await tab.shows("incorrect", "main [role=alert]")
         await log_in(password)
         await tab.shows("dynamo.observe")
         await client.users.grant("ann", ["dynamo.observe", "riak_kv.get", "riak_kv.get_preflist"])

@@ -288,19 +288,18 @@ def forgets_what_heads_replaced() -> Iterator[None]:
 def calls_timeouts_definite() -> Iterator[None]:
     """A write that times out waiting for a quorum is reported as a definite failure."""
 
-    def wrong(_: Wrong) -> Wrong:
-        def error(
-            what: str, *, needed: int, got: int, definite: bool, acks: int = 0
-        ) -> QuorumError:
-            return QuorumError(what, needed=needed, got=got, definite=True)
+    def wrong(right: Wrong) -> Wrong:
+        def with_cause(write: object, error: QuorumError, replies: object) -> QuorumError:
+            definite = QuorumError(error.what, needed=error.needed, got=error.got, definite=True)
+            return right(write, definite, replies)
 
-        return error
+        return with_cause
 
     def always(_: Wrong) -> Wrong:
         return lambda minting, key, state: True
 
     with (
-        replaced(writes, "QuorumError", wrong),
+        replaced(writes.SlowPathWrite, "_with_cause", wrong),
         replaced(VersionGenerator, "discard_unsent", always),
     ):
         yield

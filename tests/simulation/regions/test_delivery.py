@@ -138,7 +138,7 @@ def test_replication_wait_blocks_while_local_node_has_hints():
         eu.machines[primaries[2]].disk.full = True
         await globe.put(primaries[0], KEY, "hinted")
         await until(lambda: eu.node(stand_in).stores.hints.hint_count, within_s=5)
-        with pytest.raises(DeadlineExceeded, match=f"{stand_in} of eu has hints"):
+        with pytest.raises(DeadlineExceeded, match=f"{stand_in} in eu has hints"):
             await globe.wait("eu", "us", timeout_s=4)
 
     on_globe(story, options_of(10.0, nodes=4), excused=DISK_FULL)

@@ -48,7 +48,7 @@ def test_replication_tolerates_mixed_versions_but_not_mixed_feature_levels(has_u
         assert not globe.holders(cart("eu"), ["us"]) + globe.holders(cart("us"), ["eu"])
         for name in globe.worlds:
             [other] = (await globe.status(name)).regions
-            assert f"us is at level {LEVEL_MAX} and eu at level {NEXT}" in other.problem
+            assert f"us is at feature level {LEVEL_MAX}, but eu is at level {NEXT}" in other.problem
 
         if not has_us_the_version:
             await install_next(globe, "us")
