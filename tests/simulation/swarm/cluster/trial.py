@@ -273,7 +273,7 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
 
 def _n_of(world: World, plan: Plan, key: Key) -> int:
     """The `n_val` of a key in the end."""
-    own_n_val = ("redis", *SLIDING, CONSISTENT, *RACE_TYPES)
+    own_n_val = ("default", "redis", *SLIDING, CONSISTENT, *RACE_TYPES)
     if not plan.mix.follows_n_val and key.bucket_type.decode() not in own_n_val:
         return plan.n
     return (
