@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import (
@@ -125,11 +126,13 @@ def history(seed, *, falls_back):
             metrics.update(values_by_name(node.coordinator.batcher.metrics()))
 
     settings = replace(WorldOptions().settings, anti_entropy=False, siblings_max=4)
+    # A latency spike would send a write to a different coordinator in only one of the two runs.
+    options = WorldOptions(nodes=4, settings=settings, weather=LatencyProfile(spike_share=0))
     # A claim dates from its read, whose length differs too.
     with replaced(
         updater, "UpdateContext", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
     ):
-        in_world(seed, WorldOptions(nodes=4, settings=settings), scenario)
+        in_world(seed, options, scenario)
     return results, metrics
 
 
