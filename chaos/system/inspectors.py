@@ -8,6 +8,7 @@ import os
 import struct
 import subprocess
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Hashable
 from contextlib import suppress
 from functools import cache
@@ -35,11 +36,11 @@ class ProcessInspector(Protocol):
         """
 
 
-class _TreeInspector:
+class _TreeInspector(ABC):
     """Combines the activity of single processes into that of a process tree."""
 
-    def list_children(self, pid: int) -> list[int]:
-        raise NotImplementedError
+    @abstractmethod
+    def list_children(self, pid: int) -> list[int]: ...
 
     def read_activity(self, root: int) -> Hashable | None:
         found, pids = [], [root]
@@ -51,8 +52,8 @@ class _TreeInspector:
                 found.append(activity)
         return tuple(found)
 
-    def _read_own_activity(self, pid: int) -> Hashable | None:
-        raise NotImplementedError
+    @abstractmethod
+    def _read_own_activity(self, pid: int) -> Hashable | None: ...
 
 
 class ProcfsInspector(_TreeInspector):

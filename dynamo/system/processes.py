@@ -1,7 +1,7 @@
 """The CPU time, memory, limits and lifetime of processes.
 
-On Linux the figures come from /proc (`man proc`), which spares every node an import. On macOS they
-come from psutil.
+On Linux, measurements are read from /proc (`man proc`), so nodes do not need to import psutil.
+On macOS, they are read through psutil.
 """
 
 import ctypes

@@ -110,13 +110,13 @@ def _forward_steps(forward: Forward) -> Iterator[_TimedStep]:
             text = f"{node} returns an error to {sender}: {forward.reason}."
             step = Step("error", path, "error", text, took)
         case ForwardOutcome.UNDELIVERED:
-            step = _undelivered(sender, node)
+            step = _not_connected_step(sender, node)
         case ForwardOutcome.NO_ANSWER | ForwardOutcome.BYPASSED:
             step = _no_reply(sender, node, took)
     yield math.inf if forward.took_ms is None else forward.took_ms, step
 
 
-def _undelivered(sender: str, node: str) -> Step:
+def _not_connected_step(sender: str, node: str) -> Step:
     return Step("missing", [node, sender], "not connected", f"{sender} cannot connect to {node}.")
 
 
@@ -167,13 +167,13 @@ class _Phase:
 
     def _replica_request(self, call: ReplicaAnswer) -> Step:
         me, node, primary = self._me, call.node, call.stands_in_for
-        verb = "write" if self._is_write else "read"
+        operation = "write" if self._is_write else "read"
         kind: StepKind = "request"
-        label, text = verb, f"{me} sends the {verb} to {node}"
+        label, text = operation, f"{me} sends the {operation} to {node}"
         if node == me:
-            label, text = f"local {verb}", f"{me} performs the {verb} locally"
+            label, text = f"local {operation}", f"{me} performs the {operation} locally"
         if primary and self._is_write:
-            kind, label = "hint", f"{verb}, hint for {primary}"
+            kind, label = "hint", f"{operation}, hint for {primary}"
             text += f", as a hint for {primary}"
         elif primary:
             label, text = f"{label} for {primary}", f"{text}, in place of {primary}"
@@ -229,7 +229,7 @@ class _Phase:
     def _failure(self, call: ReplicaAnswer, node: str) -> _TimedStep:
         me, took = self._me, _duration(call.asked_ms, call.took_ms)
         if call.is_undelivered:
-            step = _undelivered(me, node)
+            step = _not_connected_step(me, node)
         elif call.outcome is Outcome.NO_ANSWER:
             step = _no_reply(me, node, took)
         else:

@@ -110,7 +110,7 @@ _KEY_RATE_HZ: Final = 0.25
 _FAULT_FREE_S: Final = 1.5
 _FAULT_S: Final = 15.0
 
-_ROUNDS_PER_CALM: Final = 4
+_ROUNDS_PER_BASELINE: Final = 4
 """One fault-free trial runs for this many rounds. Its results are near 0%, so they vary less."""
 
 _SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4}
@@ -280,7 +280,9 @@ class Matrix(Experiment):
         kind = CutKind(preferred_cut(cuts))  # all three kinds of cut would triple the run
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         size = _LIGHT if self._is_light else _FULL
-        rounds = dict.fromkeys(names, self._rounds) | {CALM: ceil(self._rounds / _ROUNDS_PER_CALM)}
+        rounds = dict.fromkeys(names, self._rounds) | {
+            CALM: ceil(self._rounds / _ROUNDS_PER_BASELINE)
+        }
         return tuple(
             _plan(name + suffix, SCENARIOS[name], kind, _load(size, f"{seed}{suffix}"))
             for name in names
