@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.chaos.conftest import toxiproxy_bin  # noqa: F401  a fixture
+from tests.lab.conftest import toxiproxy_bin  # noqa: F401  a fixture
 
 
 @pytest.fixture(scope="module")

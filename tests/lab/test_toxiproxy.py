@@ -27,8 +27,8 @@ from chaos.clusters.proxies.toxiproxy.server import VERSION, ProxyServer, Toxipr
 from chaos.errors import MeshError
 from chaos.faults.links import AddToxic, LinkEffect, RemoveToxic, Stream, latency
 from dynamo.core.ids import Address
-from tests.chaos.conftest import NOWHERE
-from tests.chaos.tcp_server import HOST, listening
+from tests.lab.conftest import NOWHERE
+from tests.lab.tcp_server import HOST, listening
 from tests.support.processes import eventually, is_alive
 
 pytestmark = pytest.mark.chaos

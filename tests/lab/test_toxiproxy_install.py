@@ -21,7 +21,7 @@ from chaos.clusters.proxies.toxiproxy.installers import (
     ReleaseAsset,
 )
 from chaos.errors import ServerMissing, SettingError
-from tests.chaos.tcp_server import listening
+from tests.lab.tcp_server import listening
 
 pytestmark = pytest.mark.chaos
 

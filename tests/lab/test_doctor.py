@@ -7,7 +7,7 @@ import pytest
 from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.clusters.proxies.probes import PROBE_NAMES
 from chaos.experiments.runner.doctor import check_machine
-from tests.chaos.conftest import NOWHERE
+from tests.lab.conftest import NOWHERE
 
 pytestmark = pytest.mark.chaos
 

@@ -13,7 +13,7 @@ from chaos.clusters.proxies.relay.proxy import Proxy
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.faults.links import STALL_MS, Stream, latency, timeout
 from dynamo.core.ids import Address
-from tests.chaos.tcp_server import listening
+from tests.lab.tcp_server import listening
 from tests.support.processes import eventually
 
 pytestmark = pytest.mark.chaos
