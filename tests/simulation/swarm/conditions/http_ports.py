@@ -106,6 +106,11 @@ class _ClientSocket(asyncio.Transport):
         if not self.reply.done():
             self.reply.set_result(reply)
 
+    def pause_reading(self):
+        """The whole request has already been delivered."""
+
+    resume_reading = pause_reading
+
     def is_closing(self):
         return False
 
