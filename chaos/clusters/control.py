@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -37,6 +38,7 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import ask_for_removed_nodes
+from dynamo.settings.schema import NodeConfig
 
 _LOCK_WAIT_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
@@ -97,7 +99,9 @@ class ClusterControl:
             fresh=fresh,
             for_tests=for_tests,
             say=say_progress,
+            adjust=self._without_disabled_repairs,
         )
+        self._disabled_repairs: Collection[str] = ()
         self._for_tests = for_tests
         self._say = say
         self._stack = AsyncExitStack()
@@ -230,15 +234,24 @@ class ClusterControl:
                 f" by anti-entropy and {by_reads} by read repair. {conflicts}",
             )
 
-    async def reset(self) -> str:
-        """Reset a test cluster to its initial state: no faults, no data, the original members."""
+    async def reset(self, disabled_repairs: Collection[str] = ()) -> str:
+        """Reset a test cluster to its initial state: no faults, no data, the original members.
+
+        `disabled_repairs` names the settings to turn off until the next reset, such as
+        "read_repair".
+        """
         assert self._for_tests
         async with self._one_at_a_time(asks_nodes=False):
             self._cluster, self._added = self._proxied.make_cluster(), 0
+            self._disabled_repairs = disabled_repairs
             await self._mesh.reset()
             await reset_cluster(self._local)
             await self._cluster.wait_until_faults_noticed()
             return "The cluster is healed and empty."
+
+    def _without_disabled_repairs(self, config: NodeConfig) -> NodeConfig:
+        settings: dict[str, Any] = dict.fromkeys(self._disabled_repairs, False)
+        return replace(config, **settings)
 
     # -- members ---------------------------------------------------------------------------------
 
@@ -340,15 +353,19 @@ class ClusterControl:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
         Returns one line that describes the faults, the hints and, if no network partition remains,
-        the keys with siblings. The search for those keys triggers read repair. The nodes in `also`
-        are restarted even if they exited unexpectedly.
+        the keys with siblings. The search for those keys triggers read repair, so it is skipped if
+        a test has disabled a repair mechanism to observe stale replicas. The nodes in `also` are
+        restarted even if they exited unexpectedly.
         """
         try:
             await self._poll_delivered_hints()
         finally:
             await self._cluster.apply_faults(also)
         ON_CHANGE_APPLIED.get()()
-        await self._cluster.wait_for_handoff()
+        if "hinted_handoff" in self._disabled_repairs:
+            await self._cluster.wait_until_faults_noticed()
+        else:
+            await self._cluster.wait_for_handoff()
         state = self.current_state()
         delivered = await self._poll_delivered_hints()
         lines = [
@@ -360,7 +377,7 @@ class ClusterControl:
         ]
         if waiting := sum(held):
             lines.append(f"{pluralize(waiting, 'hint is', 'hints are')} still pending.")
-        if reports_conflicts and len(state.split_sides) == 1:
+        if reports_conflicts and not self._disabled_repairs and len(state.split_sides) == 1:
             lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))
         return " ".join(lines)
 

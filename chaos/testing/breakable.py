@@ -188,9 +188,23 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         """Decommission nodes: they hand over their ring partitions and then exit."""
         return Change(self._change("leave", nodes))
 
-    def reset(self) -> Change:
-        """Restart the cluster at the same addresses: original members, no faults, no data."""
-        return Change(self._change("reset"))
+    def reset(
+        self, *, hinted_handoff: bool = True, read_repair: bool = True, anti_entropy: bool = True
+    ) -> Change:
+        """Restart the cluster at the same addresses: original members, no faults, no data.
+
+        Pass `False` to disable a repair mechanism until the next reset. Replicas may then never
+        converge, in which case `recover` raises `ClusterError`.
+        """
+        repairs = {
+            "hinted_handoff": hinted_handoff,
+            "read_repair": read_repair,
+            "anti_entropy": anti_entropy,
+        }
+        for name, is_enabled in repairs.items():
+            if type(is_enabled) is not bool:
+                raise SettingError(f"`{name}` must be True or False, got {is_enabled!r:.40}")
+        return Change(self._change("reset", *(name for name in repairs if not repairs[name])))
 
     def _spawn_control(self) -> ControlClient:
         if self._running is not None:

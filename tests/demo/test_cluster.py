@@ -119,6 +119,8 @@ def test_reset_restores_data_membership_and_links(dynamo_cluster):
     dynamo_cluster.leave("n2")
     for words in ("kill n1", "lose-replies n1", "delay n4"):
         dynamo_cluster.fault(words)
+    with pytest.raises(SettingError, match="`read_repair` must be True or False"):
+        dynamo_cluster.reset(read_repair="off")
     dynamo_cluster.reset()
     assert (",".join(dynamo_cluster.nodes), peers_up(dynamo_cluster, "n1")) == (ALL, ALL)
     assert dynamo_cluster.url("n1") == url

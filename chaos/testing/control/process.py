@@ -88,8 +88,8 @@ class _ControlServer:
                 return self._control.url(node)
             case ["redis-url", node]:
                 return self._control.redis_url(node)
-            case ["reset"]:
-                return await self._control.reset()
+            case ["reset", *disabled_repairs]:
+                return await self._control.reset(disabled_repairs)
             case ["inject", key, fault]:
                 return await run_verb(self._control, [fault], key)
             case ["undo", key]:

@@ -73,10 +73,15 @@ def cached_binary_path(environment: Mapping[str, str] = os.environ) -> Path:
 
 
 async def find_toxiproxy(
-    say: LinePrinter, environment: Mapping[str, str] = os.environ
+    say: LinePrinter, environment: Mapping[str, str] = os.environ, *, binary_only: bool = False
 ) -> ToxiproxyLocation | None:
-    """The first installed or running server that works; None if there is none."""
+    """The first installed or running server that works; None if there is none.
+
+    With `binary_only`, a server that is already running is not contacted.
+    """
     for found in _candidates(say, environment):
+        if binary_only and not found.binary:
+            continue
         try:
             await _check(found)
         except (InstallFailed, MeshError, OSError) as error:
