@@ -15,11 +15,15 @@ from hypothesis.internal.conjecture import providers
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
 from tests.support.selection import parse_shard, sample_combinations
 
-pytest_plugins = ["tests.isolation.plugin", "tests.isolation.exclusive"]
+pytest_plugins = [
+    "tests.isolation.plugin",
+    "tests.isolation.exclusive",
+    "tests.chaos.support.summary",
+]
 
 TESTS = Path(__file__).parent
 
-QUICK_FOLDERS = ("unit", "paper", "simulation")
+QUICK_FOLDERS = ("chaos", "unit", "paper", "simulation")
 """Their tests are quick unless marked `slow`. Tests elsewhere are quick only if marked `quick`."""
 
 LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"

@@ -5,6 +5,8 @@
 * `clock.py`: its time begins on a fixed date, and passes only while the process is idle.
 * `guard.py`: it fails if it uses the network, the terminal, another process or a real clock.
 * A Lua script has 50 times its usual CPU time, unless the test is marked `script_limit`.
+
+The tests in `tests/chaos` are quick but use real nodes, so they are isolated like slow tests.
 """
 
 from contextlib import ExitStack
@@ -20,6 +22,8 @@ from tests.isolation.guard import Guard
 
 _SIMULATIONS = Path(__file__).parents[1] / "simulation"
 """These tests bring their own virtual time, which refuses every other clock."""
+
+_CHAOS_TESTS = Path(__file__).parents[1] / "chaos"
 
 _SCRIPT_PATIENCE = 50
 
@@ -63,7 +67,7 @@ def pytest_runtest_setup(item):
     item.stash[_UNDO] = undo = ExitStack()
     if not item.get_closest_marker("script_limit"):
         undo.enter_context(_extend_script_limit())
-    if item.get_closest_marker("quick"):
+    if item.get_closest_marker("quick") and not item.path.is_relative_to(_CHAOS_TESTS):
         clock = IdleClock()
         item.stash[GUARD] = guard = Guard(clock.sockets)
         undo.enter_context(caller.quick_environment())

@@ -11,16 +11,21 @@ from chaos.clusters.proxies.choice import PROXY_CHOICES, make_relay_server
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.install import find_or_install
 from chaos.clusters.proxies.toxiproxy.server import ProxyServer, ToxiproxyServer
+from chaos.errors import ServerMissing
 
 NOWHERE = "http://127.0.0.1:1"
 
 
 @pytest.fixture(scope="session")
-def toxiproxy_bin() -> Path:
-    """The program; where it cannot be had, tests fail with the sentence that says what to do."""
+def toxiproxy_bin(request: pytest.FixtureRequest) -> Path:
+    """The Toxiproxy binary. If it cannot be installed, the run stops with a single error."""
     # One that runs already will not do: the tests start and kill their own.
     environment = os.environ | {"TOXIPROXY_URL": NOWHERE}
-    found = asyncio.run(find_or_install(print, environment))
+    try:
+        found = asyncio.run(find_or_install(print, environment))
+    except ServerMissing as error:
+        request.session.shouldfail = "Toxiproxy is not available"
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
     assert found.binary is not None
     return found.binary
 
