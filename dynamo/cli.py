@@ -28,6 +28,7 @@ from dynamo.terminal.options import (
     with_connection_options,
 )
 from dynamo.terminal.streams import InputError, prepare_standard_streams
+from dynamo.terminal.suggestions import SuggestingGroup
 from dynamo.terminal.text import escape_terminal_output
 from dynamo.version import VERSION
 
@@ -94,12 +95,36 @@ _HELP_SECTIONS = {
 }
 """The section headings of `dynamo --help`, each with the names of its commands."""
 
+_ADVICE: dict[tuple[str, ...], str] = {
+    ("start", "run"): (
+        "To start a local cluster, use `dynamo up`, or `dynamo demo` for fault injection."
+        " To run a single node, use `dynamo serve`."
+    ),
+    ("stop", "down"): (
+        "To stop a cluster or a node, press Ctrl-C in its terminal, or send it SIGTERM."
+        " To crash one node of the demo, use `dynamo demo kill NODE`."
+    ),
+    ("ring",): (
+        "To show ring ownership, use `dynamo cluster status`."
+        " To find the nodes that store a key, use `dynamo locate BUCKET KEY`."
+    ),
+    ("health", "members", "nodes"): "To show the nodes and their health, use `dynamo status`.",
+    ("partition", "split", "heal"): (
+        "To partition the demo's network, use `dynamo demo split n1,n2 n3,n4,n5`."
+        " To restore it, use `dynamo demo heal`."
+    ),
+    ("list", "ls"): "To list data, use `dynamo buckets` or `dynamo keys BUCKET`.",
+    ("flush",): "To remove all keys, use `dynamo bucket flush`.",
+}
 
-class LazyCommandGroup(click.Group):
+
+class LazyCommandGroup(SuggestingGroup):
     """The top-level command group, which imports each subcommand only when it is needed.
 
     A `DynamoError` becomes a message on standard error and exit status 1.
     """
+
+    advice = _ADVICE
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted([*super().list_commands(ctx), *_DECLARED_IN])
@@ -110,8 +135,6 @@ class LazyCommandGroup(click.Group):
         if cmd_name in _DECLARED_IN:
             with _gc_paused_for_imports():
                 return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
-        if cmd_name == "flush" and not ctx.resilient_parsing:
-            ctx.fail("No such command 'flush'. To remove all keys, use `dynamo bucket flush`.")
         return super().get_command(ctx, cmd_name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

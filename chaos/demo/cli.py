@@ -14,6 +14,7 @@ import click
 from chaos.demo import address
 from chaos.errors import LabError
 from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
+from dynamo.terminal.suggestions import SuggestingGroup
 
 _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
 _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
@@ -29,6 +30,15 @@ _OPTION_HELP: Final = {
     "one_way": "Affect only the requests and replies that the first group sends.",
     "only": "Affect only `requests` or only `replies`.",
     "how": "Instead of dropping traffic, `refuse` connections or `stall` them until healed.",
+}
+_ADVICE: Final[dict[tuple[str, ...], str]] = {
+    ("status",): "To show the nodes and the active faults, use `dynamo demo show`.",
+    ("partition", "isolate"): "To partition the network, use `dynamo demo split n1,n2 n3,n4,n5`.",
+    ("stop", "down", "crash"): (
+        "To stop the demo, press Ctrl-C in its terminal."
+        " To crash one node, use `dynamo demo kill NODE`."
+    ),
+    ("up", "run"): "To start the demo, use `dynamo demo` without a subcommand.",
 }
 
 
@@ -67,7 +77,8 @@ class _VerbCommand(click.Command):
                 yield from value if isinstance(value, tuple) else [str(value)]
 
 
-class _Verbs(click.Group):
+class _Verbs(SuggestingGroup):
+    advice = _ADVICE
     command_class = _VerbCommand
 
     def list_commands(self, ctx: click.Context) -> list[str]:

@@ -45,11 +45,12 @@ def text_reply(status: int, message: str) -> HttpReply:
     return HttpReply(status, PLAIN, message.encode("utf-8", "surrogateescape"))
 
 
-def html_status_reply(status: int, head: str = "") -> HttpReply:
-    """An HTML page with the phrase of the status."""
+def html_status_reply(status: int, head: str = "", *, details: str = "") -> HttpReply:
+    """An HTML page with the phrase of the status, followed by `details`, which is not escaped."""
     phrase = HTTPStatus(status).phrase
     body = (
-        f"<html><head><title>{status} {phrase}</title></head><body><h1>{phrase}</h1></body></html>"
+        f"<html><head><title>{status} {phrase}</title></head>"
+        f"<body><h1>{phrase}</h1>{details}</body></html>"
     )
     return HttpReply(status, HTML + head, body.encode())
 

@@ -15,7 +15,6 @@ from dynamo.http.failures import WRITING
 from dynamo.http.ignored_input import InputChecker, checker_for
 from dynamo.http.paths import PathNames, PathTable, split_query
 from dynamo.http.reply import (
-    NO_PATH,
     NOT_IMPLEMENTED,
     HttpReply,
     StreamedReply,
@@ -27,6 +26,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
+from dynamo.http.unknown_paths import UNKNOWN_PATH
 from dynamo.net.browser_guard import allowed_hosts_of, host_refusal_reason, refusal_reason
 from dynamo.version import VERSION
 
@@ -77,7 +77,7 @@ class Router:
         path, query = split_query(request.raw_path)
         found = self._paths.resolve(path)
         if found is None:
-            return as_awaitable(NO_PATH)
+            return as_awaitable(UNKNOWN_PATH)
         methods, target = found
         if request.method not in methods:
             if request.method not in _KNOWN_METHODS:

@@ -107,6 +107,31 @@ def test_python_m_dynamo_runs_cli() -> None:
 # -- errors --------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("guess", "advice"),
+    [
+        ("ring", "`dynamo cluster status`"),
+        ("start --nodes 3", "`dynamo up`"),
+        ("stop", "Ctrl-C"),
+        ("stats", "Did you mean 'status'?"),
+        ("demo status", "`dynamo demo show`"),
+        ("demo partition n1 n2", "`dynamo demo split "),
+        ("demo stop", "Ctrl-C"),
+    ],
+)
+def test_guessed_command_fails_with_advice(guess: str, advice: str) -> None:
+    done = run(*guess.split())
+    assert done.exit_code == 2
+    assert advice in done.stderr
+
+
+def test_advice_names_only_commands_that_exist() -> None:
+    demo = main.get_command(click.Context(main), "demo")
+    sentences = " ".join([*main.advice.values(), *demo.advice.values()])
+    for command in re.findall(r"`dynamo (.*?)`", sentences):
+        assert run(*command.split(), "--help").exit_code == 0, command
+
+
 def test_invalid_setting_prints_one_line_error(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text("[node]\nhtpp_port = 1\n")

@@ -30,7 +30,7 @@ from dynamo.http.reply import (
     with_stand_in_header,
 )
 from dynamo.http.request import HttpRequest
-from dynamo.http.warning_texts import ignored_parameters
+from dynamo.http.warning_texts import ignored_parameters, missing_listing_parameter
 
 KEYS_TIMEOUT_MS = 480_000
 BUCKETS_TIMEOUT_MS = 300_000
@@ -190,6 +190,8 @@ class BucketHandlers:
         if not lists:
             names = ("prefix", "sloppy_quorum", "timeout")
             request.warnings += ignored_parameters(names, given, "without keys=true")
+            if wanted is None and asks_keys:
+                request.warnings += (missing_listing_parameter("keys"),)
             lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
@@ -215,6 +217,8 @@ class BucketHandlers:
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
             request.warnings += ignored_parameters(("timeout",), given, "without buckets=true")
+            if wanted is None:
+                request.warnings += (missing_listing_parameter("buckets"),)
             return json_reply({"buckets": []})
         pages = self._buckets.list_buckets(target.bucket_type, timeout_s, unsure := set[int]())
         if wanted == "true":

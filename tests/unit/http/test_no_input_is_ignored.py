@@ -197,7 +197,9 @@ async def test_declared_input_changes_the_outcome(client, route, monkeypatch):
     for name in observable_inputs(route):
         without = await scenario.outcome({name: "0" if name == "ttl_s" else None})
         assert without[0] < 300, name
-        assert "x-dynamo-warning" not in without[1], name
+        is_required = name in ("keys", "buckets") and route.path != "/riak/{bucket}"
+        assert ("x-dynamo-warning" in without[1]) == is_required, name
+        without[1].discard("x-dynamo-warning")  # a warning alone is not a different outcome
         if await scenario.outcome({name: PROBES[name]}) == without:
             ignored.append(name)
     assert ignored == []
