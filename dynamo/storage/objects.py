@@ -44,7 +44,7 @@ from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.free_space import FreeSpaceTracker
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.recently_collected import RecentlyCollectedTombstones
-from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
+from dynamo.storage.records import PARTITION_BYTES, next_storage_key, partition_prefix, seal
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex, state_digest
 from dynamo.storage.unverified_keys import UnverifiedKeys
@@ -80,8 +80,8 @@ class _Followers(list[OnCommit]):
         on_done(error if error is None or self.is_used else if_unused(error))
 
 
-_Pending = tuple[bytes, _Followers]
-"""The newest state of a storage key (b"": it is being removed), and who waits for its commit."""
+_Pending = tuple[bytes, _Followers, bytes]
+"""A key's newest state (b"" if it is being removed), its commit's callbacks, and the key."""
 
 _Merge = tuple[bytes, Siblings, Siblings]
 """An encoded key, the state that was held, and the merged state."""
@@ -173,6 +173,23 @@ class ObjectStore(ObjectReader):
         if not self._pending or self._engine.commit_delay_s < delay_s:
             return ()
         return {key for key in keys if self._storage_key(key) in self._pending}
+
+    def stalled_states(
+        self, partitions: Iterable[int], prefix: bytes, delay_s: float
+    ) -> dict[bytes, bytes]:
+        """The uncommitted states of keys with a prefix, if flushes take `delay_s` or longer.
+
+        A `delay_s` of 0 disables this. The states must not be stored or sent, because a failure of
+        their commit may still be reported as having had no effect.
+        """
+        if not self._pending or not 0 < delay_s <= self._engine.commit_delay_s:
+            return {}
+        wanted = {*map(partition_prefix, partitions)}
+        return {
+            key: state
+            for storage_key, (state, _, key) in self._pending.items()
+            if storage_key[:PARTITION_BYTES] in wanted and state and key.startswith(prefix)
+        }
 
     def newest_states_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
         """`newest_state` for some storage keys, with b"" for nothing; valid until the next await.
@@ -539,7 +556,7 @@ class ObjectStore(ObjectReader):
                 if ended := queued():
                     followers.append(ended)
             for change in changes:
-                pending[change.storage_key] = change.after, followers
+                pending[change.storage_key] = change.after, followers, change.key
                 change.before = b""  # frees the old state's memory
             awaited[id(followers)] = followers
 

@@ -392,7 +392,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.flusher,
             FlushedKeySweeper(ctx, view, stores),
             index_builder := IndexBuilder(ctx, view, stores, self._level_lock),
-            LocalRangeQueryHandler(view, time, stores),
+            LocalRangeQueryHandler(ctx, view, time, stores),
             self.bucket_types,
             self.redis_addresses,
             self._lag_monitor,

@@ -6,6 +6,7 @@ immediately or from a commit callback. No tasks are created, which keeps replica
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import Protocol
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
@@ -33,6 +34,8 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Respond
+from dynamo.storage.pages import Page
+from dynamo.storage.records import partition_prefix, storage_key_of
 
 log = logging.getLogger(__name__)
 
@@ -277,8 +280,8 @@ class Replica(Part):
     def list_keys(self, request: ListKeys) -> KeysPage:
         """Return a page of a bucket's live and deleted keys in one partition.
 
-        A key is listed as both if this node cannot decide: its record is damaged, or the result
-        depends on what other replicas hold.
+        A key is listed as both if this node cannot decide: its record is damaged, a write is
+        waiting for a stalled disk, or the result depends on what other replicas hold.
 
         Raises:
             BadRequest: the page size, partition, policy or node id is not valid.
@@ -316,27 +319,49 @@ class Replica(Part):
     def _held_keys(
         self, request: ListKeys, policy: Conflicts, now_ms: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        """A page of keys with their states (b"" if damaged), and the cursor for the next page.
+        """A page of keys with their states (b"" if unknown), and the cursor for the next page.
 
         The cursor is the page's last key, or b"" if no more follow.
         """
         partition, bucket = request.partition, request.bucket
         after, limit = request.after, request.limit
         objects = self._objects
+
+        def is_live(state: bytes) -> bool:
+            return bool(state) and liveness_of(state, policy, now_ms) is Liveness.LIVE
+
         if request.stands_in_for:
             target = _primary_of(request)
             found, more = self._hints.keys(target, partition, bucket, after, limit)
         elif request.buckets_only:
-            found, more = objects.list_buckets_page(
-                partition,
-                bucket,
-                after,
-                limit,
-                lambda state: liveness_of(state, policy, now_ms) is Liveness.LIVE,
-            )
+            found, more = objects.list_buckets_page(partition, bucket, after, limit, is_live)
         else:
             found, more = objects.keys_including_corrupt(partition, bucket, after, limit)
+        if not request.stands_in_for and (
+            stalled := objects.stalled_states([partition], bucket, self._stalled_s)
+        ):
+            # Stand-ins may have acknowledged these writes, so only a read can tell what exists.
+            durable = dict(found)
+            unknown = [
+                key
+                for key, state in stalled.items()
+                if not (is_live(state) and is_live(durable.get(key, b"")))
+            ]
+            found, more = _with_unknown_keys((found, more), unknown, request)
         return found, found[-1][0] if more else b""
+
+
+def _with_unknown_keys(page: Page, keys: Sequence[bytes], request: ListKeys) -> Page:
+    """Add those of `keys` that fall within a page's range, with b"" as their state."""
+    found, more = page
+    position = partial(storage_key_of, partition_prefix(request.partition))
+    states = dict(found)
+    for key in keys:
+        is_on_later_page = more and position(key) > position(found[-1][0])
+        if position(key) > position(request.after) and not is_on_later_page:
+            states[key] = b""
+    listed = sorted(states, key=position)[: request.limit]
+    return [(key, states[key]) for key in listed], more or len(listed) < len(states)
 
 
 def _check_has_no_chunks(state: bytes) -> None:

@@ -20,7 +20,8 @@ PARTITIONS_MAX: Final = 2048
 UNSURE: Final = 0
 """Sent in place of a query row's digest if the replica cannot vouch for the row.
 
-The row then comes from a sibling that reads do not show, or its record is damaged.
+The row then comes from a sibling that reads do not show, its record is damaged, or a write of its
+key is waiting for a stalled disk.
 """
 
 

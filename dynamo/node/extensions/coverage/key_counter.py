@@ -22,6 +22,7 @@ from dynamo.core.quorums.requirements import (
     first_unmet_requirement,
     requirements_of,
 )
+from dynamo.core.quorums.stragglers import HEAD_START
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
@@ -58,6 +59,7 @@ class KeyCounter(Part):
         self._key_lister = listing
         self._time = time
         self._send = send
+        self._stalled_s = HEAD_START * ctx.config.hedge_delay_s
         self._call_timeout_s = ctx.config.replica_timeout_s
 
     def handlers(self) -> Handlers:
@@ -184,7 +186,8 @@ class KeyCounter(Part):
     ) -> KeysCounted:
         policy, now_ms = Conflicts(request.policy), self._time.now_ms()
         may_lack = self._objects.has_lost_records or self._objects.unverified.keys
-        page = KeysCounted(0, 0, not may_lack, rest)
+        stalled = self._objects.stalled_states([request.partition], request.bucket, self._stalled_s)
+        page = KeysCounted(0, 0, not (may_lack or stalled), rest)
         later = request.bucket + TAG_START
         for key, state in zip(keys, states, strict=True):
             liveness = liveness_of(state, policy, now_ms)

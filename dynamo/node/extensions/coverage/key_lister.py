@@ -170,7 +170,10 @@ class KeyLister(Part):
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
-        coverage = self._coverage(query.bucket, replace(quorum, sloppy=False), conflicts, timeout_s)
+        # Only primaries count, but a sloppy read must still see writes that wait for their disks.
+        if quorum.sloppy:
+            quorum = replace(quorum, pr=max(quorum.required_acks, quorum.pr))
+        coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
         with self.limit_concurrency(logs=False):
             find = partial(self._search, partitions=None, wanted=wanted)
             async with aclosing(self._in_current_generation(query, coverage, find)) as pages:

@@ -1,21 +1,28 @@
 """Answers range and index queries from this node's copies, checking each hit against its object."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import KEYS, encoded_term_in_row
+from dynamo.core.queries.rows import (
+    KEYS,
+    encoded_term_in_row,
+    key_name_in_row,
+    stored_term_prefixes,
+)
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.quorums.stragglers import HEAD_START
 from dynamo.errors import (
     BadRequest,
     Corrupted,
     NotReady,
     Overloaded,
 )
+from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.value_rows import NO_ROWS, IndexRowsCache, ObjectIndexRows
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -51,8 +58,11 @@ _POLICIES: Final = frozenset(Conflicts)
 class LocalRangeQueryHandler(Part):
     """Answers a range or index query from this node's copies of some partitions."""
 
-    def __init__(self, view: ClusterView, time: ClusterTime, stores: Stores) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, time: ClusterTime, stores: Stores
+    ) -> None:
         self._view = view
+        self._stalled_s = HEAD_START * ctx.config.hedge_delay_s
         self._engine = stores.engine
         self._objects = stores.objects
         self._terms = stores.terms
@@ -99,6 +109,9 @@ class LocalRangeQueryHandler(Part):
                 until = stem
                 break
             page.add(alike)
+        stalled = self._objects.stalled_states(request.partitions, request.bucket, self._stalled_s)
+        if stalled:
+            page.add_stalled(stalled, until)
         if page.surplus:
             with suppress(Overloaded):  # the next query finds these stale entries again
                 self._terms.remove_stale_entries(page.surplus)
@@ -169,6 +182,21 @@ class _QueryPage:
             key = candidate.key or self._key_at(candidate.object_storage_key)
             if key and self._objects.partition_of(key) in self._partitions:
                 self._take(candidate, key)
+
+    def add_stalled(self, states: Mapping[bytes, bytes], until: bytes) -> None:
+        """Report the old and new rows of writes that are waiting for a stalled disk as `UNSURE`.
+
+        Stand-ins may have acknowledged these writes, so only a read can tell which rows exist.
+        """
+        query = self._query
+        for row in self._digests:
+            if query.bucket + key_name_in_row(query.field, row) in states:
+                self._digests[row] = UNSURE
+        for key, state in states.items():
+            for start in stored_term_prefixes(query.field, state):
+                row = start + key[len(query.bucket) :]
+                if query.contains_row(row) and (not until or row < until):
+                    self._digests[row] = UNSURE
 
     def _key_at(self, object_storage_key: bytes) -> bytes | None:
         if not object_storage_key:
