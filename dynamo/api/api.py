@@ -17,6 +17,7 @@ from dynamo.api.cluster import ClusterService
 from dynamo.api.databases import DatabaseService
 from dynamo.api.datatypes import DatatypeService
 from dynamo.api.dumps import DumpService
+from dynamo.api.freezes import FreezeGuard
 from dynamo.api.keys import MultiKeyRunner
 from dynamo.api.large_answers import LargeAnswerBudget
 from dynamo.api.logins import LoginChecker
@@ -62,6 +63,7 @@ class Api:
         users: changes users and their grants.
         logins: decides who may make a request.
         admission: how many requests may be in flight, at all front ends together.
+        freezes: identifies the writes that waited while this process was frozen.
         memory_bytes_max: the most memory for values that clients are sending. Large answers may
             take as much again.
         large_answers: limits the memory of large answers that clients have not read yet.
@@ -99,6 +101,8 @@ class Api:
         self.admission = AdmissionControl(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
+        self.freezes = FreezeGuard(node.stopwatch_s, node.cluster.stragglers_s_max)
+        node.statistics.add(self.freezes.metrics())
         self.keys = keys = MultiKeyRunner(self.admission)
         self.objects = ObjectService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)

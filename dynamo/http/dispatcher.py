@@ -43,6 +43,7 @@ class Dispatcher:
 
     Attributes:
         admission: how many requests may be in flight.
+        freezes: identifies the writes that waited while this process was frozen.
         large_answers: how many bytes of large answers may be in memory.
         metrics: what the HTTP interface counts.
         cors: which answers the pages of other sites may read.
@@ -56,6 +57,7 @@ class Dispatcher:
             server_metrics: what the server counts itself.
         """
         self.admission = api.admission
+        self.freezes = api.freezes
         self.large_answers = api.large_answers
         self._api = api
         self._requests = 0
@@ -300,6 +302,11 @@ class Dispatcher:
         self._requests += 1
         admission.count_started()
         return None
+
+    def reject_stale_write(self, method: str) -> HttpReply:
+        """Count a write that waited during a freeze, and return its response."""
+        self._requests += 1
+        return self.error_reply(self.freezes.reject_write(), method)
 
     def refuse_for_overload(self, method: str) -> HttpReply:
         """Count a request that is not admitted, and return its answer."""

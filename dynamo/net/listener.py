@@ -73,7 +73,8 @@ class Listener:
         # connection keeps its file descriptor for up to four iterations.
         self._at_once_max = max(min(AT_ONCE_MAX, backlog // 4), 1)
         self._loop = asyncio.get_running_loop()
-        self._setup_tasks: set[asyncio.Task[None]] = set()
+        self._setup_tasks: dict[asyncio.Task[None], int] = {}  # with their file descriptors
+        self._marked: dict[int, asyncio.Task[None]] = {}  # setup tasks, by file descriptor
         self._tls = tls
         self._silent_clients: set[asyncio.Event] = set()
         self._log_rates = RateLimiter(_LOG_PAUSE_S)
@@ -116,6 +117,16 @@ class Listener:
         for task in self._setup_tasks:
             task.cancel()
 
+    def mark_waiting(self) -> None:
+        """Accept the whole backlog, and mark every connection that has no protocol yet."""
+        for port in self.sockets:
+            self._accept(port, self._backlog + 1)
+        self._marked = {descriptor: task for task, descriptor in self._setup_tasks.items()}
+
+    def is_marked(self, descriptor: int) -> bool:
+        """Whether the connection that is being set up with this file descriptor is marked."""
+        return self._marked.get(descriptor) in self._setup_tasks
+
     def _watch(self, port: socket.socket) -> None:
         if port in self.sockets:
             self._loop.add_reader(port.fileno(), self._accept, port, self._at_once_max)
@@ -138,8 +149,8 @@ class Listener:
                 continue
             task = self._loop.create_task(self._set_up_connection(client, host))
             task.add_done_callback(partial(_close_if_cancelled, client))
-            self._setup_tasks.add(task)
-            task.add_done_callback(self._setup_tasks.discard)
+            self._setup_tasks[task] = client.fileno()
+            task.add_done_callback(self._setup_tasks.pop)
 
     async def _set_up_connection(self, client: socket.socket, host: str) -> None:
         try:

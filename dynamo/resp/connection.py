@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
+from dynamo.api.freezes import DELIVERY_S
 from dynamo.api.logins import origin_of
 from dynamo.core.ids import Address
 from dynamo.resp.commands import subscriptions
@@ -77,6 +78,7 @@ class RedisConnection(asyncio.Protocol):
 
     def __init__(self, api: Api, clients: ConnectionRegistry, totals: ConnectionTotals) -> None:
         self._api = api
+        self._freezes = api.freezes
         self._clients = clients
         self._totals = totals
         self._loop = asyncio.get_running_loop()
@@ -112,7 +114,8 @@ class RedisConnection(asyncio.Protocol):
             outlet=self,
             on_wait=self._on_wait,
         )
-        self._session = RedisSession(client)
+        self._session = RedisSession(client, self._is_stale)
+        self._freezes.add(self, transport)
         self._task = self._loop.create_task(self._serve(self._session, client))
         self._clients.tasks.add(self._task)
         self._task.add_done_callback(self._clients.tasks.discard)
@@ -147,6 +150,8 @@ class RedisConnection(asyncio.Protocol):
             reply, self._is_broken = None, True
         if reply is not None:
             self._totals.commands += 1
+            if self._freezes.stale:
+                self._freezes.clear_if_drained(self)
             self._send(reply)
         if reply is None or self._is_wake_due:
             self._wake()
@@ -203,6 +208,30 @@ class RedisConnection(asyncio.Protocol):
         """Whether the transport's write buffer is full."""
         return self._is_blocked
 
+    # -- freezes ---------------------------------------------------------------------------------
+
+    @property
+    def has_buffered_input(self) -> bool:
+        """Whether any part of a command has been received, but not answered."""
+        return self._session is not None and self._session.has_pending_commands
+
+    def on_freeze(self) -> None:
+        """Do nothing, because the timeout of a running command is only a few seconds."""
+
+    def _is_stale(self) -> bool:
+        self._freezes.check()
+        return self in self._freezes.stale
+
+    async def _recover_from_freeze(self, session: RedisSession) -> None:
+        """Accept writes again if all the input that waited during a freeze has been processed."""
+        if not session.has_pending_commands:
+            self._apply_backpressure(session)
+            await asyncio.sleep(0)  # reading may have just resumed
+            await asyncio.sleep(DELIVERY_S)
+            self._freezes.clear_if_drained(self)
+        if self._freezes.is_overdue(self):
+            self.client.is_closing = True
+
     # -- serving ---------------------------------------------------------------------------------
 
     async def _serve(self, session: RedisSession, client: RedisClient) -> None:
@@ -227,6 +256,7 @@ class RedisConnection(asyncio.Protocol):
             self._send_error(_BROKEN)
         finally:
             del self._totals.clients[client.number]
+            self._freezes.remove(self)
             session.end_single_operation(may_send=False)
             client.memory.release()
             client.on_wait = lambda: None  # breaks a reference cycle
@@ -260,6 +290,8 @@ class RedisConnection(asyncio.Protocol):
             mailbox.hold_messages()
             while self._is_blocked:  # wait until earlier pub/sub messages are written
                 await self._wait(session)
+        if self in self._freezes.stale:
+            await self._recover_from_freeze(session)
         for start in range(0, len(replies), _PIECE_BYTES):
             self._send(replies[start : start + _PIECE_BYTES])
             if self._is_blocked and session.awaits_login:

@@ -74,6 +74,11 @@ class Parser:
         """Whether enough input has arrived for `next_command` to make progress."""
         return len(self._data) - self._offset + self._chunks_bytes >= self._wanted_bytes
 
+    @property
+    def has_unparsed_input(self) -> bool:
+        """Whether any part of a command has arrived that `next_command` has not returned."""
+        return bool(self.buffered_bytes or self._words_left)
+
     def feed(self, data: bytes) -> None:
         """Add bytes that have arrived."""
         if self._chunks and len(self._chunks[-1]) + len(data) < 1024:  # merge tiny chunks

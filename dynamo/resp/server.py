@@ -33,6 +33,7 @@ class RespServer:
         self._failover = SentinelFailover(
             api, lambda: [one for one in clients.open if isinstance(one, RedisConnection)]
         )
+        self._freezes = api.freezes
         self._port = redis_port(api.config)
         self._listener = listener(lambda: RedisConnection(api, clients, totals), backlog, api.tls)
         api.admin.statistics.add(
@@ -75,9 +76,11 @@ class RespServer:
             await self._listener.open(self._port.address)
         except OSError as error:
             raise self._port.explain_listen_error(error) from error
+        self._freezes.add_port(self._listener)
         self._failover.start()
 
     async def stop(self) -> None:
         """Take no more connections."""
         self._failover.stop()
         await self._listener.close()
+        self._freezes.remove_port(self._listener)

@@ -62,7 +62,9 @@ class RedisSession:
         commands: how many commands were answered.
     """
 
-    def __init__(self, client: RedisClient) -> None:
+    def __init__(self, client: RedisClient, is_stale: Callable[[], bool] = lambda: False) -> None:
+        """`is_stale` returns whether the input waited during a freeze (`api/freezes.py`)."""
+        self._is_stale = is_stale
         self.commands = 0
         self._client = client
         self._logins = client.api.logins
@@ -99,6 +101,12 @@ class RedisSession:
         return self._put_back_words is not None or self._parser.has_input
 
     @property
+    def has_pending_commands(self) -> bool:
+        """Whether any part of a command, other than a blocked pop, is waiting for its reply."""
+        is_running = self._batch_bytes and not self._client.waiter
+        return bool(is_running or self._put_back_words or self._parser.has_unparsed_input)
+
+    @property
     def buffered_bytes(self) -> int:
         """The memory of all input that is not answered or waits for an EXEC."""
         queued_bytes = self._transaction.size_bytes if self._transaction else 0
@@ -133,7 +141,7 @@ class RedisSession:
         client, batch = self._client, self._batch
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
-            self._waiting_command or client.work_counter.is_pause_due
+            self._waiting_command or client.work_counter.is_pause_due or self._is_stale()
         ):
             key, operation = batch[0].steps[0]
             self._key_request = self._operations.begin(
@@ -185,6 +193,8 @@ class RedisSession:
             except (Failure, DynamoError) as error:
                 self._refuse(command, words, error)
         await client.work_counter.pause()
+        if not replies and self._is_stale():
+            self._reject_stale_writes()
         encoded = await output.encode_replies(
             client, batch, replies or await plans.run(client, batch), self._count_error
         )
@@ -193,6 +203,17 @@ class RedisSession:
         self.commands += len(batch)
         self._end_batch()
         return encoded
+
+    def _reject_stale_writes(self) -> None:
+        """Replace the writes and messages in the batch with errors. Other commands still run."""
+        client = self._client
+        names = {id(plan): command.name for command, _, plan in self._calls}
+        for at, plan in enumerate(self._batch):
+            name = names.get(id(plan), "")
+            if plans.may_write(plan) or name == "publish":
+                failure = plans.failure_reply(client, client.api.freezes.reject_write())
+                self._batch[at], self._refused[at] = constant_reply_plan(failure), name
+                client.has_failed_write = True
 
     def _end_batch(self) -> None:
         """Record statistics and clear the batch. Each command counts with the batch's duration."""
@@ -307,6 +328,8 @@ class RedisSession:
 
     async def _run_unbatched(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
+        if not _WRITES.isdisjoint(command.needs or ()) and self._is_stale():
+            raise self._client.api.freezes.reject_write()
         self._count(1 if command.needs else 0)
         self._calls.append((command, words, None))
         try:

@@ -22,3 +22,10 @@ def has_hung_up(descriptor: int) -> bool:
     poll = select.poll()
     poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
     return bool(poll.poll(0))
+
+
+def is_readable(descriptor: int) -> bool:
+    """Whether a connection has unread input, or has been closed by the peer."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(0))

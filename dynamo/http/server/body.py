@@ -13,12 +13,14 @@ class ArrivingBody(msgspec.Struct, eq=False):
     Attributes:
         on_wanted: called when the handler has read all that has arrived, and needs more.
         unread_bytes: arrived, and not read by the handler yet.
+        is_wanted: the handler has had to wait for a part of the body.
         expects_continue: the client waits for `100 Continue`, and has not been sent that yet.
     """
 
     on_wanted: Callable[[], None]
     expects_continue: bool
     unread_bytes: int = 0
+    is_wanted: bool = False
     _pieces: list[bytes] = msgspec.field(default_factory=list)
     _is_whole: bool = False
     _is_broken: bool = False
@@ -62,6 +64,7 @@ class ArrivingBody(msgspec.Struct, eq=False):
             if self._is_broken:
                 raise ConnectionAbortedError("could not parse the rest of the request body")
             waiter = self._waiter = asyncio.get_running_loop().create_future()
+            self.is_wanted = True
             self.on_wanted()
             await waiter
         return self.read_nowait()

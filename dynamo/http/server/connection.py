@@ -17,9 +17,10 @@ from contextlib import suppress
 from typing import Final, cast
 
 from dynamo.api.logins import ConnectionOrigin, origin_of
-from dynamo.errors import NotReady, RequestError
+from dynamo.errors import NotReady, OutcomeUnknown, RequestError
 from dynamo.http.dispatcher import Dispatcher
-from dynamo.http.failures import reply_for_error
+from dynamo.http.failures import WRITING, reply_for_error
+from dynamo.http.paths import is_data_path, split_query
 from dynamo.http.pending import PendingReply
 from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, text_reply
 from dynamo.http.request import HttpRequest
@@ -71,6 +72,7 @@ class HttpConnection(asyncio.Protocol):
     ) -> None:
         self._dispatcher = dispatcher
         self._clients = clients
+        self._freezes = dispatcher.freezes
         self._overload_replies = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
@@ -78,6 +80,7 @@ class HttpConnection(asyncio.Protocol):
         self._admitted_request: HttpRequest | None = None
         # The pending answer to `_admitted_request`.
         self._pending_reply: list[Awaitable[HttpReply | StreamedReply]] = []
+        self._unanswered_request: HttpRequest | None = None  # until its response begins
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the connection closes after the current answer
@@ -97,6 +100,7 @@ class HttpConnection(asyncio.Protocol):
         self._sender = ReplySender(self._transport)
         self._origin = origin_of(transport)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+        self._freezes.add(self, transport)
         if not self._clients.add(self):
             self.abort()
 
@@ -133,6 +137,11 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = True
         self._timer.cancel()
         self._reader.close()
+        self._cancel_request()
+        self._freezes.remove(self)
+        self._clients.remove(self)
+
+    def _cancel_request(self) -> None:
         if self._admitted_request is not None:
             self._dispatcher.admission.count_ended()
             self._clients.heads.release(self._admitted_request.large_head_bytes)
@@ -143,13 +152,41 @@ class HttpConnection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
         self._admitted_request = self._unwanted_body = self._task = self._wake = None
-        self._clients.remove(self)
+        self._unanswered_request, self._is_busy = None, False
+
+    # -- called by the freeze guard --------------------------------------------------------------
+
+    @property
+    def has_buffered_input(self) -> bool:
+        """Whether any part of a request has been received, but not processed."""
+        reader = self._reader
+        return bool(reader.requests or reader.unparsed) or not reader.is_between_requests
+
+    def on_freeze(self) -> None:
+        """Cancel the write in progress, since its timeout may be longer than the freeze."""
+        request = self._unanswered_request
+        if request is None or not _is_write(request) or self._transport.is_closing():
+            return
+        body = cast("ArrivingBody", request.content)
+        # A handler that takes a body has no effect until it has read all of it. Others ignore it.
+        is_unread = body.unread_bytes or not body.is_eof()
+        if is_unread and (body.is_wanted or request.method == "PUT"):
+            error: RequestError = self._freezes.reject_write()
+        elif is_data_path(request.raw_path):
+            error = OutcomeUnknown("this node was frozen while it was executing the request")
+        else:
+            return
+        self._cancel_request()
+        reply = self._dispatcher.error_reply(error, request.method)
+        self._sender.send(request.method, reply, self._open_answer(request, closes=True))
+        self._end()
 
     # -- requests --------------------------------------------------------------------------------
 
     def advance(self) -> None:
         """Start the next request, or close, as far as the buffered input allows."""
         reader = self._reader
+        self._freezes.check()
         self._is_idle = False
         while not self._is_busy and not self._is_ending and self._sender.resumed is None:
             if self._unwanted_body is not None and not self._skip_body(self._unwanted_body):
@@ -179,6 +216,7 @@ class HttpConnection(asyncio.Protocol):
             return False
         if (refusal := self._overload_replies.refuse_if_simple_request(data)) is None:
             return False
+        self._freezes.clear_if_drained(self)
         self._transport.write(refusal)
         self._deadline_s = self._loop.time() + IDLE_S_MAX
         return True
@@ -193,13 +231,16 @@ class HttpConnection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def _begin(self, request: HttpRequest) -> None:
-        refusal = self._dispatcher.admit_or_reply(request)
+        if self in self._freezes.stale and _is_write(request):
+            refusal: HttpReply | None = self._dispatcher.reject_stale_write(request.method)
+        else:
+            refusal = self._dispatcher.admit_or_reply(request)
         if refusal is not None:
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
             self._finish(request)
             return
         request.origin = self._origin
-        self._admitted_request = request
+        self._admitted_request = self._unanswered_request = request
         self._is_busy = True
         self._pending_reply.append(handled := self._dispatcher.call_handler(request))
         if type(handled) is PendingReply:
@@ -284,6 +325,11 @@ class HttpConnection(asyncio.Protocol):
         """
         lines = self._dispatcher.common_header_lines(request)
         reader, body = self._reader, cast("ArrivingBody", request.content)
+        self._unanswered_request = None
+        if self in self._freezes.stale:
+            self._freezes.clear_if_drained(self)
+            # A retry could follow the rest of the body so closely that it would be rejected too.
+            closes = closes or body is reader.arriving_body or self._freezes.is_overdue(self)
         if body is reader.arriving_body:
             # Close if the body is malformed, or the client still waits for `100 Continue`: it is
             # then unknown where the next request starts.
@@ -392,3 +438,7 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = True
         self._close_in(IDLE_S_MAX)  # abort later if the client never reads the buffered output
         self._transport.close()
+
+
+def _is_write(request: HttpRequest) -> bool:
+    return request.method in WRITING and not split_query(request.raw_path)[0].endswith("/bulk/get")

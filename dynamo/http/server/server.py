@@ -73,6 +73,7 @@ class HttpServer:
             await self._listener.open(self._port.address)
         except OSError as error:
             raise self._port.explain_listen_error(error) from error
+        self.dispatcher.freezes.add_port(self._listener)
 
     @property
     def port(self) -> int:
@@ -87,3 +88,4 @@ class HttpServer:
         """Stop listening, finish the requests in flight, and close all connections."""
         await self._listener.close()
         await self.connections.drain()
+        self.dispatcher.freezes.remove_port(self._listener)
