@@ -149,7 +149,9 @@ def test_stale_index_entry_is_removed_unless_pending_write_needs_it(is_written_a
         await asyncio.gather(*writes, asyncio.sleep(2))
         assert (of_ann in entries(world, "n1")) == is_written_again
 
-    in_world(1, replace(UNREPAIRED, commit_s=(0.2, 0.2)), scenario)
+    # With hedging, the query would show the pending write, as a read does.
+    settings = replace(UNREPAIRED.settings, hedge_delay_s=0)
+    in_world(1, replace(UNREPAIRED, commit_s=(0.2, 0.2), settings=settings), scenario)
 
 
 def test_index_build_finishes_soon_after_the_last_damaged_record_is_repaired():
