@@ -50,7 +50,7 @@ class Counters:
     writes_hedged: Annotated[int, "replica writes sent to a stand-in in place of a straggler"] = 0
     writes_relayed: Annotated[int, "replica writes relayed to a straggler through another node"] = 0
     coordinators_bypassed: Annotated[int, "writes not forwarded to an unresponsive primary"] = 0
-    straggler_probes: Annotated[int, "probes sent because a request was waiting for a node"] = 0
+    straggler_probes: Annotated[int, "probes sent to check that a node is responding"] = 0
     objects_fetched: Annotated[int, "full objects fetched because replica versions differed"] = 0
     read_hits: Annotated[int, "client reads that found a value"] = 0
     read_misses: Annotated[int, "client reads that found no value"] = 0

@@ -36,10 +36,10 @@ from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads import read_repair
-from dynamo.node.requests.writes import slow_write as writes
 from dynamo.node.requests.writes import version_generator as minting
 from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.write_failures import WriteFailures
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
@@ -289,9 +289,9 @@ def calls_timeouts_definite() -> Iterator[None]:
     """A write that times out waiting for a quorum is reported as a definite failure."""
 
     def wrong(right: Wrong) -> Wrong:
-        def with_cause(write: object, error: QuorumError, replies: object) -> QuorumError:
+        def with_cause(failures: object, error: QuorumError, replies: object) -> QuorumError:
             definite = QuorumError(error.what, needed=error.needed, got=error.got, definite=True)
-            return right(write, definite, replies)
+            return right(failures, definite, replies)
 
         return with_cause
 
@@ -299,7 +299,7 @@ def calls_timeouts_definite() -> Iterator[None]:
         return lambda minting, key, state: True
 
     with (
-        replaced(writes.SlowPathWrite, "_with_cause", wrong),
+        replaced(WriteFailures, "with_cause", wrong),
         replaced(VersionGenerator, "discard_unsent", always),
     ):
         yield

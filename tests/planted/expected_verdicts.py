@@ -64,7 +64,7 @@ FOUND_BY = {
     "never_compares_the_last_partition": ("lost-disk", EQUAL),
     "never_flushes": ("power-cut", LOST),
     "own_copy_ignored": ("contention", expiry.ONE_HOLDER.name),
-    "batches_ignore_witnesses": ("contention", redis_clients.RULE.name),
+    "batches_ignore_clock_replicas": ("contention", redis_clients.RULE.name),
     "prunes_long_clocks": ("kill-storm", "no deleted or overwritten value is resurrected"),
     "repairs_with_the_older_state": (
         "read-repair",

@@ -91,7 +91,7 @@ def a_stand_in_replaces_a_refusal():
     return replaced(writes, "_FAILURE_BY_ERROR", lambda right: right | {StaleEpoch: Failure.OTHER})
 
 
-def a_vote_needs_no_witnesses():
+def a_vote_needs_no_rollback_check():
     return replaced(voter.Voter, "disk_id_for_vote", lambda _: property(lambda one: one.disk_id))
 
 

@@ -5,7 +5,7 @@ evidence is relative. A *witness* against a node has answered a probe that was s
 probe that the node has yet to answer. A request treats a node as a straggler once there are as many
 witnesses as its quorum needs. If all nodes are equally slow, there are no witnesses.
 
-`node/peers/straggler_detector.py` sends the probes. All times are in seconds on one clock.
+`node/peers/prober.py` sends the probes. All times are in seconds on one clock.
 """
 
 import math
@@ -72,23 +72,27 @@ class ProbeLog:
 
     Attributes:
         overdue: the nodes that have not answered their last probe.
+        sent_s: when each node was last probed.
     """
 
     def __init__(self) -> None:
         self.overdue: dict[NodeId, Overdue] = {}
-        self._sent_s: dict[NodeId, float] = {}
+        self.sent_s: dict[NodeId, float] = {}
         self._replies: dict[NodeId, deque[_Reply]] = {}
 
     def may_probe(self, node: NodeId, unless_after_s: float) -> bool:
         """Whether a node has no probe in flight, and was sent none after the given time."""
         is_in_flight = node in self.overdue and self.overdue[node].failed_s == math.inf
-        return not is_in_flight and self._sent_s.get(node, -math.inf) <= unless_after_s
+        return not is_in_flight and self.sent_s.get(node, -math.inf) <= unless_after_s
+
+    def responsive_at_s(self, node: NodeId) -> float:
+        """When the last probe that a node has answered was sent."""
+        return self._replies[node][-1].sent_s if node in self._replies else -math.inf
 
     def record_probe(self, node: NodeId, now_s: float) -> Overdue:
         """Record that a probe was sent."""
-        self._sent_s[node] = now_s
-        responsive_s = self._replies[node][-1].sent_s if node in self._replies else -math.inf
-        overdue = self.overdue.setdefault(node, Overdue(now_s, now_s, responsive_s))
+        self.sent_s[node] = now_s
+        overdue = self.overdue.setdefault(node, Overdue(now_s, now_s, self.responsive_at_s(node)))
         overdue.failed_s = math.inf
         return overdue
 
@@ -98,7 +102,7 @@ class ProbeLog:
         replies = self._replies.setdefault(node, deque(maxlen=_ROUND_TRIPS_KEPT))
         while replies and replies[0].received_s < now_s - _ROUND_TRIP_AGE_S_MAX:
             replies.popleft()
-        replies.append(_Reply(self._sent_s[node], now_s))
+        replies.append(_Reply(self.sent_s[node], now_s))
 
     def record_failure(self, node: NodeId, now_s: float) -> None:
         """Record a failed probe. The node remains overdue, and can be probed again."""

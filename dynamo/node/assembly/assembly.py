@@ -196,7 +196,7 @@ class NodeAssembly(LowerLayers, ABC):
             stores,
             send,
             self._publisher,
-            Voter(ctx, view, stores.refill, self.witnesses, self._votes),
+            Voter(ctx, view, stores.refill, self.rollback_check, self._votes),
             self.replica,
             self.maintenance.puller,
             self.maintenance.orphans,
@@ -314,10 +314,10 @@ class NodeAssembly(LowerLayers, ABC):
         def unfit() -> str:
             if not self.is_serving:
                 return f"{ctx.me} is starting or stopping"
-            # Until enough peers (witnesses) have checked it, this disk may be a rolled-back one.
-            if self.witnesses.are_enough:
+            # Until enough peers have checked it, this disk may be a rolled-back one.
+            if self.rollback_check.has_passed:
                 return ""
-            awaited = list_nodes(self.witnesses.unconfirmed_voters or ["its cluster"])
+            awaited = list_nodes(self.rollback_check.unconfirmed_voters or ["its cluster"])
             return (
                 f"{ctx.me} has not reached {awaited} since it started; start or remove the missing"
                 " nodes"
@@ -418,7 +418,7 @@ class NodeAssembly(LowerLayers, ABC):
             time,
             stores,
             self.gate,
-            self.witnesses,
+            self.rollback_check,
             self._is_serving,
             self.links,
             self.maintenance.tombstones,
@@ -454,7 +454,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.view,
             self.stores.objects,
             self._senders.epochs,
-            self.witnesses,
+            self.rollback_check,
             self._own,
             self._restore,
             for_peers,

@@ -61,7 +61,7 @@ class LowerLayers:
         stores: the data on the node's disk.
         modes: says which updates are ordered (linearizable).
         gate: refuses nodes of other clusters, rolled-back disks and removed nodes.
-        witnesses: the nodes that have confirmed that this node's disk was not rolled back.
+        rollback_check: counts the peers that confirm that this node's disk was not rolled back.
         links: the connections to other nodes.
         dispatch: sends requests to other nodes and to this one.
         chunks: copies the chunks of large collections between nodes.
@@ -136,7 +136,7 @@ class LowerLayers:
             ctx, view, stores.refill, stores.engine, lock, tracker, disk=lambda: votes.disk_id
         )
         program = partial(own_release_info, lock, level_max)
-        self.witnesses = RollbackCheck(view, stores.refill, self.gate)
+        self.rollback_check = RollbackCheck(view, stores.refill, self.gate)
         self.links = PeerLinks(ctx, view, self.gate, wire, tracker.lineage, program)
         self._publisher = FactPublisher(view, self._facts, self.links.gossip)
 
@@ -150,7 +150,7 @@ class LowerLayers:
         )
         self._handlers: HandlerTable = {}
         self.dispatch = RequestDispatcher(
-            view, objects, epochs, self.witnesses, large.send, self._handlers
+            view, objects, epochs, self.rollback_check, large.send, self._handlers
         )
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
         chunked = ChunkSupplyingSender(ctx, objects, self.dispatch.send, self.chunks)

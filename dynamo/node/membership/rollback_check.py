@@ -2,11 +2,11 @@
 
 A node cannot detect on its own that its disk was rolled back, and neither can a peer that has been
 offline since then (`core/cluster/lineage.py`). A node with an empty disk cannot tell that a peer
-was rolled back or removed. Both cases are detected by *witnesses*: voters that have accepted this
+was rolled back or removed. Both cases are detected by *verifiers*: voters that have accepted this
 node's handshake since it started, and whose placement and removals it has learnt.
 
-A node has enough witnesses once it could not form a majority with the remaining voters. Every
-majority that it has ever been part of then includes a witness, and so does every majority that
+A node has enough verifiers once it could not form a majority with the remaining voters. Every
+majority that it has ever been part of then includes a verifier, and so does every majority that
 continued without it. Until then the node serves requests, with two restrictions:
 
 * Its vote does not count towards a majority, because it may have forgotten an earlier vote
@@ -31,19 +31,19 @@ from dynamo.rpc.messages.base import ANY_EPOCH, Precondition, Request
 
 
 class RollbackCheck:
-    """Counts the peers (*witnesses*) that confirm that this node's disk was not rolled back.
+    """Counts the peers (*verifiers*) that confirm that this node's disk was not rolled back.
 
     Attributes:
-        are_enough: enough peers have confirmed this disk (the module's docstring has the rule). It
+        has_passed: enough peers have confirmed this disk (the module's docstring has the rule). It
             stays true unless the node joins another cluster.
     """
 
     def __init__(self, view: ClusterView, refill: RefillTracker, gate: MembershipGate) -> None:
-        self.are_enough = False
+        self.has_passed = False
         self._view = view
         self._gate = gate
         self._refill = refill
-        self._witnesses = {view.me}
+        self._verifiers = {view.me}
         self._born_ms: int | None = None
         view.on_return.append(self._count)
         view.on_placement.append(self._count)
@@ -53,25 +53,25 @@ class RollbackCheck:
     def unconfirmed_voters(self) -> Set[NodeId]:
         """The placement voters that have yet to confirm this disk; none once enough have."""
         view = self._view
-        if self.are_enough or view.ring.placement is None:
+        if self.has_passed or view.ring.placement is None:
             return frozenset()
-        return view.placement.voters - view.removed_members() - self._witnesses
+        return view.placement.voters - view.removed_members() - self._verifiers
 
     def _count(self) -> None:
         view, placement = self._view, self._view.ring.placement
-        if placement is None or (self.are_enough and placement.born_ms == self._born_ms):
+        if placement is None or (self.has_passed and placement.born_ms == self._born_ms):
             return
-        self._born_ms, self.are_enough = placement.born_ms, False
+        self._born_ms, self.has_passed = placement.born_ms, False
         mine, answers = self._gate.membership_statement(view.me), self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
             # Release 0.1.0 sends no membership statement. Such a peer still confirms this disk by
             # connecting, because it rejects a node whose last process start it does not know.
-            met = (view.reachable | answers.keys()) - self._witnesses
-            self._witnesses |= {
+            met = (view.reachable | answers.keys()) - self._verifiers
+            self._verifiers |= {
                 n for n in met if knows_peer_epoch_and_removals(mine, answers.get(n, mine))
             }
         awaited = self.unconfirmed_voters
-        self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
+        self.has_passed = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
     def must_refuse_until_confirmed(self, request: Request[Any], *, is_taken: bool) -> bool:
         """Whether a request must be rejected until enough peers have confirmed this node's disk.
@@ -90,7 +90,7 @@ class RollbackCheck:
             and not getattr(request, "stands_in_for", "")
         )
         return (
-            is_repair or request.awaits is Precondition.WITNESSES
+            is_repair or request.awaits is Precondition.CONFIRMED
         ) and not self._refill.has_all_data
 
     def refusal_error(self) -> NotReady:

@@ -37,13 +37,13 @@ class RequestDispatcher:
         view: ClusterView,
         objects: ObjectStore,
         epochs: EpochSynchroniser,
-        witnesses: RollbackCheck,
+        rollback_check: RollbackCheck,
         to_peer: Send,
         handlers: Handlers,
     ) -> None:
         self._view = view
         self._epochs = epochs
-        self._witnesses = witnesses
+        self._rollback_check = rollback_check
         self._fetcher = objects.fetcher
         self._space = objects.space
         self._send_to_peer = to_peer
@@ -54,11 +54,11 @@ class RequestDispatcher:
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
         """Send a request to a node. For a local read, `on_reply` may run before this returns."""
-        witnesses, is_mine = self._witnesses, node == self._view.me
-        if not witnesses.are_enough and witnesses.must_refuse_until_confirmed(
+        rollback_check, is_mine = self._rollback_check, node == self._view.me
+        if not rollback_check.has_passed and rollback_check.must_refuse_until_confirmed(
             request, is_taken=is_mine
         ):
-            self._loop.call_soon(on_reply, node, witnesses.refusal_error())
+            self._loop.call_soon(on_reply, node, rollback_check.refusal_error())
             return
         if not is_mine:
             self._send_to_peer(node, request, timeout_s, on_reply)

@@ -32,7 +32,7 @@ class InboundRequestGate:
         view: ClusterView,
         objects: ObjectStore,
         epochs: EpochSynchroniser,
-        witnesses: RollbackCheck,
+        rollback_check: RollbackCheck,
         own: OwnMemberRecord,
         restore: RestoredBackupCheck,
         handlers: Handlers,
@@ -47,7 +47,7 @@ class InboundRequestGate:
         """
         self._view = view
         self._epochs = epochs
-        self._witnesses = witnesses
+        self._rollback_check = rollback_check
         self._own_record = own
         self._restore = restore
         self._fetcher = objects.fetcher
@@ -81,9 +81,9 @@ class InboundRequestGate:
             raise NotReady(
                 f"the backup of {self._view.me} may not match the backups of the other nodes"
             )
-        if not self._witnesses.are_enough and self._witnesses.must_refuse_until_confirmed(
+        if not self._rollback_check.has_passed and self._rollback_check.must_refuse_until_confirmed(
             request, is_taken=True
         ):
-            raise self._witnesses.refusal_error()
+            raise self._rollback_check.refusal_error()
         self._epochs.check_request_epoch(request)
         self._handlers[type(request)](request, self._guard_reply(request, asked))

@@ -11,21 +11,20 @@ matters for the local disk, whose operations never time out.
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Set
-from functools import partial
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.stragglers import HEAD_START, TIMER_SLACK_S, Overdue, ProbeLog
+from dynamo.core.quorums.stragglers import HEAD_START, TIMER_SLACK_S, Overdue
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
+from dynamo.node.peers.prober import Prober, Probers
 from dynamo.node.peers.request_watcher import Check, RequestWatcher
-from dynamo.rpc.messages.base import Done, R, Request
-from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import Probe
 from dynamo.rpc.peers import Peers
 
@@ -51,9 +50,10 @@ class StragglerVerdict(NamedTuple):
 
 
 class StragglerDetector:
-    """Probes nodes on behalf of waiting requests. Times are stopwatch readings.
+    """Finds stragglers on behalf of waiting requests. Times are stopwatch readings.
 
     Attributes:
+        probers: send the probes, which other callers can share.
         unwatch: stops a check that was passed to `watch`.
     """
 
@@ -65,11 +65,13 @@ class StragglerDetector:
         self._send = send
         self._peers = peers
         self._heartbeats = heartbeats
-        self._reads, self._writes = ProbeLog(), ProbeLog()
+        self.probers = Probers(ctx, view, send, peers)
+        self._reads, self._writes = self.probers.reads, self.probers.writes
+        self._reads.on_answer = self._writes.on_answer = self._on_probe_answered
         self._watcher = RequestWatcher(ctx, self._interval_s, self._on_timer)
         self.unwatch = self._watcher.remove
-        self._pinged_s: dict[NodeId, float] = {}
         self._resumed_s = self._alert_until_s = self._budget_until_s = -math.inf
+        self._compares_until_s = -math.inf
         self._probes_left = 0
 
     @property
@@ -88,7 +90,7 @@ class StragglerDetector:
 
     def is_own_disk_stalled(self) -> bool:
         """Whether a write has found this node to be a straggler, and its disk is still stuck."""
-        overdue = self._writes.overdue.get(self._ctx.me)
+        overdue = self._writes.log.overdue.get(self._ctx.me)
         return overdue is not None and overdue.is_confirmed and overdue.failed_s == math.inf
 
     def distance_s(self, node: NodeId) -> float:
@@ -117,25 +119,25 @@ class StragglerDetector:
             is_write: if true, a node counts as responsive only if its disk is responsive too.
         """
         now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
-        probes = self._writes if is_write else self._reads
+        prober = self._writes if is_write else self._reads
         stragglers, responsive, has_suspect = set[NodeId](), set[NodeId](), False
         for node, asked_s in sorted(awaited.items()):
             if now_s - asked_s >= delay_s / 2 - TIMER_SLACK_S:
-                self._probe(probes, node, now_s)
-            if (shared := self._overdue(probes, node, now_s)) is None:
+                self._probe(prober, node, now_s)
+            if (shared := self._overdue(prober, node, now_s)) is None:
                 continue
             overdue = shared.for_request(asked_s)
             if now_s < overdue.comparable_from_s(delay_s):
                 continue
             has_suspect = True
-            witnesses = probes.witnesses_against(overdue, now_s, delay_s)
+            witnesses = prober.log.witnesses_against(overdue, now_s, delay_s)
             if node not in witnesses and len(witnesses) >= needed:
                 # Later requests need not wait again.
                 shared.since_s, shared.is_confirmed = overdue.since_s, True
                 stragglers.add(node)
                 responsive |= witnesses
         if has_suspect:
-            self._probe_witnesses(probes, needed, preference, now_s)
+            self._probe_witnesses(prober, needed, preference, now_s)
         if stragglers:
             self._alert_until_s = now_s + self._ctx.config.replica_timeout_s
         return StragglerVerdict(stragglers, responsive - stragglers)
@@ -186,56 +188,41 @@ class StragglerDetector:
         now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
         if late_s > delay_s / 2:  # this node was stalled, which says nothing about its peers
             self._resumed_s = now_s - delay_s / 2
-        for probes in (self._reads, self._writes):
-            probes.forget_failures(now_s - delay_s)
+        for prober in (self._reads, self._writes):
+            prober.log.forget_failures(now_s - delay_s)
 
-    def _overdue(self, probes: ProbeLog, node: NodeId, now_s: float) -> Overdue | None:
+    def _overdue(self, prober: Prober, node: NodeId, now_s: float) -> Overdue | None:
         """The node's oldest relevant probe. A node that cannot serve reads cannot store writes."""
-        found = filter(None, (probes.overdue.get(node), self._reads.overdue.get(node)))
+        found = filter(None, (prober.log.overdue.get(node), self._reads.log.overdue.get(node)))
         if overdue := min(found, default=None):
             receiving_s = now_s - self._peers.activity_of(node).since_bulk_received_s
             overdue.excuse_until(max(self._resumed_s, receiving_s))
         return overdue
 
     def _probe_witnesses(
-        self, probes: ProbeLog, needed: int, preference: PreferenceList | None, now_s: float
+        self, prober: Prober, needed: int, preference: PreferenceList | None, now_s: float
     ) -> None:
         view, interval_s = self._view, self._interval_s()
         if now_s >= self._budget_until_s - TIMER_SLACK_S:
             self._budget_until_s, self._probes_left = now_s + interval_s, WITNESS_PROBES_MAX
+            self._compares_until_s = self._budget_until_s + self.delay_s
 
         def is_promising(node: NodeId) -> bool:
-            overdue = probes.overdue.get(node)
+            overdue = prober.log.overdue.get(node)
             is_late = overdue is not None and overdue.probed_s < now_s - interval_s / 2
             return node in view.reachable and not is_late
 
         nodes = chain(preference.primaries, preference.stand_ins) if preference else view.ring.nodes
         for node in islice(filter(is_promising, nodes), needed + SPARE_WITNESSES):
-            if self._probes_left and self._probe(probes, node, now_s):
+            if self._probes_left and self._probe(prober, node, now_s):
                 self._probes_left -= 1
 
-    def _probe(self, probes: ProbeLog, node: NodeId, now_s: float) -> bool:
+    def _probe(self, prober: Prober, node: NodeId, now_s: float) -> bool:
         """Probe a node, at most once per check interval. Returns whether a probe was sent."""
-        ctx, view = self._ctx, self._view
-        if not probes.may_probe(node, now_s - 0.9 * self._interval_s()):
-            return False
-        overdue = probes.record_probe(node, now_s)
-        if (sending_s := self._peers.activity_of(node).bulk_sending_s) > 0:
-            overdue.excuse_until(now_s + sending_s)
-        probe: Request[Done] = Probe(view.ring.epoch, flushes=probes is self._writes)
-        if view.level < Probe.level and node != ctx.me:
-            probe = Heartbeat()
-        ctx.counters.straggler_probes += 1
-        self._send(node, probe, ctx.config.replica_timeout_s, partial(self._on_reply, probes))
-        return True
+        return prober.probe(node, unless_after_s=now_s - 0.9 * self._interval_s())
 
-    def _on_reply(self, probes: ProbeLog, node: NodeId, reply: Done | DynamoError) -> None:
-        now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
-        if isinstance(reply, DynamoError):
-            probes.record_failure(node, now_s)
-            return
-        probes.record_reply(node, now_s)
-        if now_s < self._budget_until_s + delay_s:  # a request may be waiting for witnesses
+    def _on_probe_answered(self) -> None:
+        if self._ctx.stopwatch_s() < self._compares_until_s:  # a request may need witnesses
             self._watcher.rerun_soon()
 
     def _is_silent(self, node: NodeId, delays: float) -> bool:
@@ -244,12 +231,10 @@ class StragglerDetector:
             return False
         silent_s = min(now_s - overdue.since_s, self._peers.activity_of(node).since_reply_s)
         # A probe may be waiting for the node's disk, but a heartbeat is answered immediately.
-        if node not in self._pinged_s and silent_s >= self._interval_s():
-            self._pinged_s[node] = now_s
-            self._send(node, Heartbeat(), ctx.config.replica_timeout_s, self._on_ping_reply)
+        pings = self.probers.pings
+        if silent_s >= self._interval_s():
+            pings.probe(node)
         usual_s = _SILENT_ROUND_TRIPS * self._heartbeats.recent_round_trips_s(node)[-1]
-        is_ping_overdue = now_s - self._pinged_s.get(node, now_s) >= HEAD_START * delay_s
+        pinged_s = pings.log.sent_s[node] if node in pings.log.overdue else now_s
+        is_ping_overdue = now_s - pinged_s >= HEAD_START * delay_s
         return is_ping_overdue and silent_s >= max(delays * delay_s, usual_s)
-
-    def _on_ping_reply(self, node: NodeId, _reply: Done | DynamoError) -> None:
-        del self._pinged_s[node]

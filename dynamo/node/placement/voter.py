@@ -85,13 +85,13 @@ class Voter(Part):
         ctx: NodeContext,
         view: ClusterView,
         refill: RefillTracker,
-        witnesses: RollbackCheck,
+        rollback_check: RollbackCheck,
         record: VoteRecord,
     ) -> None:
         self.record = record
         self._view = view
         self._disk_was_lost = refill.begin_after_disk_loss
-        self._witnesses = witnesses
+        self._rollback_check = rollback_check
         self._drawn = record.disk_id or ctx.rng.randbytes(_ID_BYTES)
         view.on_placement.append(self._check_seat)
 
@@ -112,7 +112,7 @@ class Voter(Part):
     @property
     def disk_id_for_vote(self) -> bytes:
         """The disk id to send with a vote; b"" while earlier votes may have been forgotten."""
-        return self._drawn if self._witnesses.are_enough else b""
+        return self._drawn if self._rollback_check.has_passed else b""
 
     def store_disk_id(self) -> None:
         """Begin to store the disk's id unless it is stored.

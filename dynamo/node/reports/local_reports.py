@@ -38,7 +38,7 @@ class LocalReports:
         time: ClusterTime,
         stores: Stores,
         gate: MembershipGate,
-        witnesses: RollbackCheck,
+        rollback_check: RollbackCheck,
         is_serving: Callable[[], bool],
         links: PeerLinks,
         tombstones: TombstoneCollector,
@@ -54,7 +54,7 @@ class LocalReports:
         self._tombstones = tombstones
         self._expired = expired
         self._gate = gate
-        self._witnesses = witnesses
+        self._rollback_check = rollback_check
         self.recorder = recorder
         self.hidden_writes = hidden_writes.report
         self._clock_s = ctx.clock_s
@@ -105,7 +105,7 @@ class LocalReports:
             duplicates=self.duplicate_node_ids(),
             strangers=self._gate.nodes_of_other_clusters,
             rivals=self._gate.split_brain_nodes,
-            awaited=sorted(self._witnesses.unconfirmed_voters),
+            awaited=sorted(self._rollback_check.unconfirmed_voters),
             expired=self._expired.waiting,
             clock_error_s=abs(recorder.read_metric("clock_offset_seconds")),
             is_unprotected=bool(recorder.read_metric("unprotected")),

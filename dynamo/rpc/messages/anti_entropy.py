@@ -28,7 +28,7 @@ class TreeDigests(Reply):
     ns: Items[int]
 
 
-@request(8, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.WITNESSES)
+@request(8, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.CONFIRMED)
 class ReadTrees(Request[TreeDigests]):
     """Reads digests from the peer's hash trees.
 
@@ -61,7 +61,7 @@ class TreeKeys(Reply):
     last: bytes
 
 
-@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.WITNESSES, is_step=True)
+@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.CONFIRMED, is_step=True)
 class ListTreeKeys(Request[TreeKeys]):
     """Lists the keys below nodes of the peer's hash trees.
 
@@ -96,7 +96,7 @@ class StatesReply(Reply):
     pause_ms: int
 
 
-@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.WITNESSES, added=1)
+@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.CONFIRMED, added=1)
 class ReadStates(Request[StatesReply]):
     """Reads the peer's copies of several keys.
 
@@ -149,7 +149,7 @@ class PartitionPage(Reply):
     pause_ms: int
 
 
-@request(32, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.WITNESSES)
+@request(32, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.CONFIRMED)
 class ListPartition(Request[PartitionPage]):
     """Lists all keys of a partition with their digests.
 
@@ -184,7 +184,7 @@ class RangePage(Reply):
     pause_ms: int
 
 
-@request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.WITNESSES, level=2)
+@request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.CONFIRMED, level=2)
 class ReadRange(Request[RangePage]):
     """Reads the peer's copies in a range of storage keys (`storage/records.py`).
 

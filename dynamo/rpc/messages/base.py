@@ -66,15 +66,15 @@ class Precondition(enum.Enum):
             fetched from the disk (`node/peers/cold_reads.py`).
         STATES: the whole states of those copies; only their clocks if the request says
             `version_only`.
-        WITNESSES: the request compares or copies data for repair. A node that is refilling a lost
-            disk neither sends nor answers such a request until enough peers (*witnesses*) have
+        CONFIRMED: the request compares or copies data for repair. A node that is refilling a lost
+            disk neither sends nor answers such a request until enough peers have
             checked for a rollback (`node/membership/rollback_check.py`).
     """
 
     NOTHING = enum.auto()
     CLOCKS = enum.auto()
     STATES = enum.auto()
-    WITNESSES = enum.auto()
+    CONFIRMED = enum.auto()
 
 
 class Message(msgspec.Struct, array_like=True, gc=False):

@@ -142,7 +142,7 @@ def test_disk_snapshot_missing_a_vote_does_not_cause_conflicting_placements():
         return any(len(known) > 1 for known in world.placements.values())
 
     assert not in_world(1, THREE, forks)
-    with move_bugs.a_vote_needs_no_witnesses():
+    with move_bugs.a_vote_needs_no_rollback_check():
         assert in_world(1, THREE, forks)
 
 

@@ -219,7 +219,7 @@ def test_placements_diverge_if_voter_forgets_paxos_promise():
             await changed(world, MembershipChanges(weight={"n3": 2}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
-    with move_bugs.a_vote_needs_no_witnesses():  # the witness check would mask the bug
+    with move_bugs.a_vote_needs_no_rollback_check():  # that check would mask the bug
         check_found(move_bugs.a_promise_is_forgotten, story)
 
 

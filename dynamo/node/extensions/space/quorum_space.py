@@ -29,7 +29,7 @@ from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.extensions.space.replica_survey import eviction_policy_of
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
-from dynamo.node.requests.writes.slow_write import no_space_message
+from dynamo.node.requests.writes.write_failures import no_space_message
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.space import AllowDiskReserve, ReadSpace, SpaceForKey
 from dynamo.storage.objects import ObjectStore

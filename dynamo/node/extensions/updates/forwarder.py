@@ -11,6 +11,7 @@ the first stand-in. Once it is sent it cannot be offered to another node, which 
 second time. So the nodes are probed first, and a network split not yet detected fails no write.
 """
 
+import asyncio
 from contextlib import suppress
 from functools import partial
 from itertools import dropwhile, takewhile
@@ -20,20 +21,18 @@ from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest, BallotTooLow, DynamoError, NotReady, QuorumError, StaleEpoch
-from dynamo.node.calls import fan_out
+from dynamo.errors import BadRequest, BallotTooLow, NotReady, QuorumError, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.prober import PING_TIMEOUT_S_MIN
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.phases import QUEUED
 from dynamo.node.requests.writes.forwarder import WriteForwarder, primaries_before_me
-from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import ForwardUpdate
 
-PROBE_S_MAX: Final = 1.0
+PROBE_S_MAX: Final = PING_TIMEOUT_S_MIN
 """The longest wait for a node to answer a heartbeat before a conditional write is sent to it."""
 
 
@@ -69,7 +68,7 @@ class UpdateForwarder:
         self._ctx = ctx
         self._view = view
         self._epochs = senders.epochs
-        self._send = senders.send
+        self._pings = senders.stragglers.probers.pings
         self._terms = terms
         self._forwarder = forwarder
 
@@ -97,17 +96,36 @@ class UpdateForwarder:
         me, newcomers = self._ctx.me, route.preference.newcomers
         slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
         earlier = [*takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers))]
-        failed, answered = set[NodeId](), set[NodeId]()
-
-        def is_decided(node: NodeId, reply: Done | DynamoError) -> bool:
-            (failed if isinstance(reply, DynamoError) else answered).add(node)
-            return next((one for one in earlier if one not in failed), None) in answered
-
-        timeout_s = probe_timeout_s(deadline_s - self._ctx.clock_s())
-        await fan_out(self._send, [(node, Heartbeat()) for node in earlier], timeout_s, is_decided)
+        failed = await self._find_silent(earlier, probe_timeout_s(deadline_s - self._ctx.clock_s()))
         candidates = [Slot(node, None) for node in earlier if node not in failed]
         own = [slot for slot in slots if slot.node == me]
         return Route((*candidates, *own), route.preference, route.epoch)
+
+    async def _find_silent(self, nodes: list[NodeId], timeout_s: float) -> set[NodeId]:
+        """Ping the nodes, and return those that precede the first one that answers in time."""
+        pings, now_s = self._pings, self._ctx.stopwatch_s
+        began_s, silent = now_s(), set[NodeId]()
+        answers = {node: self._ctx.loop.create_future() for node in nodes}
+
+        def on_probed(node: NodeId, is_answered: bool) -> None:
+            answers[node].set_result(is_answered)
+
+        for node in nodes:
+            pings.subscribe(node, began_s, on_probed)
+        try:
+            for node, answer in answers.items():
+                if not answer.done():
+                    await asyncio.wait([answer], timeout=began_s + timeout_s - now_s())
+                if not answer.done():  # its ping may have waited for the reply to an earlier one
+                    probed_s = min(pings.log.overdue[node].probed_s, pings.log.sent_s[node])
+                    await asyncio.wait([answer], timeout=probed_s + timeout_s - now_s())
+                if answer.done() and answer.result():
+                    break
+                silent.add(node)
+        finally:
+            for node in nodes:
+                pings.unsubscribe(node, on_probed)
+        return silent
 
     async def _forward_via_relay(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Send an update to unreachable primaries that rank before this node, via later primaries.

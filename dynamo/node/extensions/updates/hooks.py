@@ -7,7 +7,7 @@ from dynamo.errors import BallotTooLow, ChunksMissing, DynamoError, OutcomeUnkno
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
-from dynamo.node.requests.writes.slow_write import WriteHooks
+from dynamo.node.requests.writes.hooks import WriteHooks
 
 
 class WriteRefusalHooks(WriteHooks):

@@ -36,12 +36,12 @@ class ReplicaChoice(NamedTuple):
 
     Attributes:
         source: is asked for the object; this node if it is a primary.
-        witnesses: are asked only for their vector clocks of the key.
+        clock_replicas: are asked only for their vector clocks of the key.
         spares: are not needed for the quorum.
     """
 
     source: NodeId
-    witnesses: list[NodeId]
+    clock_replicas: list[NodeId]
     spares: list[NodeId]
 
 
@@ -110,13 +110,13 @@ class PeerLatencies:
         """
         if (free := self.choose_replicas(slots, needed)) is None:
             return None
-        ranked = [free.source, *free.witnesses, *free.spares]
+        ranked = [free.source, *free.clock_replicas, *free.spares]
         chosen = [node for node in ranked if node in counting][:needed]
         if len(chosen) < needed or any(self._is_slow(node, ranked) for node in chosen):
             return None
-        source, *witnesses = (node for node in ranked if node in chosen or node == self._me)
-        spares = [node for node, _ in slots if node != source and node not in witnesses]
-        return ReplicaChoice(source, witnesses, spares)
+        source, *clock_replicas = (node for node in ranked if node in chosen or node == self._me)
+        spares = [node for node, _ in slots if node != source and node not in clock_replicas]
+        return ReplicaChoice(source, clock_replicas, spares)
 
     def _is_slow(self, node: NodeId, others: list[NodeId]) -> bool:
         peer = self._peers[node]

@@ -44,7 +44,7 @@ from dynamo.rpc.messages.replicas import (
     empty_if_all_blank,
 )
 
-_WITNESSES: Final = attrgetter("choice.witnesses")
+_CLOCK_REPLICAS: Final = attrgetter("choice.clock_replicas")
 
 
 class _BatchedRead(Struct, eq=False):
@@ -76,8 +76,8 @@ class _BatchedRead(Struct, eq=False):
 
     def reply_trace(self) -> QuorumTrace:
         """The replicas' answers so far, for a receipt. All show the first answer's vector clock."""
-        source, witnesses, spares = self.choice
-        slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
+        source, clock_replicas, spares = self.choice
+        slots = [(node, None) for node in (source, *clock_replicas, *spares[: self.hedges])]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
         return trace_of_replies(self.me, self.request.began_s, slots, {}, replies)
 
@@ -165,20 +165,20 @@ class ReadBatches:
         me, questions, agreed = self._ctx.me, [], []
         own = [read.request.encoded for read in reads if read.choice.source == me]
         copies = self._replica.own_copies(own, [False] * len(own))
-        # If a read has witnesses, they report stalled writes instead.
-        if own and not all(map(_WITNESSES, reads)) and self._senders.stragglers.is_hedging:
+        # If a read also asks peers for their clocks, they report stalled writes instead.
+        if own and not all(map(_CLOCK_REPLICAS, reads)) and self._senders.stragglers.is_hedging:
             self._replica.skip_stalled(own, copies)
         own_states, now_s = iter(copies), self._ctx.stopwatch_s()
         for read in reads:
-            source, witnesses, _ = read.choice
+            source, clock_replicas, _ = read.choice
             if source != me:
                 questions.append(_Question(source, read, wants_object=True))
             elif why := self._add_answer(read, me, next(own_states), now_s, is_object=True):
                 self._fall_back(read, why)
                 continue
-            elif not witnesses:
+            elif not clock_replicas:
                 agreed.append(read)
-            questions += [_Question(node, read, wants_object=False) for node in witnesses]
+            questions += [_Question(node, read, wants_object=False) for node in clock_replicas]
         self._ask_peers(questions)
         if agreed:
             self.finish_agreed_reads(agreed)
@@ -237,7 +237,7 @@ class ReadBatches:
                     self.hand_over_to_slow_path(read, why, needs_object=False)
                 elif why:
                     self._fall_back(read, why)
-                elif len(read.answers) > len(read.choice.witnesses) and read.state is not None:
+                elif len(read.answers) > len(read.choice.clock_replicas) and read.state is not None:
                     agreed.append(read)
         self.finish_agreed_reads(agreed)
 

@@ -8,21 +8,17 @@ earlier writes make it unnecessary.
 
 import math
 from collections.abc import Callable
-from functools import partial
 from itertools import takewhile
 from typing import Final
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.stragglers import TIMER_SLACK_S
-from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.tracing import Trace
-from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import Probe
 
 FRESH_S: Final = 0.005
 """A reply shows that a node is responsive if it answers a message that was sent this recently."""
@@ -36,8 +32,6 @@ A forwarded write pays for a slow coordinator three times: probe, forwarding and
 OnSelected = Callable[[NodeId | None], None]
 """Receives the node to forward to, or None if the write must do without all candidates."""
 
-_OnProbed = Callable[[NodeId], None]
-
 
 class CoordinatorSelector:
     """Selects a responsive coordinator for each forwarded write. Times are on the stopwatch."""
@@ -46,45 +40,25 @@ class CoordinatorSelector:
         self.ctx = ctx
         self.view = view
         self.detector = senders.stragglers
-        self._send = senders.send
-        self._responsive_at_s: dict[NodeId, float] = {}
-        self._last_probes: dict[NodeId, tuple[float, list[_OnProbed]]] = {}
+        self.prober = senders.stragglers.probers.reads
+        self._forwarded_at_s: dict[NodeId, float] = {}
 
     def select(
         self, request: AnyWriteRequest, route: Route, nodes: list[NodeId], on_selected: OnSelected
     ) -> None:
         """Choose among `nodes`, which are in order of preference. May call back immediately."""
         now_s = self.ctx.stopwatch_s()
-        is_fresh = now_s - self._responsive_at_s.get(nodes[0], -math.inf) <= FRESH_S
+        forwarded_s = self._forwarded_at_s.get(nodes[0], -math.inf)
+        is_fresh = now_s - max(forwarded_s, self.prober.log.responsive_at_s(nodes[0])) <= FRESH_S
         if is_fresh or not (self.detector.is_hedging and request.may_bypass_stragglers):
             on_selected(nodes[0])
         else:
             _Selection(self, request, route, nodes, on_selected, now_s).start()
 
     def record_reply(self, node: NodeId, sent_s: float) -> None:
-        """Record that a node has successfully handled a message that was sent at `sent_s`."""
-        if sent_s > self._responsive_at_s.get(node, -math.inf):
-            self._responsive_at_s[node] = sent_s
-
-    def probe(self, node: NodeId, now_s: float, on_probed: _OnProbed) -> None:
-        """Call `on_probed` when a fresh probe of the node has been answered or has failed."""
-        sent_s, waiters = self._last_probes.get(node, (now_s, []))
-        if not waiters or now_s - sent_s > FRESH_S:
-            waiters = []
-            self._last_probes[node] = now_s, waiters
-            on_reply = partial(self._on_probe_reply, now_s, waiters)
-            probe = Probe(self.view.ring.epoch, flushes=False)
-            self._send(node, probe, self.ctx.config.replica_timeout_s, on_reply)
-        waiters.append(on_probed)
-
-    def _on_probe_reply(
-        self, sent_s: float, waiters: list[_OnProbed], node: NodeId, reply: Done | DynamoError
-    ) -> None:
-        if type(reply) is Done:
-            self.record_reply(node, sent_s)
-        for on_probed in waiters:
-            on_probed(node)
-        waiters.clear()
+        """Record that a node has successfully handled a write that was forwarded at `sent_s`."""
+        if sent_s > self._forwarded_at_s.get(node, -math.inf):
+            self._forwarded_at_s[node] = sent_s
 
 
 class _Selection:
@@ -112,18 +86,16 @@ class _Selection:
         selector = self._selector
         selector.ctx.deadlines.add(self, self._request.deadline_s)
         selector.detector.watch(self._check, self._waiting_since_s(self._nodes[0]))
-        selector.probe(self._nodes[0], self._began_s, self._on_probed)
+        selector.prober.subscribe(self._nodes[0], self._began_s - FRESH_S, self._on_probed)
 
     def expire(self) -> None:
         """Return the write to the forwarder, which reports the timeout without sending it."""
         self._finish(self._nodes[0])
 
-    def _on_probed(self, node: NodeId) -> None:
+    def _on_probed(self, node: NodeId, _is_answered: bool) -> None:
         # After a failed probe, a node that is still connected is offered the write anyway: either
         # it rejects the write without effect, or it is very slow and no other node was faster.
         self._awaited.remove(node)
-        if self._on_selected is None:
-            return
         is_preferred = node == self._nodes[0] or not self._request.needs_first_primary
         if is_preferred and node in self._selector.view.reachable:
             self._finish(node)
@@ -144,7 +116,7 @@ class _Selection:
         is_late = now_s - self._began_s >= detector.delay_s / 2 - TIMER_SLACK_S
         if is_late or self._nodes[0] not in left:
             while self._unprobed:
-                selector.probe(self._unprobed.pop(0), now_s, self._on_probed)
+                selector.prober.subscribe(self._unprobed.pop(0), self._began_s, self._on_probed)
         if left and left[0] not in awaited:
             self._finish(left[0])
         elif not left and (not reachable or self._may_do_without(reachable)):
@@ -165,6 +137,8 @@ class _Selection:
         self._on_selected = None
         selector.ctx.deadlines.remove(self)
         selector.detector.unwatch(self._check)
+        for awaited in self._awaited.difference(self._unprobed):
+            selector.prober.unsubscribe(awaited, self._on_probed)
         if node != self._nodes[0]:
             selector.ctx.counters.coordinators_bypassed += not request.attempt.has_bypassed_primary
             request.attempt.has_bypassed_primary = True

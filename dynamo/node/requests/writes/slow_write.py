@@ -4,9 +4,7 @@ Most writes need none of this, and come here only if something is unusual (`writ
 
 A write continues after its answer, so that it reaches N nodes and not only W: later replies still
 count, and a primary that fails late is still replaced by a stand-in. If there is no stand-in left,
-or none is allowed, the coordinator keeps the hint, beside its own copy if it has one. Such a hint
-never counts towards W. The hint for a large collection does not include the collection's chunks, so
-it is kept only once a quorum has stored the write.
+or none is allowed, the coordinator keeps the hint (`coordinator_hints.py`).
 
 Example: the primaries are A, B and C, and W = 2. A and B store the write, and the client gets its
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
@@ -20,11 +18,9 @@ refused.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Set
-from copy import copy
+from collections.abc import Callable, Mapping, Set
 from functools import partial
 from itertools import chain
-from typing import Protocol
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.encoding.codec import clock_of
@@ -37,28 +33,23 @@ from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
     DynamoError,
-    HintsFull,
     NoDiskSpace,
     Overloaded,
     QuorumError,
-    RequestError,
     StaleEpoch,
     StorageError,
     UnknownEpoch,
-    out_of_space,
 )
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
+from dynamo.node.requests.writes.coordinator_hints import CheckFreeSpace, CoordinatorHints
+from dynamo.node.requests.writes.hooks import WriteHooks
+from dynamo.node.requests.writes.write_failures import WriteFailures, too_few_nodes
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import RelayPut, ReplicaPut
-
-CheckFreeSpace = Callable[[NodeId, bytes, bytes], object]
-"""Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
-encoded state."""
 
 _CATCH_UP_POLL_S = 0.02
 
@@ -73,35 +64,6 @@ _FAILURE_BY_ERROR: Mapping[type[DynamoError], Failure] = {
     UnknownEpoch: Failure.OLDER_PLACEMENT,
     Overloaded: Failure.OVERLOADED,
 }
-
-_HINTS_FULL = (
-    "no free space for hints on {}: start the nodes that are down, or increase hints_bytes_max"
-)
-
-
-class WriteHooks(Protocol):
-    """Callbacks through which extensions handle replicas' refusals of a write. Keys are encoded."""
-
-    def frees_space(self, key: bytes) -> bool:
-        """Whether a node that had no space for this key will free space if the write is retried."""
-
-    def on_full(self, node: NodeId) -> None:
-        """Note that a node had no space for a write."""
-
-    def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
-        """Whether a primary refused the write for lack of data that is now being copied to it."""
-
-    def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
-        """Record a replica's refusal of a write.
-
-        May return the error that the client gets if the quorum is then not met.
-        """
-
-    def is_collection_root(self, state: bytes) -> bool:
-        """Whether an encoded state is a large collection's root record, without its chunks."""
-
-    def paxos_term_of(self, condition: bytes) -> int | None:
-        """The Paxos term in a write's stamp (`condition`), for its receipt; None without one."""
 
 
 class SlowPathWrite:
@@ -152,7 +114,8 @@ class SlowPathWrite:
         self._hooks = hooks
         self._preference = route.preference
         self._stand_ins = stand_ins
-        self._check_free_space = check_free_space
+        self._hints = CoordinatorHints(ctx, send, hooks, key, check_free_space, trace_recorder)
+        self._failures = WriteFailures(hooks, key)
         self._stand_ins_left: list[NodeId] | None = None
         self._replaces_until_s = replaces_until_s
         self.began_s = ctx.stopwatch_s()
@@ -161,21 +124,14 @@ class SlowPathWrite:
         self._replied: set[NodeId] = set()
         self._trace_recorder = trace_recorder
         self._state = self._condition = b""
-        # Whether the write is certainly stored nowhere: every failure so far was definite, and no
-        # hint was stored.
-        self._is_definite = True
-        self._hints_awaited = 0
         self._counts_own_copy = False
-        self._bad_request: BadRequest | None = None
-        self._error_if_quorum_lost: RequestError | None = None
         self._has_placement_changed = False
         self._no_space_retries = 0
         self._overloads: dict[NodeId, int] = {}
-        self._primaries_to_hint: tuple[NodeId, ...] = ()
         self._relays: dict[NodeId, list[NodeId]] = {}
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
-        self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
+        self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         if trace_recorder is not None:
             trace_recorder.record_route(route, quorum.required_acks)
         try:
@@ -199,15 +155,15 @@ class SlowPathWrite:
     @property
     def is_stored_nowhere(self) -> bool:
         """Whether every node has definitely refused the write, the coordinator included."""
-        return self._counts_own_copy and self._is_refused_by_all
+        return self._counts_own_copy and self._is_settled and not self._may_be_stored
 
     @property
-    def _is_refused_by_all(self) -> bool:
-        return self._is_definite and self._is_settled and not self.acks
+    def _may_be_stored(self) -> bool:
+        return self.acks > 0 or self._hints.may_exist or not self._failures.are_definite
 
     @property
     def _is_settled(self) -> bool:
-        return self._tally.all_replied and not self._hints_awaited
+        return self._tally.all_replied and not self._hints.in_flight
 
     def replace_self_if_hint_full(self, state: bytes) -> None:
         """Before sending: if this node is a stand-in without space for the hint, choose another.
@@ -216,25 +172,25 @@ class SlowPathWrite:
             QuorumError: there is no other stand-in, and the other nodes are too few. The request
                 had no effect (`definite`).
         """
-        me, primary = self._ctx.me, self._waiting.get(self._ctx.me)
+        me, primary = self._ctx.me, self._stands_in_for.get(self._ctx.me)
         if primary is None:
             return
         try:
-            self._check_free_space(primary, self._key, state)
+            self._hints.check_free_space(primary, state)
         except StorageError as error:
-            stand_in = self._next_stand_in(me)  # never this node, which is still in `_waiting`
-            del self._waiting[me]
+            stand_in = self._next_stand_in(me)  # never this node, which still has its slot
+            del self._stands_in_for[me]
             if stand_in is not None:
-                self._waiting[stand_in] = primary
+                self._stands_in_for[stand_in] = primary
                 self._tally.record_stand_in_asked(stand_in, primary)
             else:
                 self._tally.record_no_stand_in(primary)
             self._tally.record_failure(me)
             if self._tally.verdict is QuorumVerdict.LOST:
                 self._trace_lost_quorum()
-                refusal = _too_few_nodes(self._tally)
+                refusal = too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
-                raise self._with_cause(refusal, {me: error}) from error
+                raise self._failures.with_cause(refusal, {me: error}) from error
 
     def start(self, state: bytes, *, stored_by: NodeId | None, condition: bytes = b"") -> None:
         """Send the write to all its nodes except `stored_by`.
@@ -246,12 +202,12 @@ class SlowPathWrite:
         if self._trace_recorder is not None:
             self._note_start(self._trace_recorder)
         ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, condition)
-        for node, stands_in_for in self._waiting.items():
+        for node, stands_in_for in self._stands_in_for.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
             elif node != stored_by:
                 self._send(node, request, ctx.config.replica_timeout_s, self.on_reply)
-        if len(self._waiting) < len(self._preference.primaries):
+        if len(self._stands_in_for) < len(self._preference.primaries):
             self._hint_primaries_without_stand_in()
 
     def continue_from_batch(
@@ -260,7 +216,7 @@ class SlowPathWrite:
         """Instead of `start`: take over a write that a batch has sent, and its acks (`stored`)."""
         self._state, self._condition, self.began_s = state, condition, began_s
         self._counts_own_copy = True
-        for node in self._waiting.keys() & stored.keys():
+        for node in self._stands_in_for.keys() & stored.keys():
             self._replies[node] = stored[node]
             self._tally.record_success(node)
 
@@ -268,12 +224,12 @@ class SlowPathWrite:
         trace_recorder.record_version(
             clock_of(self._state), self._hooks.paxos_term_of(self._condition)
         )
-        for node, stands_in_for in self._waiting.items():
+        for node, stands_in_for in self._stands_in_for.items():
             trace_recorder.record_request(node, stands_in_for)
 
     def _hint_primaries_without_stand_in(self) -> None:
         """Keep a hint on this node for each unreachable primary that has no stand-in."""
-        placed = {stands_in_for or node for node, stands_in_for in self._waiting.items()}
+        placed = {stands_in_for or node for node, stands_in_for in self._stands_in_for.items()}
         for primary in self._preference.primaries:
             if primary not in placed:
                 self._keep_hint(primary)
@@ -316,7 +272,8 @@ class SlowPathWrite:
             request = ReplicaPut(self._key, self._state, "")
             self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
         else:
-            self._count_failure(node, error)
+            self._tally.record_failure(node)
+            self._failures.record(node, error, self._condition)
             if action is not Action.NONE:
                 self._replace(node, action)
             self._advance()
@@ -342,7 +299,7 @@ class SlowPathWrite:
         return choose_action(
             failure,
             quorum,
-            is_stand_in=self._waiting[node] is not None,
+            is_stand_in=self._stands_in_for[node] is not None,
             is_covered=self._primary_of(node) in map(self._primary_of, others),
             needs_primaries=self._needs_primaries,
             retries=self._no_space_retries if is_evicting else self._overloads.get(node, 0),
@@ -354,7 +311,7 @@ class SlowPathWrite:
         return not self._quorum.sloppy or self._quorum.pw >= self._quorum.required_acks
 
     def _primary_of(self, node: NodeId) -> NodeId:
-        return self._waiting[node] or node
+        return self._stands_in_for[node] or node
 
     @property
     def _has_time(self) -> bool:
@@ -363,7 +320,7 @@ class SlowPathWrite:
     def _retry(self, node: NodeId, failure: Failure, error: DynamoError) -> None:
         if failure is Failure.EVICTING:
             self._no_space_retries += 1
-            self._is_definite &= error.definite
+            self._failures.are_definite &= error.definite
             self._resend(node, error)
         elif failure is Failure.OVERLOADED:
             self._overloads[node] = self._overloads.get(node, 0) + 1
@@ -373,7 +330,7 @@ class SlowPathWrite:
 
     def _resend(self, node: NodeId, error: DynamoError) -> None:
         if self._has_time:
-            self._ask(node, self._waiting[node] or NodeId(""))
+            self._ask(node, self._stands_in_for[node] or NodeId(""))
         else:
             self.on_reply(node, error)
 
@@ -383,19 +340,9 @@ class SlowPathWrite:
         else:
             self._resend(node, error)
 
-    def _count_failure(self, node: NodeId, error: DynamoError) -> None:
-        self._tally.record_failure(node)
-        self._is_definite &= error.definite
-        if type(error) is NoDiskSpace:
-            self._hooks.on_full(node)
-        if isinstance(error, BadRequest):
-            self._bad_request = copy(error)  # a batch's writes may share one error
-        elif for_client := self._hooks.on_refused(self._key, self._condition, error):
-            self._error_if_quorum_lost = for_client
-
     def _advance(self) -> None:
-        if self._primaries_to_hint and self._tally.verdict is QuorumVerdict.MET:
-            self._keep_collection_hints()
+        if self._hints.deferred and self._has_time and self._tally.verdict is QuorumVerdict.MET:
+            self._hints.keep_deferred(self._state, self._conclude)
         self._conclude()
 
     def _conclude(self) -> None:
@@ -406,44 +353,16 @@ class SlowPathWrite:
             if self._trace_recorder is not None:
                 self._trace_recorder.record_quorum_met()
             self.done.set_result(None)
-        elif verdict is QuorumVerdict.LOST and (self._is_settled or not self._expects_refusals()):
-            self._trace_lost_quorum()
-            self.done.set_exception(self._quorum_error())
+        elif verdict is QuorumVerdict.LOST:
+            is_nowhere = not self._may_be_stored
+            if self._is_settled or not self._failures.expects_more(is_stored_nowhere=is_nowhere):
+                self._trace_lost_quorum()
+                definite = is_nowhere and self._is_settled
+                self.done.set_exception(self._failures.client_error(self._tally, definite=definite))
 
     def _trace_lost_quorum(self) -> None:
         if self._trace_recorder is not None:
             self._trace_recorder.record_quorum_lost()
-
-    def _expects_refusals(self) -> bool:
-        """Whether the other nodes will probably refuse the write too, as invalid or too large.
-
-        The client then waits for them, since only then is it certain that none has stored it.
-        """
-        lacks_space = any(type(reply) is NoDiskSpace for reply, _ in self._replies.values())
-        is_nowhere = self._is_definite and not self.acks
-        return self._bad_request is not None or (lacks_space and is_nowhere)
-
-    def _quorum_error(self) -> RequestError:
-        tally, definite = self._tally, self._is_refused_by_all
-        if definite and self._bad_request is not None:
-            return self._bad_request
-        if self._error_if_quorum_lost is not None:
-            return self._error_if_quorum_lost
-        what, needed, got = tally.shortfall()
-        error = QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
-        return self._with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})
-
-    def _with_cause(self, error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:
-        """Turn the error into `OutOfSpace` if any node had no free space.
-
-        One such node is enough, because a write fails as soon as its quorum cannot be met.
-        """
-        causes = []
-        if full := [node for node, reply in replies.items() if type(reply) is NoDiskSpace]:
-            causes.append(no_space_message(full, evicts=self._hooks.frees_space(self._key)))
-        if full := [node for node, reply in replies.items() if type(reply) is HintsFull]:
-            causes.append(_HINTS_FULL.format(", ".join(sorted(full))))
-        return out_of_space(error, "; ".join(causes)) if causes else error
 
     def _replace(self, failed: NodeId, action: Action) -> None:
         """Send a failed node's copy of the write to a stand-in, or keep it here as a hint."""
@@ -470,12 +389,12 @@ class SlowPathWrite:
         stragglers, responsive = detector.find(
             awaited, self._quorum.required_acks, self._preference, is_write=probes_disks
         )
-        for node in [node for node in self._waiting if node in stragglers]:
+        for node in [node for node in self._stands_in_for if node in stragglers]:
             match self._choose_action(node, Failure.STRAGGLING, stragglers):
                 case Action.HEDGE if self._ask_stand_in(self._primary_of(node), node, responsive):
                     self._ctx.counters.writes_hedged += 1
                 case Action.RELAY if self._relay(node, responsive):
-                    self._is_definite = False
+                    self._failures.are_definite = False
                 case _:
                     continue
             if self._trace_recorder is not None:
@@ -535,7 +454,7 @@ class SlowPathWrite:
             self._tally.record_no_stand_in(primary)
             return False
         self._ctx.counters.stand_ins_asked += 1
-        self._waiting[node] = primary
+        self._stands_in_for[node] = primary
         self._asked_s[node] = self._ctx.stopwatch_s()
         self._tally.record_stand_in_asked(node, primary)
         if self._trace_recorder is not None:
@@ -548,9 +467,11 @@ class SlowPathWrite:
             reachable = self._stand_ins(self._key, self._quorum)
             if machines := self._preference.machines:  # a later placement may have more members
                 reachable = [node for node in reachable if node in machines]
-            self._stand_ins_left = [node for node in reachable if node not in self._waiting]
+            self._stand_ins_left = [node for node in reachable if node not in self._stands_in_for]
         # For each primary, the node that was last asked to store its copy: itself or a stand-in.
-        places = {stands_in_for or node: node for node, stands_in_for in self._waiting.items()}
+        places = {
+            stands_in_for or node: node for node, stands_in_for in self._stands_in_for.items()
+        }
         busy = [node for node in places.values() if node != failed]
         free = (node for node in self._stand_ins_left if among is None or node in among)
         stand_in = self._preference.best_stand_in(free, busy)
@@ -559,44 +480,14 @@ class SlowPathWrite:
         return stand_in
 
     def _keep_hint(self, primary: NodeId) -> None:
-        """Keep a hint for `primary` on this node. If that fails, anti-entropy does the repair."""
-        if self._hooks.is_collection_root(self._state):
-            self._primaries_to_hint += (primary,)
-            return
-        try:
-            self._check_free_space(primary, self._key, self._state)
-        except StorageError:
-            return
         # The hint of an unacknowledged write must respect this node's Paxos promises
         # (`extensions/space/settled_keys.py`).
         stamp = b"" if self._tally.verdict is QuorumVerdict.MET else self._condition
-        self._send_hint(primary, ReplicaPut(self._key, self._state, primary, stamp=stamp))
-
-    def _keep_collection_hints(self) -> None:
-        primaries, self._primaries_to_hint = self._primaries_to_hint, ()
-        if not self._has_time:
-            return
-        for primary in primaries:
-            self._send_hint(primary, StoreCollectionHint(self._key, self._state, primary))
-
-    def _send_hint(self, primary: NodeId, request: ReplicaPut | StoreCollectionHint) -> None:
-        self._ctx.counters.hints_kept_by_coordinator += 1
-        note = (
-            _ignore if self._trace_recorder is None else self._trace_recorder.record_hint(primary)
-        )
-
-        def kept(node: NodeId, reply: Done | DynamoError) -> None:
-            note(node, reply)
-            self._hints_awaited -= 1
-            self._is_definite &= isinstance(reply, DynamoError) and reply.definite
-            self._conclude()
-
-        self._hints_awaited += 1
-        self._send(self._ctx.me, request, self._ctx.config.replica_timeout_s, kept)
+        self._hints.keep(primary, self._state, stamp, self._conclude)
 
     def reply_trace(self) -> QuorumTrace:
         """What the nodes have answered so far."""
-        slots = self._waiting.items()
+        slots = self._stands_in_for.items()
         return trace_of_replies(self._ctx.me, self.began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
@@ -614,23 +505,8 @@ def new_write_tally(route: Route, quorum: WriteQuorum) -> Tally:
     """
     tally = Tally(quorum, route.slots, route.preference.sets, route.preference.machines)
     if tally.verdict is QuorumVerdict.LOST:
-        raise _too_few_nodes(tally)
+        raise too_few_nodes(tally)
     return tally
-
-
-def _too_few_nodes(tally: Tally) -> QuorumError:
-    what, needed, got = tally.shortfall(before_sending=True)
-    return QuorumError(what, needed=needed, got=got, definite=True)
-
-
-def no_space_message(nodes: Iterable[NodeId], *, evicts: bool) -> str:
-    """The error message for nodes that lack disk space. `evicts`: the bucket has eviction on."""
-    remedy = "make more keys evictable (with TTLs or allkeys-random)"
-    return (
-        f"no free space on {', '.join(sorted(nodes))}: delete keys,"
-        f" {remedy if evicts else 'enable eviction for a cache'}, or add space (nodes, disk, or"
-        " map_bytes_max if set)"
-    )
 
 
 def _ignore(_node: NodeId, _reply: Done | DynamoError) -> None:

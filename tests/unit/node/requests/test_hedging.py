@@ -174,11 +174,11 @@ def test_remote_zone_is_chosen_only_if_faster_or_local_peer_is_overdue():
     latencies.record_answer(N2, 0.003)
     assert latencies.choose_replicas(ROUTE.slots, 2) == (N3, [N2], [N1])
     latencies.record_overdue(N2)
-    assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N1]
+    assert latencies.choose_replicas(ROUTE.slots, 2).clock_replicas == [N1]
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N2]
+    assert latencies.choose_replicas(ROUTE.slots, 2).clock_replicas == [N2]
     latencies.record_answer(N2, 0.005)
-    assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N1]
+    assert latencies.choose_replicas(ROUTE.slots, 2).clock_replicas == [N1]
 
 
 def test_p95_ignores_rare_and_old_delays():

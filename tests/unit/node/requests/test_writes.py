@@ -19,7 +19,8 @@ from dynamo.errors import (
     PeerUnreachable,
     QuorumError,
 )
-from dynamo.node.requests.writes.slow_write import CheckFreeSpace, SlowPathWrite
+from dynamo.node.requests.writes.coordinator_hints import CheckFreeSpace
+from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.replicas import (
