@@ -340,7 +340,11 @@ class NodeConfig:
         replica_timeout_s: Time in seconds that a request waits for a replica before treating it as
             failed. Must not exceed `request_timeout_s`, and is capped at `stragglers_s_max`.
         hedge_delay_s: Time in seconds after which a request routes around a replica that is much
-            slower than the others. It is capped at `replica_timeout_s`. 0 disables hedging.
+            slower than the others. It is capped at `replica_timeout_s`. 0 disables hedging, except
+            that a slow read still asks the key's remaining primaries.
+        primary_grace_s: Time in seconds for which requests that could lose data wait for a
+            majority of their primaries, before hedging may rely on stand-ins. It is capped at
+            `replica_timeout_s`. 0 disables the wait.
         request_timeout_s: Timeout in seconds for client requests that do not specify their own.
         object_bytes_max: Maximum size of an object, including its metadata, in bytes.
         siblings_max: Maximum number of siblings per key. A write that would exceed it is rejected.
@@ -419,6 +423,7 @@ class NodeConfig:
     suspect_phi: _Phi = 8.0
     replica_timeout_s: _Seconds = 2.0
     hedge_delay_s: _OptionalSeconds = 0.1
+    primary_grace_s: _OptionalSeconds = 1.0
     request_timeout_s: _Seconds = 60.0
     object_bytes_max: _Bytes = 50 * 2**20
     siblings_max: _Count = 100

@@ -587,9 +587,15 @@ def makes_no_members(operation: Operation) -> bool:
     )
 
 
+REMOVALS: Final = frozenset({GetAndDelete, Delete, Remove, Trim, Pop, RemoveElements, KeepElements})
+"""The operation types that remove what their update has read, or what its context covers."""
+
+ADDITIONS: Final = frozenset({AddInteger, Add, HllAdd})
+"""The operation types whose concurrent effects are all kept when replicas merge."""
+
+
 def adds_no_data(operation: Operation) -> bool:
     """Whether the operation only reads, removes, or changes an expiry."""
-    removals = GetAndDelete, Delete, Remove, Trim, Pop, RemoveElements, KeepElements
     return type(operation) in (
         ReadKey,
         CheckVersion,
@@ -597,7 +603,7 @@ def adds_no_data(operation: Operation) -> bool:
         Touch,
         ReadObject,
         TouchObject,
-        *removals,
+        *REMOVALS,
     )
 
 

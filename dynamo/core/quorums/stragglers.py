@@ -10,6 +10,7 @@ witnesses as its quorum needs. If all nodes are equally slow, there are no witne
 
 import math
 from collections import deque
+from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -20,6 +21,12 @@ HEAD_START: Final = 0.4
 
 WITNESS_ROUND_TRIPS: Final = 2
 """A node must also be overdue by this many of the witness's own recent round trips."""
+
+USUAL_ROUND_TRIPS: Final = 1.5
+"""A node's probe must also have been unanswered for this many of its own usual round trips."""
+
+USUAL_WINDOW_S: Final = 300.0
+"""A round trip becomes usual once there has been no shorter one for one or two of these periods."""
 
 TIMER_SLACK_S: Final = 0.002
 """How early a timer may fire."""
@@ -60,6 +67,37 @@ class Overdue:
     def comparable_from_s(self, delay_s: float) -> float:
         """The earliest time at which a witness's probe can have been sent."""
         return max(self.since_s + delay_s, self.probed_s + HEAD_START * delay_s) - TIMER_SLACK_S
+
+
+class UsualRoundTrip:
+    """The shortest round trip to a peer in the last minutes, which recent faults cannot raise."""
+
+    def __init__(self) -> None:
+        self._previous_s = self._current_s = math.inf
+        self._window_ends_s = -math.inf
+
+    @property
+    def seconds(self) -> float:
+        """The round trip; 0 until one has been measured."""
+        return 0.0 if self._current_s == math.inf else min(self._previous_s, self._current_s)
+
+    def record(self, round_trip_s: float, now_s: float) -> None:
+        """Add a measurement."""
+        if now_s >= self._window_ends_s:
+            self._previous_s, self._current_s = self._current_s, math.inf
+            self._window_ends_s = now_s + USUAL_WINDOW_S
+        self._current_s = min(self._current_s, round_trip_s)
+
+
+def span_enough_machines(
+    witnesses: Set[NodeId], needed: int, machines: Mapping[NodeId, str]
+) -> bool:
+    """Whether the witnesses run on `needed` of the given nodes' machines, or on all but one.
+
+    The processes of a machine that has lost its network still reach each other.
+    """
+    spanned = {machines.get(node, node) for node in witnesses}
+    return len(spanned) >= min(needed, len({*machines.values()}) - 1)
 
 
 class _Reply(NamedTuple):

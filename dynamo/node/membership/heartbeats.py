@@ -20,6 +20,7 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
 from dynamo.core.cluster.lag import DELAY_S_MAX
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.stragglers import UsualRoundTrip
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -77,6 +78,7 @@ class Heartbeats(Part):
         self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # unanswered heartbeats only
         self._round_trips_s = defaultdict[NodeId, float](float)
         self._answered_in_s: dict[NodeId, deque[float]] = {}
+        self._usual = defaultdict[NodeId, UsualRoundTrip](UsualRoundTrip)
         self.fastest_peer_s = 0.0
         view.on_change.append(self._on_fact)
 
@@ -130,12 +132,20 @@ class Heartbeats(Part):
 
     def round_trip_s(self, node: NodeId) -> float:
         """The last heartbeat round trip to a peer, or the current one if it is longer already."""
-        now_s = self._clock_s()
-        return max(self._round_trips_s[node], now_s - min(self._sent_at_s[node], default=now_s))
+        return max(self._round_trips_s[node], self.unanswered_s(node))
 
     def recent_round_trips_s(self, node: NodeId) -> Sequence[float]:
         """The round trips of the last heartbeats that a peer has answered, newest last; or [0]."""
         return self._answered_in_s.get(node, (0.0,))
+
+    def usual_round_trip_s(self, node: NodeId) -> float:
+        """The shortest heartbeat round trip to a peer in the last minutes, or 0."""
+        return self._usual[node].seconds
+
+    def unanswered_s(self, node: NodeId) -> float:
+        """The age of the oldest heartbeat that a peer has yet to answer, or 0."""
+        now_s = self._clock_s()
+        return now_s - min(self._sent_at_s[node], default=now_s)
 
     def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
@@ -149,6 +159,7 @@ class Heartbeats(Part):
         if not isinstance(reply, DynamoError):
             recent_s = self._answered_in_s.setdefault(node, deque(maxlen=ROUND_TRIPS_KEPT))
             recent_s.append(self._round_trips_s[node])
+            self._usual[node].record(self._round_trips_s[node], self._clock_s())
             of_peers = filter(None, map(self._answered_in_s.get, self._view.reachable))
             self.fastest_peer_s = min(map(max, of_peers), default=0.0)
             self._detector.on_heartbeat(node, self._clock_s())

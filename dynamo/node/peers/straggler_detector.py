@@ -16,7 +16,13 @@ from typing import Final, NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.stragglers import HEAD_START, TIMER_SLACK_S, Overdue
+from dynamo.core.quorums.stragglers import (
+    HEAD_START,
+    TIMER_SLACK_S,
+    USUAL_ROUND_TRIPS,
+    Overdue,
+    span_enough_machines,
+)
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
@@ -88,6 +94,26 @@ class StragglerDetector:
         busy_s = _BUSY_ROUND_TRIPS * self._heartbeats.fastest_peer_s - config.hedge_delay_s
         return min(max(config.hedge_delay_s, busy_s), config.replica_timeout_s)
 
+    @property
+    def grace_s(self) -> float:
+        """How long a primary may be unresponsive before all requests can do without it."""
+        config = self._ctx.config
+        return min(config.primary_grace_s, config.replica_timeout_s) if self.is_hedging else 0.0
+
+    def is_past_grace(self, node: NodeId) -> bool:
+        """Whether a node has been unresponsive for the grace period. May send a probe."""
+        now_s = self._ctx.stopwatch_s()
+        self._probe(self._reads, node, now_s)
+        if (overdue := self._overdue(self._reads, node, now_s)) is None:
+            return False
+        since_s = overdue.probed_s
+        # Heartbeats date a stall that began before any request noticed it. The probe confirms that
+        # their replies are not merely waiting to be read after a pause of this node.
+        if now_s - since_s >= HEAD_START * self.delay_s:
+            heartbeat_s = now_s - self._heartbeats.unanswered_s(node)
+            since_s = min(since_s, max(heartbeat_s, overdue.excused_s))
+        return now_s - since_s >= self.grace_s
+
     def is_own_disk_stalled(self) -> bool:
         """Whether a write has found this node to be a straggler, and its disk is still stuck."""
         overdue = self._writes.log.overdue.get(self._ctx.me)
@@ -127,11 +153,12 @@ class StragglerDetector:
             if (shared := self._overdue(prober, node, now_s)) is None:
                 continue
             overdue = shared.for_request(asked_s)
-            if now_s < overdue.comparable_from_s(delay_s):
+            usual_s = USUAL_ROUND_TRIPS * self._heartbeats.usual_round_trip_s(node)
+            if now_s < max(overdue.comparable_from_s(delay_s), overdue.probed_s + usual_s):
                 continue
             has_suspect = True
             witnesses = prober.log.witnesses_against(overdue, now_s, delay_s)
-            if node not in witnesses and len(witnesses) >= needed:
+            if node not in witnesses and self._suffice(witnesses, needed, now_s - overdue.since_s):
                 # Later requests need not wait again.
                 shared.since_s, shared.is_confirmed = overdue.since_s, True
                 stragglers.add(node)
@@ -180,6 +207,16 @@ class StragglerDetector:
             self.watch(check, sent_s)
             await done
         return replies
+
+    def _suffice(self, witnesses: Set[NodeId], needed: int, overdue_s: float) -> bool:
+        """Whether there are enough witnesses. During the grace period, a machine counts once."""
+        if len(witnesses) < needed:
+            return False
+        placement, reachable = self._view.ring.placement, self._view.reachable
+        if placement is None or not placement.machines or overdue_s >= self.grace_s:
+            return True
+        machines = {node: name for node, name in placement.machines.items() if node in reachable}
+        return span_enough_machines(witnesses, needed, machines)
 
     def _interval_s(self) -> float:
         return self.delay_s / _CHECKS_PER_DELAY

@@ -68,6 +68,7 @@ class FixedStragglers:
 
     is_hedging = False
     delay_s = 2.0
+    grace_s = 0.0
 
     def __init__(self, send=None, stragglers=(), responsive=()):
         self._send, self._stragglers, self._responsive = send, {*stragglers}, {*responsive}

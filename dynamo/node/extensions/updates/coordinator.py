@@ -2,7 +2,7 @@
 
 import asyncio
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
@@ -22,6 +22,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value, visible_values
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.touches import make_touch_marker
+from dynamo.core.quorums.grace import primaries_needed
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
 from dynamo.core.values import Value
@@ -37,12 +38,14 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.key_request import AnyWriteRequest
+from dynamo.node.requests.key_request import AnyKeyRequest, AnyWriteRequest
 from dynamo.node.requests.observers import RequestObservers, SlowOrFailedRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.forwarder import primaries_before_me
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.writer import Writer
+
+_Request = TypeVar("_Request", bound=AnyKeyRequest)
 
 TOUCH_PAUSES_S: Final = (0.005, 0.03, 0.2)
 """The pauses between the attempts of a touch, which changes only a key's expiry.
@@ -68,7 +71,7 @@ class DeleteResult(NamedTuple):
     """The result of a delete.
 
     Attributes:
-        was_there: False if no context was given and no value found.
+        was_there: False if no context was given and the key was found to have no value.
         is_from_stand_ins: no primary has answered the read before the delete, or no primary has
             stored the tombstone.
     """
@@ -189,6 +192,7 @@ class DataTypeCoordinator(Coordinator):
             RequestError: as for `get` and `put`.
         """
         sure_ms, deadline_s = self._time.synchronised_now_ms, self._clock_s() + timeout_s
+        began_s = self._ctx.stopwatch_s()
         pauses_s, update = (
             list(TOUCH_PAUSES_S),
             Update((touch_with_remaining_ttl(expires_at_ms, sure_ms()),)),
@@ -199,20 +203,22 @@ class DataTypeCoordinator(Coordinator):
             return {"timeout_s": left_s, "trace": trace, "session": session}
 
         while True:
-            state, now_ms = await (reading := self.get(key, read, **terms())), sure_ms()
+            reading = _as_step(self.get(key, read, **terms()), began_s)
+            reading.decides_change = conflicts is not Conflicts.SIBLINGS
+            state, now_ms = await reading, sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
                 return False, not reading.primaries
             # A touch refers to values by their dots, and each update of a data type replaces those.
             # So the expiry of a data type is changed by an update.
             if holds_datatype(state):
-                _, [result], _ = await self.update(key, update, read, write, **terms())
+                updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
+                _, [result], _ = await updating
                 if result.refusal is None:
                     return bool(result.number), not reading.primaries
             touch = make_touch_marker(expires_at_ms), state.context(), write, conflicts
             try:
-                state = await self.put(key, *touch, return_state=True, **terms()).with_result(
-                    attrgetter("state")
-                )
+                putting = _as_step(self.put(key, *touch, return_state=True, **terms()), began_s)
+                state = await putting.with_result(attrgetter("state"))
             except NotReady:
                 if not pauses_s or self._clock_s() + pauses_s[0] >= deadline_s:
                     raise
@@ -241,6 +247,9 @@ class DataTypeCoordinator(Coordinator):
         alive by another node's clock, or through a TTL extension in flight. Nothing is read if too
         few replicas can be reached for the tombstone.
 
+        A read that misses most primaries does not show that the key is absent. In a bucket without
+        siblings, the tombstone is then stored anyway, and supersedes older values by its timestamp.
+
         A data type is deleted by an update if the delete must record more than a tombstone can: the
         counter values that it has seen, its priority over concurrent updates, or its ordering
         stamp. `is_typed` says that the bucket is for data types, as a Redis database always is.
@@ -250,7 +259,7 @@ class DataTypeCoordinator(Coordinator):
         """
         ctx, deadline_s = self._ctx, self._clock_s() + timeout_s
         existed = has_primaries = True
-        encoded = self._encode_key(key)
+        encoded, began_s = self._encode_key(key), ctx.stopwatch_s()
 
         def terms() -> dict[str, Any]:
             left_s = max(deadline_s - self._clock_s(), 0.0)
@@ -274,12 +283,15 @@ class DataTypeCoordinator(Coordinator):
                     )
                 raise
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
+            reading.decides_change = True
             state, has_primaries = await reading, reading.primaries > 0
-            if not (wins or has_non_tombstone_value(state)):
+            may_exist = conflicts is not Conflicts.SIBLINGS and self._missed_majority(reading)
+            if not (wins or may_exist or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
             context = state.context()
-            existed = has_non_tombstone_value(state) and not is_dead(
-                encode_siblings(state), self._time.now_ms()
+            existed = may_exist or (
+                has_non_tombstone_value(state)
+                and not is_dead(encode_siblings(state), self._time.now_ms())
             )
             if holds_datatype(state):
                 seen, is_typed = state.version_vector(), True
@@ -292,14 +304,15 @@ class DataTypeCoordinator(Coordinator):
 
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:
-            return await self.update(key, update, read, write, **terms()).with_result(result_of)
+            updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
+            return await updating.with_result(result_of)
         is_typed |= key.bucket_type == REDIS_TYPE
         is_ordered = key[:2] in self._modes.ordered
         if seen and (
             is_ordered or (is_typed and records_exact_resets(self._view, encoded, read, write))
         ):
             try:
-                updating = self.update(key, update, read, write, **terms())
+                updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
                 _, [result], _ = await updating
                 if result.refusal is None:
                     return result_of(updating)
@@ -311,7 +324,13 @@ class DataTypeCoordinator(Coordinator):
         if seen:
             tombstone = encode_version(DatatypeVersion(seen), tombstone.modified_at_ms)
         putting = self.put(key, tombstone, context, write, conflicts, is_blind=is_blind, **terms())
-        return await putting.with_result(result_of)
+        return await _as_step(putting, began_s).with_result(result_of)
+
+    def _missed_majority(self, reading: AnyKeyRequest) -> bool:
+        """Whether a finished read had to do without primaries that the majority rule requires."""
+        replicas = len(self._view.preference_list(reading.encoded, reading.read.n).replica_sets[0])
+        has_rule = reading.read.sloppy and self._ctx.config.primary_grace_s > 0
+        return has_rule and reading.primaries < primaries_needed(reading.read, replicas)
 
     def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
         """Check that enough nodes can be reached for a write, if this node would coordinate it.
@@ -325,6 +344,12 @@ class DataTypeCoordinator(Coordinator):
         route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
         if route.can_coordinate(me) or not primaries_before_me(me, route):
             self._writer.check_enough_reachable(encoded, quorum, trace)
+
+
+def _as_step(request: _Request, began_s: float) -> _Request:
+    """Make a key request share one grace period with the other steps of a delete or touch."""
+    request.first_step_began_s = began_s
+    return request
 
 
 def _applied_update(request: AnyUpdateRequest) -> AppliedUpdate:

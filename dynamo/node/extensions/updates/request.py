@@ -7,7 +7,10 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import (
+    ADDITIONS,
+    REMOVALS,
     MergeDumped,
     ObjectOperation,
     RenameLock,
@@ -16,8 +19,9 @@ from dynamo.core.datatypes.operations import (
     Update,
 )
 from dynamo.core.datatypes.updates import UpdateOutcome
+from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Actor
-from dynamo.core.values import Value
+from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.siblings import Context, DottedVersionVector, Siblings
 from dynamo.errors import NotReady
 from dynamo.node.extensions.paxos.modes import UpdateMode
@@ -111,6 +115,17 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         """Whether it is a conditional put or delete in a bucket that is not consistent."""
         operation = self.object_operation
         return type(operation) is ReplaceObject and not operation.is_ordered
+
+    @property
+    def could_lose_data(self) -> bool:
+        """Whether it removes whatever its read finds, or overwrites without keeping siblings."""
+        if type(operation := self.object_operation) is ReplaceObject:
+            deletes_all = operation.context is None and is_tombstone(operation.value)
+            return deletes_all or operation.conflicts is not Conflicts.SIBLINGS
+        kinds = {*map(type, self.change.operations)}
+        if self.key.bucket_type == REDIS_TYPE:
+            return not kinds <= ADDITIONS
+        return self.change.context is None and not kinds.isdisjoint(REMOVALS)
 
     @property
     def restore_operation(self) -> MergeDumped | None:

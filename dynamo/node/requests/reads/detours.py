@@ -1,10 +1,12 @@
 """Chooses the nodes without which a read is repeated, when replicas are late or have failed.
 
 Stand-ins hold only recent writes, so on their own they would report most keys as missing. A read
-therefore replaces a key's last primary only if that node has stopped responding altogether.
+therefore uses them only if the responsive primaries are too few, and replaces a key's last primary
+only if that node has stopped responding altogether. A read that could lose data also follows the
+majority rule (`core/quorums/grace.py`).
 """
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.ring import PreferenceList, Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from dynamo.errors import Overloaded, UnknownEpoch
@@ -41,6 +43,7 @@ class ReadRouter:
 
     def reroute_if_stalled(self, read: SlowPathRead) -> bool:
         """End an attempt with `Rerouted` if possible. Returns whether it is still waiting."""
+        read.poll_primaries()
         if read.done.done():
             return False
         request, quorum, preference = self._request, self._request.read, read.route.preference
@@ -54,22 +57,28 @@ class ReadRouter:
             return False
         usable = read.answered_nodes().union(responsive)
         usable = usable.difference(stragglers, read.failures(), self._excluded)
-        if not quorum.sloppy:
+        if not quorum.sloppy or self._meet_quorum(usable & {*preference.primaries}, preference):
             usable.intersection_update(preference.primaries)
         primaries = {*preference.primaries}.difference(preference.newcomers, self._excluded)
         if usable.isdisjoint(primaries) and not self._detector.are_silent(
             primaries & self._view.reachable, LAST_PRIMARY_SILENCE
         ):
             return True
-        slots = preference.sloppy_slots_among(usable)
-        tally = ReadTally(quorum, slots, preference.sets, preference.machines)
-        if tally.verdict is QuorumVerdict.LOST:
+        pending = self._view.reachable.difference(read.failures(), self._excluded)
+        if read.primary_wait is not None and read.primary_wait.poll(usable, pending):
+            return True
+        if not self._meet_quorum(usable, preference):
             return True
         if request.trace is not None:
             request.trace.record_reroute(stragglers)
-        self._detour = Route(slots, preference, read.route.epoch)
+        self._detour = Route(preference.sloppy_slots_among(usable), preference, read.route.epoch)
         read.done.set_exception(Rerouted())
         return False
+
+    def _meet_quorum(self, nodes: set[NodeId], preference: PreferenceList) -> bool:
+        slots = preference.sloppy_slots_among(nodes)
+        tally = ReadTally(self._request.read, slots, preference.sets, preference.machines)
+        return tally.verdict is not QuorumVerdict.LOST
 
     def exclude_failed_nodes(self, read: SlowPathRead) -> bool:
         """After an attempt has missed its quorum, return whether stand-ins should be tried.

@@ -92,6 +92,9 @@ class Reader:
                     trace_recorder,
                     condition,
                     has_session=request.session is not None,
+                    primary_wait=request.new_primary_wait(
+                        ctx, stragglers, quorum, route.preference
+                    ),
                 )
                 request.reply_trace = read.reply_trace
                 read.start()

@@ -391,6 +391,9 @@ class ReadBatches:
             None,
             ballot,
             has_session=request.session is not None,
+            primary_wait=request.new_primary_wait(
+                self._ctx, self._senders.stragglers, request.read, read.route.preference
+            ),
         )
         request.phase, request.reply_trace = ReadingPhase(of_all), of_all.reply_trace
         sources = {*read.sources}

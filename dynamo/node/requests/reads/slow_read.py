@@ -37,6 +37,7 @@ from dynamo.errors import (
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.peers.senders import Senders
+from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.requests.reads.read_repair import repair_primaries
 from dynamo.node.requests.reads.replies import ReadReplies
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
@@ -79,6 +80,7 @@ class SlowPathRead:
         condition: bytes = b"",
         *,
         has_session: bool = False,
+        primary_wait: PrimaryWait | None = None,
     ) -> None:
         """Prepare the read; `start` sends it.
 
@@ -92,6 +94,7 @@ class SlowPathRead:
             trace_recorder: the record for the receipt, if the client wants one.
             condition: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
+            primary_wait: applies the majority rule, if the request could lose data.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -110,6 +113,7 @@ class SlowPathRead:
         self._senders = senders
         self._key = key
         self.route = route
+        self.primary_wait = primary_wait
         self._condition = condition
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self.began_s = ctx.stopwatch_s()
@@ -238,6 +242,8 @@ class SlowPathRead:
             verdict = self._tally.verdict
             if verdict is QuorumVerdict.LOST and self._counts_refilling and self._refilling_nodes:
                 verdict = self._count_refilling_nodes()
+            if verdict is not QuorumVerdict.PENDING and self._awaits_primaries(verdict):
+                return
             if verdict is QuorumVerdict.MET:
                 known = self._merged_state()
                 if known is not None:
@@ -249,6 +255,19 @@ class SlowPathRead:
                 self._give_up()
         if self._repairs and self._copies.differ and self._tally.all_replied:
             self._repair_primaries()
+
+    def _awaits_primaries(self, verdict: QuorumVerdict) -> bool:
+        """Whether the read has a result, but the majority rule holds it back."""
+        wait, tally = self.primary_wait, self._tally
+        if wait is None or not (verdict is QuorumVerdict.MET or tally.may_answer_not_found):
+            return False
+        return bool(wait.awaited(self.answered_nodes(), tally.awaited))
+
+    def poll_primaries(self) -> None:
+        """Finish the read if it was waiting only for primaries whose grace period has ended."""
+        wait = self.primary_wait
+        if wait is not None and not wait.poll(self.answered_nodes(), self._tally.awaited):
+            self._advance()
 
     def _count_refilling_nodes(self) -> QuorumVerdict:
         """The quorum verdict if nodes that are rebuilding a lost disk count as stand-ins.
@@ -378,6 +397,7 @@ class SlowPathRead:
 
     def expire(self) -> None:
         """Fail the read, because its deadline has passed."""
+        self.poll_primaries()
         if not self.done.done():
             self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(definite=True))

@@ -13,6 +13,7 @@ from typing import Final
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import majority
 from dynamo.core.quorums.stragglers import TIMER_SLACK_S
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -129,7 +130,21 @@ class _Selection:
         if not is_primary and (quorum.pw or not quorum.sloppy):
             return False
         delays = request.steps.silence_before_takeover(request, is_primary=is_primary)
-        return not delays or self._selector.detector.are_silent(stragglers, delays)
+        if delays and not self._selector.detector.are_silent(stragglers, delays):
+            return False
+        return is_primary or not self._awaits_primaries(stragglers)
+
+    def _awaits_primaries(self, stragglers: list[NodeId]) -> bool:
+        """Whether the majority rule keeps this node from coordinating without a copy of the key.
+
+        If most primaries are down, the write waits for the others only after it has been sent. A
+        slow coordinator would add several round trips, and still would not reach a majority.
+        """
+        selector, request, preference = self._selector, self._request, self._route.preference
+        if len(stragglers) < majority(len(preference.replica_sets[0])):
+            return False
+        wait = request.new_primary_wait(selector.ctx, selector.detector, request.write, preference)
+        return wait is not None and bool(wait.poll(frozenset(), {*stragglers}))
 
     def _finish(self, node: NodeId | None) -> None:
         selector, request, on_selected = self._selector, self._request, self._on_selected

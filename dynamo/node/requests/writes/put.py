@@ -156,6 +156,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             self._begin, self._reply, key, put.key, asked.deadline_s, steps=self, change=put
         )
         request.write, request.return_state = quorum, message.return_state
+        request.conflicts = put.conflicts
         request.forwarded = ForwardingPeer(asked.node, message)
         return request
 

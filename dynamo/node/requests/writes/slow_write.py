@@ -11,6 +11,7 @@ answer. Then C times out. The stand-in D is sent the write, and keeps it as a hi
 
 `core/quorums/replica_failures.py` decides what happens when a replica fails or is a straggler. The
 coordinator's own disk is treated like any other replica. A straggler and its stand-in count once.
+A write that could lose data also waits for a majority of its primaries (`core/quorums/grace.py`).
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -44,6 +45,7 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.peers.straggler_detector import StragglerDetector
+from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.node.requests.writes.coordinator_hints import CheckFreeSpace, CoordinatorHints
 from dynamo.node.requests.writes.hooks import WriteHooks
@@ -88,6 +90,7 @@ class SlowPathWrite:
         check_free_space: CheckFreeSpace,
         replaces_until_s: float,
         trace_recorder: TraceRecorder | None = None,
+        primary_wait: PrimaryWait | None = None,
     ) -> None:
         """Prepare the write; `start` sends it.
 
@@ -103,6 +106,7 @@ class SlowPathWrite:
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and collected since.
             trace_recorder: the record for the receipt, if the client wants one.
+            primary_wait: applies the majority rule, if the request could lose data.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -123,6 +127,7 @@ class SlowPathWrite:
         self._replies: Replies = {}
         self._replied: set[NodeId] = set()
         self._trace_recorder = trace_recorder
+        self._primary_wait = primary_wait
         self._state = self._condition = b""
         self._counts_own_copy = False
         self._has_placement_changed = False
@@ -350,6 +355,9 @@ class SlowPathWrite:
             return
         verdict = self._tally.verdict
         if verdict is QuorumVerdict.MET:
+            wait = self._primary_wait
+            if wait is not None and wait.awaited(self._tally.good, self._tally.awaited):
+                return
             if self._trace_recorder is not None:
                 self._trace_recorder.record_quorum_met()
             self.done.set_result(None)
@@ -381,6 +389,10 @@ class SlowPathWrite:
         may_relay = detector.is_hedging and self._is_relayable
         if self.done.done() or not self._has_time or (self._needs_primaries and not may_relay):
             return False
+        if (wait := self._primary_wait) is not None:
+            if self._is_relayable:  # replicas can serve such a write before it is durable
+                wait.track_delivery(self._tally.awaited)
+            wait.poll(self._tally.good, self._tally.awaited)
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
         # A relay cannot help a primary whose disk has stalled.
         probes_disks = not self._needs_primaries and (
@@ -492,6 +504,7 @@ class SlowPathWrite:
 
     def expire(self) -> None:
         """Report a timeout to the client. The write still goes on to the remaining replicas."""
+        self._conclude()  # it may have been waiting only because of the majority rule
         if not self.done.done():
             self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(acks=self.acks))

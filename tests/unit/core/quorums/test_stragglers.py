@@ -2,7 +2,12 @@
 
 import pytest
 
-from dynamo.core.quorums.stragglers import ProbeLog
+from dynamo.core.quorums.stragglers import (
+    USUAL_WINDOW_S,
+    ProbeLog,
+    UsualRoundTrip,
+    span_enough_machines,
+)
 
 DELAY_S = 0.1
 
@@ -66,3 +71,20 @@ def test_failed_probe_keeps_a_node_overdue_until_it_is_forgotten():
     assert log.overdue["slow"].since_s == 0.05
     log.forget_failures(2.1)
     assert not log.overdue
+
+
+def test_longer_round_trip_becomes_usual_only_after_a_whole_window():
+    usual = UsualRoundTrip()
+    assert usual.seconds == 0
+    usual.record(0.001, 0)
+    usual.record(0.4, USUAL_WINDOW_S)
+    assert usual.seconds == 0.001
+    usual.record(0.4, 2 * USUAL_WINDOW_S)
+    assert usual.seconds == 0.4
+
+
+def test_witnesses_on_one_machine_suffice_only_if_there_is_no_third_machine():
+    machines = {"a1": "a", "a2": "a", "b1": "b"}
+    assert span_enough_machines({"a1", "a2"}, 2, machines)
+    assert not span_enough_machines({"a1", "a2"}, 2, machines | {"c1": "c"})
+    assert span_enough_machines({"a1", "b1"}, 2, machines | {"c1": "c"})

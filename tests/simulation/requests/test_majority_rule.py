@@ -1,0 +1,176 @@
+"""Requests that could lose data wait for most of their primaries during the grace period."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from chaos.simulation.links import Cut, LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import Key
+from dynamo.settings.schema import ClusterConfig
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
+from tests.support.http_client import PLAIN
+
+pytestmark = [pytest.mark.simulation]
+
+OPTIONS = WorldOptions(
+    nodes=5,
+    partitions=8,
+    weather=LatencyProfile(spike_share=0),
+    cluster=ClusterConfig(bucket_types={"siblings": {"allow_mult": True}}),
+)
+SLA_S, GRACE_S, STALL_S = 0.3, 1.0, 0.6
+
+
+class KeyUnderTest:
+    """One key of a running cluster. `took_s` is the duration of the last request."""
+
+    def __init__(self, world, bucket_type):
+        key = Key(bucket_type, b"b", b"k")
+        self.world, self._ports, self._path = world, HttpPorts(world), path_of(key)
+        self.primaries = [*primaries(world.node("n1"), key)]
+        self.others = [name for name in world.names if name not in self.primaries]
+
+    async def ask(self, node, method, body=b"", query=""):
+        began_s = self.world.loop.time()
+        reply = await self._ports.ask(node, method, self._path + query, PLAIN, body)
+        self.took_s = self.world.loop.time() - began_s
+        return reply
+
+    def isolate(self, side, for_s=10):
+        for inside in side:
+            for outside in sorted({*self.world.names} - {*side}):
+                self.world.network.cut(inside, outside, Cut.STALL)
+                self.world.network.cut(outside, inside, Cut.STALL)
+        self.world.loop.call_later(for_s, self.world.network.heal_all)
+
+
+def with_key(scenario, bucket_type=b"default", **settings):
+    async def run(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        await scenario(KeyUnderTest(world, bucket_type))
+
+    in_world(1, replace(OPTIONS, settings=replace(OPTIONS.settings, **settings)), run)
+
+
+@pytest.mark.parametrize(
+    ("bucket_type", "grace_s", "waiting"),
+    [
+        (b"default", GRACE_S, ["PUT", "GET", "DELETE"]),
+        (b"siblings", GRACE_S, ["DELETE"]),
+        (b"default", 0, []),
+    ],
+)
+def test_only_requests_that_could_lose_data_wait_out_a_stall(bucket_type, grace_s, waiting):
+    async def scenario(key):
+        for method, body, status in [("PUT", b"v", 204), ("GET", b"", 200), ("DELETE", b"", 204)]:
+            key.isolate(key.primaries[1:], STALL_S)
+            assert (await key.ask(key.others[0], method, body)).status == status
+            assert key.took_s >= STALL_S if method in waiting else key.took_s < SLA_S
+            await asyncio.sleep(1)
+
+    with_key(scenario, bucket_type, primary_grace_s=grace_s)
+
+
+def test_stand_in_for_a_dead_primary_does_not_replace_a_stalled_one():
+    async def scenario(key):
+        first, second, third = key.primaries
+        key.world.crash(third)
+        await asyncio.sleep(4)
+        for method, body in [("PUT", b"v"), ("GET", b"")]:
+            key.isolate([second], STALL_S)
+            assert (await key.ask(first, method, body)).status in (200, 204)
+            assert STALL_S <= key.took_s < GRACE_S
+
+    with_key(scenario)
+
+
+def test_write_waits_for_a_primary_to_coordinate_it():
+    async def scenario(key):
+        key.isolate(key.primaries, STALL_S)
+        assert (await key.ask(key.others[0], "PUT", b"v")).status == 204
+        assert key.world.sum_counters()["coord_redirs"] == 1
+
+    with_key(scenario)
+
+
+def test_only_the_first_second_of_a_partition_is_slow():
+    async def scenario(key):
+        key.isolate(key.primaries[1:])
+        assert (await key.ask(key.primaries[0], "PUT", b"v")).status == 204
+        assert GRACE_S - 0.01 <= key.took_s < GRACE_S + 0.1
+        assert (await key.ask(key.primaries[0], "GET")).body == b"v"
+        assert key.took_s < 0.1
+
+    with_key(scenario)
+
+
+@pytest.mark.parametrize("reachable_primaries", [0, 1])
+def test_wait_ends_before_the_request_times_out(reachable_primaries):
+    async def scenario(key):
+        for method, body, status in [("PUT", b"v", 204), ("GET", b"", 200), ("DELETE", b"", 204)]:
+            key.isolate(key.primaries[reachable_primaries:], STALL_S)
+            assert (await key.ask(key.others[0], method, body, "?timeout=500")).status in (
+                status,
+                404,
+            )
+            await asyncio.sleep(1)
+
+    with_key(scenario)
+
+
+def test_write_is_acknowledged_once_primaries_with_stalled_disks_serve_it():
+    async def scenario(key):
+        first, *stalled = key.primaries
+        for name in stalled:
+            key.world.machines[name].stall_s = lambda: 5
+        assert (await key.ask(first, "PUT", b"v")).status == 204
+        assert key.took_s < SLA_S
+        key.world.pause(first)
+        assert (await key.ask(stalled[0], "GET")).body == b"v"
+
+    with_key(scenario)
+
+
+def test_write_is_not_acknowledged_while_primaries_have_only_received_it():
+    async def scenario(key):
+        first, *slow = key.primaries
+        for name in slow:
+            key.world.machines[name].stall_s = lambda: 0.5
+        key.isolate(slow, STALL_S)
+        assert (await key.ask(first, "PUT", b"v")).status == 204
+        key.world.pause(first)
+        assert (await key.ask(slow[0], "GET", query="?r=1")).body == b"v"
+
+    with_key(scenario)
+
+
+def test_delete_that_misses_most_primaries_removes_the_value_that_it_could_not_read():
+    async def scenario(key):
+        key.isolate([key.primaries[0], key.others[0]], 3)
+        assert (await key.ask(key.primaries[1], "PUT", b"v")).status == 204
+        assert (await key.ask(key.primaries[0], "DELETE")).status == 204
+        assert key.took_s < GRACE_S + SLA_S
+        await asyncio.sleep(6)
+        assert (await key.ask(key.others[1], "GET", query="?r=3&pr=3")).status == 404
+
+    with_key(scenario)
+
+
+def test_distant_primaries_are_not_stragglers():
+    async def scenario(world):
+        for near in world.names[:2]:
+            for far in world.names[2:]:
+                world.network.link(near, far).base_s = world.network.link(far, near).base_s = 0.06
+        await world.start_all()
+        await asyncio.sleep(2)
+        paths = [path_of(Key(b"siblings", b"b", b"k%d" % number)) for number in range(16)]
+        for path in paths:
+            assert (await HttpPorts(world).ask("n1", "PUT", path, PLAIN, b"v")).status == 204
+        assert world.sum_counters()["writes_hedged"] == 0
+
+    in_world(1, OPTIONS, scenario)
