@@ -49,6 +49,8 @@ _TEST_SETTINGS: Final = Settings(
 CLIENTS: Final = ("http", "redis")
 """The names of the clients in a test cluster. Each has its own proxy link to every node."""
 
+_LMDB_LOCK_FILE: Final = "lock.mdb"
+
 _INITIAL_DATA_DIR: Final = "empty"
 _ASK_S_MAX: Final = 5.0
 
@@ -148,9 +150,12 @@ async def reset_cluster(local: LocalCluster) -> None:
     This is the only way to remove bucket types, users and added members, except for forming a new
     cluster, which is slow.
     """
-    await asyncio.gather(*(node.kill() for node in local.nodes.values()))
+    initial = local.data_dir / _INITIAL_DATA_DIR
+    # Added nodes lose their lock files, so they must stop cleanly to release LMDB's semaphores.
+    kept = [node for name, node in local.nodes.items() if (initial / name).exists()]
+    await asyncio.gather(*(node.kill() for node in kept))
     await local.stop()
-    await asyncio.to_thread(_copy_nodes, local.data_dir / _INITIAL_DATA_DIR, local.data_dir)
+    await asyncio.to_thread(_copy_nodes, initial, local.data_dir)
     await local.start()
 
 
@@ -158,6 +163,24 @@ def _copy_nodes(source: Path, target: Path) -> None:
     """Replace the node data in `target` with that in `source`. Nodes in both keep their logs."""
     (target / HISTORY).unlink(missing_ok=True)
     for home in target.glob("n[0-9]*"):
-        shutil.rmtree(home / DATA if (source / home.name).exists() else home)
+        if (source / home.name).exists():
+            _remove_all_but_lock_files(home / DATA)
+        else:
+            shutil.rmtree(home)
     for data in source.glob(f"n[0-9]*/{DATA}"):
-        shutil.copytree(data, target / data.relative_to(source))
+        shutil.copytree(data, target / data.relative_to(source), dirs_exist_ok=True)
+
+
+def _remove_all_but_lock_files(directory: Path) -> None:
+    """Empty a directory, except for LMDB's lock files.
+
+    On macOS, LMDB names two system-wide semaphores after the lock file's inode. A killed node
+    leaves them behind, and the next process reclaims them only if the inode is the same.
+    """
+    for path in list(directory.iterdir()):
+        if path.is_dir() and not path.is_symlink():
+            _remove_all_but_lock_files(path)
+            if not any(path.iterdir()):
+                path.rmdir()
+        elif path.name != _LMDB_LOCK_FILE:
+            path.unlink()
