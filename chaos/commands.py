@@ -164,6 +164,11 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     help="Time budget in seconds, after which no new run starts.",
 )
 @click.option(
+    "--require-complete",
+    is_flag=True,
+    help="Exit with 125, instead of warning, if the time budget cuts the search short.",
+)
+@click.option(
     "--timeout",
     "timeout_s",
     type=click.IntRange(1, 10**6),
@@ -231,6 +236,15 @@ def search(
     click.echo(verdict.text)
     if verdict.failed:
         raise SystemExit(1 if verdict.failed.case.faults else _CANNOT_WORK)
+    if verdict.shortfall and chosen.require_complete:
+        _say(f"the search is inconclusive: {verdict.shortfall}; increase --budget")
+        raise SystemExit(_CANNOT_WORK)
+    if verdict.shortfall:
+        warning = (
+            f"\nWARNING: incomplete fault search: {verdict.shortfall}.\n"
+            "Increase --budget, or pass --require-complete to treat this as an error."
+        )
+        click.secho(warning, err=True, fg="yellow", bold=True)
 
 
 class _ProgressLine:

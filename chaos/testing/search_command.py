@@ -120,10 +120,15 @@ def _serve_callback(work: Callable[[], object]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class CommandVerdict:
-    """The result of a search: its report, and the failing run if there is one."""
+    """The result of a search: its report, and the failing run if there is one.
+
+    Attributes:
+        shortfall: where the time budget stopped a search that found no failure; otherwise "".
+    """
 
     text: str
     failed: RunResult | None = None
+    shortfall: str = ""
 
 
 def search_commands(
@@ -149,7 +154,10 @@ def search_commands(
                 return CommandVerdict(f"No failure found: {report.describe_passed_replay(failed)}")
         elif not (found := search.find_failure()):
             summary = report.format_coverage(search.coverage, settings.budget_s)
-            return CommandVerdict(report.wrap_text(f"No failure found: {summary}"))
+            return CommandVerdict(
+                report.wrap_text(f"No failure found: {summary}"),
+                shortfall=report.describe_shortfall(search.coverage, settings.budget_s),
+            )
         else:
             failed = found
         finding = search.shrink_failure(failed, shrinks=replay is None)

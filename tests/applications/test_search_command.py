@@ -119,3 +119,14 @@ def test_fault_search_does_not_leak_processes_or_ports(tmp_path, end):
     wait_until(lambda: not find_processes(mark))
     # A dying process loses its environment, and so its mark, before it closes its ports.
     wait_until(lambda: is_port_free(base_port))
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected_status", "message"),
+    [([], 0, "WARNING: incomplete fault search"), (["--require-complete"], 125, "inconclusive")],
+)
+def test_exhausted_budget_warns_or_fails(search, flags, expected_status, message):
+    work = f"{SEND} SET n 1; sleep 1"
+    status, output = search(*BRIEF, "--budget", "1", *flags, "--", "sh", "-c", work)
+    assert status == expected_status, output
+    assert f"{message}: the 1 s time budget ran out after 0 of" in output

@@ -19,6 +19,7 @@ import pluggy
 import pytest
 
 _SIMULATION_FIXTURE: Final = "dynamo_simulation"
+_INCOMPLETE_PROPERTY: Final = "dynamo_search_incomplete"
 
 _LANDMARKS: Final = {"dynamo": "rpc/wire.py", "chaos": "testing/breakable.py"}
 """For each of our packages, a file that distinguishes it from others with the same name."""
@@ -40,6 +41,11 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         type=positive_number,
         metavar="S",
         help="Time budget for each test's fault search, in seconds. Overrides budget_s.",
+    )
+    add(
+        "--dynamo-require-complete",
+        action="store_true",
+        help="Fail a test, instead of warning, if the time budget cuts its fault search short.",
     )
     add(
         "--dynamo-seeds",
@@ -76,8 +82,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         "dynamo_faults(faults=[KIND, ...], kill_caller=False, nodes=5, base_port=PORT, pairs=40,"
-        " seeds=20, budget_s=90, timeout_s=600, isolate=True): configure the fault search for a"
-        " test that uses the dynamo_simulation fixture.",
+        " seeds=20, budget_s=90, require_complete=False, timeout_s=600, isolate=True): configure"
+        " the fault search for a test that uses the dynamo_simulation fixture.",
     )
 
 
@@ -129,16 +135,26 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:  # noqa: ANN401  no type in pytest 8.3
-    """Print, for each simulated test that passed, what its search has covered."""
-    lines = [
-        f"{report.nodeid}: {summary}"
-        for report in terminalreporter.stats.get("passed", ())
-        for name, summary in report.user_properties
-        if name == _SIMULATION_FIXTURE
-    ]
-    if lines:
+    """Print what each passing search has covered, and warn about the incomplete ones."""
+
+    def format_property(wanted: str) -> str:
+        return "\n".join(
+            f"{report.nodeid}: {text}"
+            for report in terminalreporter.stats.get("passed", ())
+            for name, text in report.user_properties
+            if name == wanted
+        )
+
+    if summaries := format_property(_SIMULATION_FIXTURE):
         terminalreporter.write_sep("-", _SIMULATION_FIXTURE)
-        terminalreporter.write_line("\n".join(lines))
+        terminalreporter.write_line(summaries)
+    # This is not a Python warning, which a project's filters could hide or turn into a failure.
+    if shortfalls := format_property(_INCOMPLETE_PROPERTY):
+        terminalreporter.write_sep("=", "WARNING: incomplete fault search", yellow=True, bold=True)
+        terminalreporter.write_line(shortfalls, yellow=True)
+        terminalreporter.write_line(
+            "Increase --dynamo-budget, or pass --dynamo-require-complete to fail these tests."
+        )
 
 
 def _is_simulated(item: pytest.Item) -> bool:

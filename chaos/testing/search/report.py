@@ -51,6 +51,17 @@ def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
     return text
 
 
+def describe_shortfall(coverage: SearchCoverage, budget_s: float) -> str:
+    """Where the time budget stopped a search; "" if the search is complete."""
+    if not coverage.is_cut_short:
+        return ""
+    singles = coverage.singles
+    tried = _count(singles, "single fault")
+    if singles.done + singles.missed == singles.planned:
+        tried += ", before all planned fault combinations were tried"
+    return f"the {budget_s:g} s time budget ran out after {tried}"
+
+
 def format_progress(coverage: SearchCoverage) -> str:
     """Format a one-line progress report for a search."""
     if coverage.failed:

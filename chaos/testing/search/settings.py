@@ -45,6 +45,7 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
         " the dynamo_cluster fixture; to kill callers, set kill_caller=True)",
     ),
     "kill_caller": (lambda value: type(value) is bool, "True or False"),
+    "require_complete": (lambda value: type(value) is bool, "True or False"),
     "isolate": (lambda value: type(value) is bool, "True or False"),
     "nodes": (_is_whole_in(3, NODES_MAX), f"an integer from 3 to {NODES_MAX}"),
     "base_port": (
@@ -71,6 +72,7 @@ class SearchSettings:
         seeds: the number of random cases that must pass, regardless of the budget. If None, up to
             `SEEDS_DEFAULT` are tried within the budget.
         budget_s: the real time after which the search starts no new runs.
+        require_complete: fail, instead of warning, if the budget cuts the search short.
         timeout_s: how long a run may take, on the application's clock.
         continues_after_failure: keep searching after a failure, to count all failing runs.
     """
@@ -82,6 +84,7 @@ class SearchSettings:
     pairs: int = 40
     seeds: int | None = None
     budget_s: float = 90.0
+    require_complete: bool = False
     timeout_s: float = 600.0
     first_seed: int = 0
     continues_after_failure: bool = False

@@ -1,0 +1,98 @@
+"""A fault search does not hide a failed soft assertion or an exhausted time budget."""
+
+import re
+
+from tests.applications.running import pytest_in
+
+PRELUDE = """
+import pytest
+from dynamo.errors import DynamoError
+
+pytestmark = pytest.mark.dynamo_faults(nodes=3, faults=["lose-replies"], pairs=0, seeds=0)
+
+async def is_acknowledged(cluster):
+    async def put():
+        try:
+            await client.bucket("b").put("k", b"v")
+        except DynamoError:
+            return False
+        return True
+
+    async with cluster.client("n1") as client:
+        return await cluster.under_faults(put())
+"""
+
+SOFT_ASSERTION_PLUGIN = """
+import pytest
+
+recorded = {"call": [], "report": []}
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    yield
+    assert not recorded["call"]
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    report = yield
+    if recorded["report"]:
+        report.outcome, report.longrepr = "failed", recorded["report"].pop()
+    return report
+"""
+
+SOFT_ASSERTIONS = """
+from conftest import recorded
+
+@pytest.mark.parametrize("hook", recorded)
+async def test_fault(dynamo_simulation, hook):
+    if not await is_acknowledged(dynamo_simulation):
+        recorded[hook].append("the write failed")
+
+async def test_teardown(dynamo_simulation, request):
+    request.addfinalizer(lambda: recorded["report"].append("the cleanup failed"))
+    await is_acknowledged(dynamo_simulation)
+
+async def test_skip(dynamo_simulation):
+    recorded["report"].append("failed before the skip")
+    pytest.skip()
+
+async def test_correct(dynamo_simulation):
+    await is_acknowledged(dynamo_simulation)
+"""
+
+BUDGETS = """
+async def test_complete(dynamo_simulation):
+    await is_acknowledged(dynamo_simulation)
+
+@pytest.mark.dynamo_faults(budget_s=1e-6)
+async def test_short(dynamo_simulation):
+    await is_acknowledged(dynamo_simulation)
+
+@pytest.mark.dynamo_faults(budget_s=1e-6, require_complete=True)
+async def test_required(dynamo_simulation):
+    await is_acknowledged(dynamo_simulation)
+"""
+
+
+def failed_tests(output):
+    return set(re.findall(r"FAILED test_it.py::test_(\S+)", output))
+
+
+def test_soft_assertion_fails_the_search(tmp_path):
+    (tmp_path / "conftest.py").write_text(SOFT_ASSERTION_PLUGIN)
+    (tmp_path / "test_it.py").write_text(PRELUDE + SOFT_ASSERTIONS)
+    output = pytest_in(tmp_path)
+    assert failed_tests(output) == {"fault[call]", "fault[report]", "teardown", "skip"}, output
+    assert output.count("The test fails under this fault") == 2
+    assert "the cleanup failed" in output
+    assert "1 passed" in output
+
+
+def test_exhausted_budget_warns_unless_a_complete_search_is_required(tmp_path):
+    (tmp_path / "test_it.py").write_text(PRELUDE + BUDGETS)
+    output = pytest_in(tmp_path)
+    assert failed_tests(output) == {"required"}, output
+    warning = output.partition("WARNING: incomplete fault search")[2]
+    assert "test_short" in warning
+    assert "test_complete" not in warning
+    assert failed_tests(pytest_in(tmp_path, "--dynamo-require-complete")) == {"short", "required"}
