@@ -295,10 +295,10 @@ def _silent_links(trial: Trial) -> Iterator[str]:
     for ends in sorted(targets):
         link = ">".join(ends)
         if len(ends) == 2 and nodes.issuperset(ends) and not known[-1].get(link):
-            yield f"{link} was targeted by a fault but never carried any data: traffic is bypassing"
-
-
-" it"
+            yield (
+                f"{link} was targeted by a fault but never carried any data: traffic is"
+                " bypassing it"
+            )
 
 
 # -- signs of a broken process -------------------------------------------------------------------

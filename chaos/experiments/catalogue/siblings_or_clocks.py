@@ -165,10 +165,9 @@ def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
             and op.outcome is Outcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
-            yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the"
-
-
-" partition"
+            yield (
+                f"{variant.name}: nothing was added on side {' or '.join(missing)} of the partition"
+            )
 
 
 def _table(trial: Trial, found: Found) -> Table:
