@@ -4,6 +4,7 @@
     |-- ServerMissing    Toxiproxy is missing and could not be installed, or the proxy server died
     |-- MeshError        a network change was rejected, or did not take effect
     |-- ClusterError     the cluster under test failed to start, or was lost
+    |   |-- SlowStart    the nodes were running, but did not become ready in time
     |   `-- NodeLost     a killed node failed to restart
     |-- PowerError       a simulated power failure is unsupported on this machine, or did not happen
     |-- RecordingError   the files of a run cannot be read
@@ -28,6 +29,10 @@ class MeshError(LabError):
 
 class ClusterError(LabError):
     """The cluster under test failed to start, or cannot be queried."""
+
+
+class SlowStart(ClusterError):
+    """The cluster under test did not become ready in time, as can happen on a busy machine."""
 
 
 class NodeLost(ClusterError):

@@ -9,6 +9,7 @@ import base64
 import binascii
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Final, Self, TypeVar, cast
 
 from chaos.checkers.recordings.recording import (
@@ -19,6 +20,8 @@ from chaos.checkers.recordings.recording import (
     region_of,
 )
 from chaos.checkers.recordings.values import verified_value_name
+from chaos.clusters.local.retries import retry_on_error
+from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
@@ -137,7 +140,8 @@ class Observer:
             primaries: tuple[str, ...] = ()
             stand_ins: tuple[str, ...] = ()
             for node in first_node_of_each_region(nodes):
-                found = await self.client(node).bucket(bucket, bucket_type=bucket_type).locate(key)
+                client = self.client(node).bucket(bucket, bucket_type=bucket_type)
+                found = await retry_on_error(partial(client.locate, key))
                 primaries += _names(node, found["primaries"])
                 stand_ins += _names(node, found["stand_ins"])
             return Placement(bucket=bucket, key=key, primaries=primaries, stand_ins=stand_ins)
@@ -165,11 +169,13 @@ class Observer:
             )
 
         try:
-            async with asyncio.timeout(_DUMP_S_MAX):
-                found = await asyncio.gather(*map(of_node, nodes))
-        except (DynamoError, TimeoutError) as error:
-            raise ClusterError(f"cannot read a node's stored data: {error!r}") from error
-        return tuple(state for states in found for state in states)
+            async with asyncio.timeout(_DUMP_S_MAX), first_error_task_group() as group:
+                dumps = [group.create_task(of_node(node)) for node in nodes]
+        except TimeoutError:
+            raise ClusterError(
+                f"cannot read a node's stored data within {_DUMP_S_MAX:g} s"
+            ) from None
+        return tuple(state for dump in dumps for state in dump.result())
 
     async def count_divergent_objects(
         self, places: Iterable[ObjectKey], primaries: Mapping[ObjectKey, Sequence[str]]
@@ -219,7 +225,10 @@ class Observer:
 
     async def _held(self, node: str, place: ObjectKey, primary: bool) -> ReplicaState:
         _, bucket, key = place
-        found = await self._local(node, place)
+        try:
+            found = await retry_on_error(partial(self._local, node, place))
+        except DynamoError as error:
+            raise ClusterError(f"cannot read a node's stored data ({node}: {error})") from error
         values = cast("Sequence[Mapping[str, object]]", found["values"])
         hints = cast("Sequence[Mapping[str, object]]", found["hints"])
         return ReplicaState(
@@ -281,4 +290,6 @@ async def _few_at_once(items: Iterable[_S], of: Callable[[_S], Awaitable[_T]]) -
         async with places:
             return await of(item)
 
-    return list(await asyncio.gather(*map(one, items)))
+    async with first_error_task_group() as group:
+        tasks = [group.create_task(one(item)) for item in items]
+    return [task.result() for task in tasks]

@@ -1,10 +1,12 @@
 """Many keys with sizeable values, which are never read: data for repair to copy."""
 
 from collections.abc import Collection
+from functools import partial
 from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.values import make_incompressible_text
+from chaos.clusters.local.retries import retry_until
 from chaos.errors import ClusterError
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.registers import Registers
@@ -28,7 +30,9 @@ class ColdData(Registers):
             ClusterError: one of the writes failed.
         """
         for key in keys:
-            if not (await self._overwrite(client, key, client.draw_node(rng))).is_ok:
+            overwrite = partial(self._overwrite, client, key, client.draw_node(rng))
+            reply = await retry_until(overwrite, lambda reply: reply.is_ok)
+            if not reply.is_ok:
                 raise ClusterError(
-                    f"failed to overwrite key {key} in bucket {self.bucket} as planned"
+                    f"failed to overwrite key {key} in bucket {self.bucket} ({reply.error})"
                 )

@@ -6,10 +6,13 @@ The script changes all keys of a group (a `KeyGroup`) together, each with the co
 import asyncio
 import enum
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from random import Random
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.clusters.local.retries import retry_until
+from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
 from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.workload import Workload
@@ -18,7 +21,6 @@ FINAL_READ: Final = "look"
 """The note of the reads with which a script checks a key."""
 
 _LANES: Final = 4
-_TRIES: Final = 4
 
 Change = Callable[[LabClient, str], Awaitable[Reply | None]]
 """An operation on a key. It returns None if there was nothing to do."""
@@ -95,20 +97,15 @@ class ScriptedDeletes(Workload):
 
         async def some(lane: LabClient, its_keys: Collection[str]) -> None:
             for key in its_keys:
-                if not await _is_done(lane, key, change):
+                reply = await retry_until(
+                    partial(change, lane, key), lambda reply: reply is None or reply.is_ok
+                )
+                if reply is not None and not reply.is_ok:
                     raise ClusterError(
-                        f"failed to update key {key} in bucket {self.bucket} as planned"
+                        f"failed to update key {key} in bucket {self.bucket} ({reply.error})"
                     )
 
         dealt = [list(keys)[number::_LANES] for number in range(_LANES)]
-        await asyncio.gather(
-            *(some(client.copy_for_lane(n), of) for n, of in enumerate(dealt, start=1))
-        )
-
-
-async def _is_done(lane: LabClient, key: str, change: Change) -> bool:
-    for _ in range(_TRIES):
-        reply = await change(lane, key)
-        if reply is None or reply.is_ok:
-            return True
-    return False
+        async with first_error_task_group() as group:
+            for number, its_keys in enumerate(dealt, start=1):
+                group.create_task(some(client.copy_for_lane(number), its_keys))

@@ -12,7 +12,10 @@ from random import Random
 from typing import ClassVar, Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
+from chaos.checkers.recordings.recording import Placement
+from chaos.clusters.local.retries import retry_until
 from chaos.clusters.observer import ObjectKey
+from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
 from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, Reply
 from dynamo.core.cluster.ring import hash_of
@@ -24,7 +27,6 @@ PRELOAD: Final = "preload"
 
 _PRELOADS_AT_ONCE: Final = 20
 """Concurrent preload writes. With fewer, nodes would commit them one by one, which costs more."""
-_PRELOAD_TRIES: Final = 3
 
 
 class Workload(ABC):
@@ -76,6 +78,9 @@ class Workload(ABC):
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:  # noqa: B027 - few need it
         """Write the initial data with these clients. Raises `ClusterError` if that fails."""
 
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:  # noqa: B027
+        """Receive the replicas of each (bucket, key), after `prepare` and before the first step."""
+
     @abstractmethod
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         """Send the workload's next request, or its next few dependent ones: one *step*.
@@ -124,23 +129,28 @@ class Workload(ABC):
         room = asyncio.Semaphore(_PRELOADS_AT_ONCE)
 
         async def of(number: int, key: str) -> Reply:
-            client = writers[key]
-            async with room:
-                for attempt in range(_PRELOAD_TRIES):
-                    node = client.nodes[(number + attempt) % len(client.nodes)]
-                    reply = await client.put(
-                        self.target(key, node),
-                        payload=payload,
-                        returning=returning,
-                        indexed=self.is_indexed,
-                        note=PRELOAD,
-                    )
-                    if reply.is_ok:
-                        return reply
-            raise ClusterError(f"failed to preload key {key} in bucket {self.bucket}")
+            client, turns = writers[key], count(number)
 
-        replies = await asyncio.gather(*(of(n, key) for n, key in enumerate(writers)))
-        return dict(zip(writers, replies, strict=True))
+            async def write_through_next_node() -> Reply:
+                return await client.put(
+                    self.target(key, client.nodes[next(turns) % len(client.nodes)]),
+                    payload=payload,
+                    returning=returning,
+                    indexed=self.is_indexed,
+                    note=PRELOAD,
+                )
+
+            async with room:
+                reply = await retry_until(write_through_next_node, lambda reply: reply.is_ok)
+            if not reply.is_ok:
+                raise ClusterError(
+                    f"failed to preload key {key} in bucket {self.bucket} ({reply.error})"
+                )
+            return reply
+
+        async with first_error_task_group() as group:
+            writes = {key: group.create_task(of(n, key)) for n, key in enumerate(writers)}
+        return {key: write.result() for key, write in writes.items()}
 
 
 def assign_writers(keys: Sequence[str], clients: Mapping[str, LabClient]) -> dict[str, LabClient]:

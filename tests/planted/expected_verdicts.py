@@ -39,6 +39,7 @@ FOUND_BY = {
         "half-split",
         "final reads through every node match the replicas",
     ),
+    "detached_write_replaces_its_siblings": ("cart", LOST),
     "drops_by_time": ("expiry", "no deleted or overwritten value is resurrected"),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),

@@ -319,6 +319,8 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
             equal and no hint was left, without a read; None if that was not seen.
         convergence_s_max: how long that may take.
         cut_short: why the script stopped early; "" if it finished.
+        lab_error: why the lab could not set up the trial, finish it or read its final state;
+            "" if it could. This makes the trial INVALID.
         problems: log lines that report a crash, and nodes that exited unexpectedly.
         hints: sums over all nodes: stored, delivered, superseded, expired, held.
         settings: the nodes' settings that differ from the store's defaults.
@@ -341,6 +343,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     converged_after_s: float | None = None
     convergence_s_max: float = 60.0
     cut_short: str = ""
+    lab_error: str = ""
     problems: tuple[str, ...] = ()
     hints: Mapping[str, int] = {}
     settings: Mapping[str, object] = {}

@@ -10,7 +10,7 @@ from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import fault_window
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import group_by_key
-from chaos.experiments.catalogue.halves import plan_half_split
+from chaos.experiments.catalogue.halves import RACING_ADDS, plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.additions import (
     describe_mode,
@@ -118,7 +118,7 @@ class CartSplit(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         load = load_per_mode((SLOPPY, STRICT, LAST), ShoppingCarts, RATE_HZ, at_random=True, keys=8)
-        return (plan_half_split(preferred_cut(cuts), load, 5),)
+        return (plan_half_split(preferred_cut(cuts), (*load, RACING_ADDS), 5),)
 
 
 def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:

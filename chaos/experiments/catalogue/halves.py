@@ -8,6 +8,7 @@ from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import schedule_after_detection
+from chaos.workloads.racing_adds import RacingAdds
 
 SIDES = {"A": NODES[:2], "B": NODES[2:]}
 
@@ -18,6 +19,11 @@ MODES = (
     SLOPPY_ONE,
     ConsistencyMode(r=1, w=3, sloppy=False),
 )
+
+RACING_ADDS = LoadSpec(
+    workload=RacingAdds, mode=SLOPPY, rate_hz=8.0, options={"away_from": SIDES["A"]}
+)
+"""Concurrent writes that side A must keep as siblings without reaching any primary of their key."""
 
 
 def split_in_halves(cut: str) -> Fault:

@@ -122,10 +122,6 @@ class StalenessPrediction(Experiment):
         looks = [TimedReads(mode, readers=READERS, keys=KEYS) for mode in RATES_HZ]
         traced = TracedRequests(TRACED)
         await stage.prepare(*looks, traced)
-        placed = {(p.bucket, p.key): p for p in stage.placements.values()}
-        traced.set_placements(placed)
-        for each in looks:
-            each.set_placements(placed)
         links = sorted(all_links(stage.plan.nodes))
         stage.rng.shuffle(links)
         trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))

@@ -163,8 +163,6 @@ class QuorumIsNotAtomic(Experiment):
             for mode in stage.plan.modes
         ]
         await stage.prepare(*races)
-        for each in races:
-            each.set_placements({(p.bucket, p.key): p for p in stage.placements.values()})
         traffics = [Traffic(workload=each, rate_hz=RATE_HZ, clients=(WRITER,)) for each in races]
         near = [node for node in stage.plan.nodes if node != FAR]
         delays = [

@@ -9,7 +9,7 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
-from chaos.experiments.catalogue.halves import SIDES, plan_half_split
+from chaos.experiments.catalogue.halves import RACING_ADDS, SIDES, plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import additions
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
@@ -138,7 +138,7 @@ class SiblingsOrClocks(Experiment):
             for side, nodes in SIDES.items()
             for node in nodes
         ]
-        load, cut = [variant.load_spec for variant in VARIANTS], preferred_cut(cuts)
+        load, cut = [*(variant.load_spec for variant in VARIANTS), RACING_ADDS], preferred_cut(cuts)
         return (plan_half_split(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S),)
 
 

@@ -33,11 +33,11 @@ TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
 
 def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
     """Check a recorded run against all rules, and return its verdict and findings."""
-    short = next((trial for trial in recording.trials if trial.head.cut_short), None)
+    short = next((trial for trial in recording.trials if _why_aborted(trial)), None)
     if short is not None:
         template = "Trial {trial} was aborted: {reason}."
         findings = collect_findings(
-            [make_observation(template, trial=short.name, reason=short.head.cut_short)]
+            [make_observation(template, trial=short.name, reason=_why_aborted(short))]
         )
     elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
         findings = experiment.conclude(recording)
@@ -80,6 +80,10 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
     )
 
 
+def _why_aborted(trial: Trial) -> str:
+    return trial.head.cut_short or trial.head.lab_error
+
+
 def _cuts(recording: Recording) -> str:
     """How links were cut in the trials that were run."""
     kinds = dict.fromkeys(trial.head.cut for trial in recording.trials if trial.head.cut)
@@ -109,9 +113,12 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
 def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
     """Why a trial should be repeated; "" if it should not.
 
-    It is repeated if the machine was too busy to send the planned load, and no safety rule failed.
+    It is repeated if the lab could not finish it or send the planned load, unless a safety rule
+    failed.
     """
     reason = describe_load_deviation(trial)
+    if not trial.head.cut_short:  # otherwise a lost node may have caused the lab's error
+        reason = trial.head.lab_error or reason
     if reason:
         rules = experiment.rules(trial)
         if any(one.is_safety and one.verdict is Verdict.FAIL for one in rules):
@@ -122,6 +129,8 @@ def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
 def check_ran_to_end(trial: Trial) -> RuleOutcome:
     """Check that the trial was not cut short, as it is if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
+    if trial.head.lab_error and not why:
+        return TO_THE_END.judge(trial, unknown=trial.head.lab_error)
     excuse, remark = (
         why and health.describe_start_under_overload(trial),
         why or "all planned steps completed",

@@ -4,8 +4,14 @@ import asyncio
 import platform
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from dataclasses import dataclass
 from functools import partial
 from importlib import metadata
@@ -18,6 +24,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.recordings.recording import (
     Recording,
+    ReplicaState,
     RunMetadata,
     SelfTestResult,
     StoreKind,
@@ -30,7 +37,7 @@ from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.probes import run_probes
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
 from chaos.clusters.real import logs
-from chaos.errors import ClusterError, LabError, NodeLost
+from chaos.errors import ClusterError, LabError, MeshError, NodeLost, SlowStart
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.trial import self_checks
 from chaos.experiments.trial.context import TrialContext
@@ -160,7 +167,11 @@ async def _opened(
 async def perform_trial(
     order: RunRequest, plan: TrialPlan, opener: StoreOpener, progress: Progress
 ) -> Trial:
-    """Perform one trial on the store that `opener` starts, and return what was recorded."""
+    """Perform one trial on the store that `opener` starts, and return what was recorded.
+
+    If a step times out or is rejected, the trial is recorded with a `lab_error`. The remaining
+    evidence is still collected, so that a crash or a safety violation is not overlooked.
+    """
     loop = asyncio.get_running_loop()
     started_s = loop.time()
 
@@ -170,12 +181,32 @@ async def perform_trial(
     directory = order.directory / plan.name / "nodes"
     directory.parent.mkdir(parents=True, exist_ok=True)
     progress.print_line("starting the nodes")
+    head = TrialMetadata(
+        name=plan.name,
+        title=plan.title,
+        duration_s=0.0,
+        nodes=plan.nodes,
+        modes=plan.modes,
+        store=plan.store,
+        cut=plan.cut,
+        sides=plan.sides,
+        convergence_s_max=plan.convergence_s_max,
+        settings=_settings(plan),
+    )
+    lab_errors: list[str] = []
     async with AsyncExitStack() as stack:
-        deployment, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
+        try:
+            deployment, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
+        except SlowStart as error:
+            problems = tuple(_problems(directory))
+            return Trial(
+                head=replace(head, duration_s=clock_s(), lab_error=str(error), problems=problems)
+            )
         progress.print_line("cutting all links to check for leaks")
         heartbeat_s = float(cast("float", {**NODE, **plan.node}["heartbeat_interval_s"]))
         if deployment.nodes and not plan.direct:
-            probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
+            with _collect_lab_error(lab_errors):
+                probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
         history = RequestLog(clock_s)
         scheme = "https" if order.wiring.secure else "http"
         clients = {
@@ -207,37 +238,36 @@ async def perform_trial(
             say=progress.print_line,
         )
         async with sampler.run_in_background():
-            cut_short = await _performed(order.experiment, stage, probes)
+            cut_short = ""
+            if not lab_errors:
+                with _collect_lab_error(lab_errors):
+                    cut_short = await _performed(order.experiment, stage, probes)
             died = await _died(stage)
             if stage.serving_nodes == stage.members:
                 await stage.wait_until_converged()
             else:
                 stage.record_event("quiet")
-        await _last_look(sampler, stage.serving_nodes)
+        with _collect_lab_error(lab_errors):
+            await _last_look(sampler, stage.serving_nodes)
         progress.print_line("reading the final state of every replica")
-        final = await stage.dump_replicas()
+        final: tuple[ReplicaState, ...] = ()
+        with _collect_lab_error(lab_errors):
+            final = await stage.dump_replicas()
         progress.print_line("reading every key")
         last_reads = await stage.read_all_objects(REQUEST_TIMEOUT_S)
     return Trial(
-        head=TrialMetadata(
-            name=plan.name,
-            title=plan.title,
+        head=replace(
+            head,
             duration_s=clock_s(),
-            nodes=plan.nodes,
-            modes=plan.modes,
-            store=plan.store,
-            cut=plan.cut,
-            sides=plan.sides,
             marks=tuple(stage.events),
             faults=tuple(stage.faults),
             placements=tuple(stage.placements.values()),
             probes=probes,
             converged_after_s=stage.converged_after_s(),
-            convergence_s_max=plan.convergence_s_max,
             cut_short=cut_short,
+            lab_error="; ".join(lab_errors),
             problems=(*died, *_problems(directory, stage.expected_errors)),
             hints=sampler.sum_hint_counters(),
-            settings=_settings(plan),
             figures={**stage.figures, **stage.cluster.counts},
         ),
         operations=history.operations(),
@@ -247,6 +277,14 @@ async def perform_trial(
         lists=tuple(history.lists),
         copies=tuple(stage.copies),
     )
+
+
+@contextmanager
+def _collect_lab_error(errors: list[str]) -> Iterator[None]:
+    try:
+        yield
+    except (ClusterError, MeshError) as error:
+        errors.append(str(error))
 
 
 def _settings(plan: TrialPlan) -> dict[str, object]:

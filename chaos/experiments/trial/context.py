@@ -27,6 +27,7 @@ from chaos.checkers.recordings.recording import (
     ReplicaState,
     StoreKind,
 )
+from chaos.clusters.local.retries import retry_on_error
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
@@ -116,6 +117,9 @@ class TrialContext(Nemesis):
         modes = {place: each.mode for each in workloads for place in each.object_keys()}
         await self._locate(list(modes))
         self._modes |= modes
+        placements = {(one.bucket, one.key): one for one in self.placements.values()}
+        for workload in workloads:
+            workload.set_placements(placements)
         known = list(self.placements)
         watched = WATCHED_KEYS_LIGHT if self.plan.light_sampling else WATCHED_MAX
         self._watch(self.rng.sample(known, min(watched, len(known))))
@@ -130,7 +134,7 @@ class TrialContext(Nemesis):
         """
 
         async def are_known(bucket: BucketClient) -> bool:
-            return (await bucket.properties()).items() >= properties.items()
+            return (await retry_on_error(bucket.properties)).items() >= properties.items()
 
         # Each region has properties of its own.
         clusters = self.plan.sides.values() if self.plan.store is StoreKind.REGIONS else ()
@@ -140,7 +144,7 @@ class TrialContext(Nemesis):
                 async with self.operator_client(node) as client:
                     bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
                     if node in setters:
-                        await bucket.set_properties(dict(properties))
+                        await retry_on_error(partial(bucket.set_properties, dict(properties)))
                     if not await wait_until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
                         raise ClusterError(
                             f"{node} did not receive the properties of database {database} in time"

@@ -6,20 +6,19 @@ nodes.
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
+from chaos.clusters.local.retries import retry_until
 from chaos.clusters.observer import ObjectKey
 from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
 """The limit on final reads. If there are many keys, each is read through fewer nodes."""
-
-_RESTS_S: Final = (0.2, 0.5, 1.0, 0.0)
-"""The pauses after each failed attempt. Together they outlast a false suspicion of a node."""
 
 _AT_ONCE: Final = 24
 _WORKLOAD: Final = "last reads"
@@ -37,21 +36,20 @@ async def read_every_key(
     """Read each key with its mode's quorums, through every node of `urls`.
 
     With `once`, each key is read through only one node. The result includes failed attempts.
+    Once a read has used up its attempts, the other reads through that node are not retried.
     """
     reads_max = len(places) if once else READS_MAX
+    failed_nodes: set[str] = set()
     room = asyncio.Semaphore(_AT_ONCE)
     async with LabClient("reader", "roaming", urls, history, timeout_s, login) as client:
 
         async def read(place: ObjectKey, node: str) -> None:
             _, bucket, key = place
+            get = partial(client.get, LabRequestTarget(places[place], _WORKLOAD, bucket, key, node))
             async with room:
-                for rest_s in _RESTS_S:
-                    reply = await client.get(
-                        LabRequestTarget(places[place], _WORKLOAD, bucket, key, node)
-                    )
-                    if reply.is_ok:
-                        return
-                    await asyncio.sleep(rest_s)
+                reply = await retry_until(get, lambda reply: reply.is_ok or node in failed_nodes)
+                if not reply.is_ok:
+                    failed_nodes.add(node)
 
         async with asyncio.TaskGroup() as group:
             for place, node in islice(_in_turn(places, tuple(urls)), reads_max):

@@ -76,12 +76,14 @@ class Reply:
         index: the index of its operation in the history.
         shown: the returned values; None if the request does not return values, or failed.
         context: the causal context for a following write; None if the response had none.
+        error: the node that was asked and why the request failed; "" if it succeeded.
     """
 
     index: int
     outcome: Outcome
     shown: tuple[str, ...] | None = None
     context: Context | None = None
+    error: str = ""
 
     @property
     def is_ok(self) -> bool:
@@ -436,14 +438,15 @@ class LabClient:
         outcome = Outcome.FAIL if error.definite else Outcome.INFO
         status = _status(error)
         acks = error.acks if isinstance(error, RequestError | Unavailable) else None
+        text = " ".join(str(error).split())[:_ERROR_CHARACTERS_MAX] or type(error).__name__
         self.history.end(
             asked,
             outcome,
             status=status,
-            error=" ".join(str(error).split())[:_ERROR_CHARACTERS_MAX] or type(error).__name__,
+            error=text,
             acks=acks if asked.is_write and status is not None else None,
         )
-        return Reply(index=asked.index, outcome=outcome)
+        return Reply(index=asked.index, outcome=outcome, error=f"{asked.node}: {text}")
 
 
 def _read_options(mode: ConsistencyMode) -> ReadOptions:

@@ -16,9 +16,7 @@ MODE = ConsistencyMode(r=2, w=2, sloppy=False)
 PLACES = {("siblings", "b", key): MODE for key in ("k1", "k2", "k3")}
 
 
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch):
-    monkeypatch.setattr(last_reads, "_RESTS_S", (0.0, 0.0))
+pytestmark = pytest.mark.usefixtures("instant_retries")
 
 
 async def read(store):
@@ -50,3 +48,14 @@ async def test_failed_read_is_retried():
         reads = await read(store)
     assert len(reads) == 7
     assert sum(one.outcome is Outcome.OK for one in reads) == 6
+
+
+async def test_retries_stop_for_a_node_that_keeps_failing(monkeypatch):
+    async def refuse(request):
+        return web.Response(status=503)
+
+    monkeypatch.setattr(last_reads, "_AT_ONCE", 1)
+    async with little_store() as store:
+        store.instead = refuse
+        reads = await read(store)
+    assert [one.key for one in reads if one.node == "n1"] == ["k1", "k1", "k1", "k3", "k2"]

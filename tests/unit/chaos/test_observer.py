@@ -133,6 +133,7 @@ async def test_locate_objects_returns_placements(nodes: Nodes, observer: Observe
     assert found == Placement(bucket="b", key="k", primaries=("n2", "n1"), stand_ins=("n3",))
 
 
+@pytest.mark.usefixtures("instant_retries")
 async def test_locate_objects_raises_on_error_response(
     observer: Observer,
 ) -> None:
@@ -167,6 +168,7 @@ async def test_dump_summarizes_long_and_damaged_values(nodes: Nodes, observer: O
     assert unknown == r"\xff\xfe"
 
 
+@pytest.mark.usefixtures("instant_retries")
 async def test_dump_raises_if_any_node_fails(nodes: Nodes, observer: Observer) -> None:
     nodes.n1.holds(b"x")
     with pytest.raises(ClusterError, match="cannot read a node's stored data"):

@@ -11,10 +11,10 @@ from click.testing import CliRunner
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.rules import primaries
+from chaos.checkers.rules import lost_writes, primaries
 from chaos.cli import main
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
-from chaos.experiments.catalogue.index import SETS
+from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.runner import batch, simulated_run
@@ -24,6 +24,7 @@ from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.plan import TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
+from chaos.workloads.racing_adds import RacingAdds
 from chaos.workloads.registers import Registers
 from tests.planted.bugs import BUGS
 from tests.unit.chaos.stand_ins import Silent
@@ -179,3 +180,14 @@ def test_recording_is_reproducible_across_processes(tmp_path):
     )
     assert first
     assert [name for name in first if first[name] != second[name]] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["cart", "siblings-or-clocks"])
+def test_experiment_detects_detached_write_that_replaces_its_siblings(name, tmp_path):
+    [experiment] = find_experiments(name)
+    [plan] = experiment.plan_trials(["drop"], 1)
+    racing = [flow for flow in plan.load if flow.workload is RacingAdds]  # the rest is expensive
+    with BUGS["detached_write_replaces_its_siblings"]():
+        _, broken = simulated(replace(plan, load=racing, calm_s=0.2, after_s=0.2), tmp_path)
+    assert broken[lost_writes.RULE.name].verdict is Verdict.FAIL

@@ -13,7 +13,7 @@ from chaos.checkers.recordings.recording import region_of
 from chaos.clusters.local.ports import free_ports
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.mesh import LinkRoute
-from chaos.errors import ClusterError, SettingError
+from chaos.errors import SettingError, SlowStart
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.dynamo_nodes import DynamoNodes
 from chaos.faults.links import Link, Stream, all_links, latency, toxics_effect
@@ -68,7 +68,7 @@ class LinkedRegions(DynamoNodes):
                     claims = str(self._plan.parameters["claims"]) if kind is Conflicts.REDIS else ""
                     await client.regions.share(kind, among=[*self._clusters], claims=claims)
         if not await wait_until(self._all_serve, within_s=_SHARED_S_MAX):
-            raise ClusterError(
+            raise SlowStart(
                 f"timed out after {_SHARED_S_MAX:g} s waiting for all regions to serve the"
                 " replicated buckets"
             )

@@ -10,18 +10,20 @@ import asyncio
 import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation
 from chaos.clusters.local.ports import HOST, free_ports
+from chaos.clusters.local.retries import retry_until
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.observer import ObjectKey
 from chaos.clusters.proxies.mesh import LinkRoute, NodePorts
 from chaos.clusters.proxies.toxiproxy.server import EXIT_WITH_PARENT
 from chaos.clusters.real.cluster import RealCluster
-from chaos.errors import ClusterError, SettingError
+from chaos.errors import SettingError, SlowStart
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides, ProxiedDeployment
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
@@ -132,7 +134,7 @@ class RedisWithSentinel(ProxiedDeployment):
                 await server.start()
                 await server.wait_until_ready()
             if not await wait_until(is_ready, within_s=_ACQUAINTED_S_MAX):
-                raise ClusterError(
+                raise SlowStart(
                     f"{names} did not discover each other within {_ACQUAINTED_S_MAX:g} s"
                 )
 
@@ -190,8 +192,9 @@ class RedisWithSentinel(ProxiedDeployment):
     ) -> tuple[Operation, ...]:
         servers = self._servers({name: Address(HOST, port) for name, port in self._own.items()})
         async with LabClient("reader", "roaming", {}, history, timeout_s, redis=servers) as client:
+            is_responding = True
             for (_, bucket, key), mode in places.items():
-                await send_to_master(
-                    client, Action.GET, LabRequestTarget(mode, "last reads", bucket, key, "")
-                )
+                target = LabRequestTarget(mode, "last reads", bucket, key, "")
+                read = partial(send_to_master, client, Action.GET, target)
+                is_responding = await (retry_until(read, bool) if is_responding else read())
         return history.operations()

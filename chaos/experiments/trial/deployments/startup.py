@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 from chaos.checkers.recordings.recording import StoreKind
-from chaos.errors import ClusterError
+from chaos.errors import ClusterError, SlowStart
 from chaos.experiments.trial.deployments.deployment import Deployment, ProxiedDeployment
 from chaos.experiments.trial.deployments.dynamo_nodes import DynamoNodes
 from chaos.experiments.trial.deployments.regions import LinkedRegions
@@ -24,7 +24,7 @@ async def run_deployment(deployment: Deployment) -> AsyncIterator[Deployment]:
     """Start the servers, with all links open, and stop them after the block.
 
     Raises:
-        ClusterError: the servers do not start.
+        ClusterError: the servers do not start; `SlowStart` if they time out.
         MeshError: the proxies do not start.
         SettingError: the plan has invalid settings.
     """
@@ -32,5 +32,7 @@ async def run_deployment(deployment: Deployment) -> AsyncIterator[Deployment]:
         try:
             await deployment.start(cleanup)
         except (DynamoError, TimeoutError) as error:
-            raise ClusterError(f"the cluster under test failed to start: {error}") from error
+            is_slow = isinstance(error, TimeoutError) or isinstance(error.__context__, TimeoutError)
+            kind, cause = SlowStart if is_slow else ClusterError, str(error) or "timed out"
+            raise kind(f"the cluster under test failed to start: {cause}") from error
         yield deployment

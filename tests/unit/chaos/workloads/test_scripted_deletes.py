@@ -65,6 +65,7 @@ async def test_missing_keys_are_not_deleted(client: LabClient, history: RequestL
     assert {operation.action for operation in history.operations()} == {Action.GET}
 
 
+@pytest.mark.usefixtures("instant_retries")
 async def test_failed_scripted_write_raises(client: LabClient, store: LittleStore) -> None:
     doomed = ScriptedDeletes(MODE, each=1)
     store.instead = refused
@@ -86,6 +87,7 @@ async def test_cold_data_workload_writes_fixed_size_values_and_can_replace_some(
     assert store.siblings == 1
 
 
+@pytest.mark.usefixtures("instant_retries")
 async def test_failed_cold_data_replace_raises(client: LabClient, store: LittleStore) -> None:
     archive = ColdData(MODE, keys=1)
     store.instead = refused

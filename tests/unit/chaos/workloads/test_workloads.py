@@ -129,6 +129,7 @@ async def test_workload_keys_are_disjoint_across_modes_and_names() -> None:
     )
 
 
+@pytest.mark.usefixtures("instant_retries")
 async def test_failed_preload_raises(clients: dict[str, LabClient], store: LittleStore) -> None:
     async def unavailable(request: web.Request) -> web.StreamResponse:
         return web.Response(status=503, text="no\n")
