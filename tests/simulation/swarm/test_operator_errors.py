@@ -1,5 +1,6 @@
 """The swarm generates each operator error, and detects when nodes fail to reject it."""
 
+import traceback
 from dataclasses import replace
 
 import pytest
@@ -13,6 +14,11 @@ from tests.simulation.swarm.cluster.trial import follow
 pytestmark = pytest.mark.simulation
 
 KINDS = (*ROLLBACKS, STRANGER, BOTH_SIDES)
+FAILURES_WITHOUT_GATE = {
+    "snapshot": "serves on a snapshot",
+    STRANGER: "has run on a different disk",  # the real member is shut out
+    BOTH_SIDES: "timeout in remove_on_both_sides",  # the smaller side never stops
+}
 
 
 def test_seeds_cover_every_operator_error_and_strict_reads_after_wipes():
@@ -21,15 +27,18 @@ def test_seeds_cover_every_operator_error_and_strict_reads_after_wipes():
     assert any("wipe" in plan.troubles.kinds and plan.losses_are_noticed for plan in plans)
 
 
-def goes_wrong(seed, plan):
+def describe_failures(seed, plan):
     try:
-        return bool(follow(seed, plan).violations)
-    except (AssertionError, TimeoutError):
-        return True
+        return "\n".join(map(str, follow(seed, plan).violations))
+    except AssertionError as error:
+        return str(error)
+    except TimeoutError as error:
+        *_, caller, _until = traceback.extract_tb(error.__traceback__)
+        return f"timeout in {caller.name}"
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("kind", ["snapshot", STRANGER, BOTH_SIDES])
+@pytest.mark.parametrize("kind", FAILURES_WITHOUT_GATE)
 def test_operator_error_is_harmful_only_without_membership_gate(kind, monkeypatch):
     for seed in range(1000):
         plan = draw(seed)
@@ -39,7 +48,7 @@ def test_operator_error_is_harmful_only_without_membership_gate(kind, monkeypatc
         with monkeypatch.context() as planted:
             planted.setattr(MembershipGate, "why_refused", lambda *_, **__: "")
             planted.setattr(MembershipGate, "must_disconnect", lambda *_: False)
-            if not goes_wrong(seed, plan):
+            if FAILURES_WITHOUT_GATE[kind] not in describe_failures(seed, plan):
                 continue
         result = follow(seed, plan)
         assert not result.violations

@@ -31,6 +31,11 @@ def world_with(mix, **changes):
 
 
 RESTORES = world_with("create dump restore delete get")
+RACING_RESTORES = world_with(
+    "create restore restore delete", pause_s=0.02, commands=12, faults=MessageFaults(slow=0.3)
+)
+"""No message is lost, so most dumps succeed, and restores often race with creates."""
+
 STRANDED = world_with(
     "create create get",
     repairs=False,
@@ -55,7 +60,7 @@ CONVICTIONS = [
     (bugs.bulk_puts_are_not_ordered, world_with("get bulk_put"), 0, "linearizable"),
     (bugs.bulk_deletes_are_not_ordered, world_with("swap bulk_delete"), 0, "linearizable"),
     (bugs.touches_are_not_ordered, world_with("swap lease touch get"), 6, "linearizable"),
-    (bugs.restores_are_not_ordered, RESTORES, 3, "linearizable"),
+    (bugs.restores_are_not_ordered, RACING_RESTORES, 1, "linearizable"),
     (
         bugs.lower_level_writes_as_before,
         world_with("create get", past="upgrade"),
@@ -78,7 +83,6 @@ def test_requests_are_linearizable_under_faults(name):
     assert not result.seen["consistent histories without a verdict"]
 
 
-@pytest.mark.usefixtures("without_hedging")
 @pytest.mark.parametrize(
     ("bug", "plan", "first_seed", "rule"), CONVICTIONS, ids=[row[0].__name__ for row in CONVICTIONS]
 )

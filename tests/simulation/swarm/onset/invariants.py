@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from dynamo.core.ids import Key
 from tests.simulation.support.checks import Violation
 from tests.simulation.swarm.conditions import register
 from tests.simulation.swarm.onset.workloads import Consistent, HttpSet, RedisString, Session
@@ -17,8 +18,8 @@ UNPROBED_FORWARDING_S = 0.005
 class Invariants:
     """Collects the violations of one simulation, and counts what was checked."""
 
-    def __init__(self, plan, fault):
-        self._plan, self._fault = plan, fault
+    def __init__(self, plan, fault, forwards):
+        self._plan, self._fault, self._forwards = plan, fault, forwards
         self.violations, self.counts = [], Counter()
 
     def check_availability(self, workload):
@@ -31,7 +32,7 @@ class Invariants:
             exemptions = [self._exemption(workload, *part) for part in parts]
             # A bulk response waits for its slowest key.
             has_deadline = not self._plan.is_calm and not any(exemptions)
-            has_deadline &= not self._waits_for_slow_primary(workload, *parts[0])
+            has_deadline &= not any(self._waits_for_slow_primary(workload, *part) for part in parts)
             for (history, request), exemption in zip(parts, exemptions, strict=True):
                 self.counts["writes"] += request.verb != "get"
                 self.counts[f"exempt: {exemption}" if exemption else f"guaranteed {kind}"] += 1
@@ -48,8 +49,9 @@ class Invariants:
             # Any primary may be the Paxos coordinator, or relay the request to it.
             nodes = history.primaries | {request.node}
             return any(not nodes <= self._fault.responsive_from(node) for node in nodes)
-        reads_first = isinstance(workload, HttpSet | RedisString)
-        return reads_first and not history.primaries & self._fault.responsive_from(request.node)
+        reads = request.verb == "get" or request.is_blind_delete
+        reads |= isinstance(workload, HttpSet | RedisString)
+        return reads and not history.primaries & self._fault.responsive_from(request.node)
 
     def _exemption(self, workload, history, request):
         """Why the guarantee does not cover a request, or None if it does."""
@@ -59,14 +61,15 @@ class Invariants:
             return None
         if workload.needs_majority and len(responsive) < MAJORITY:
             return "no majority"
-        is_forwarded = request.node not in history.primaries or workload.has_one_coordinator
+        hops = self._forwards.hops_during(Key(*workload.bucket, history.name.encode()), request)
+        is_affected = any(target not in fault.responsive_from(source) for source, target in hops)
         is_in_flight = request.began_s <= fault.began_s + UNPROBED_FORWARDING_S
-        if request.verb != "get" and is_in_flight and is_forwarded:
+        if request.verb != "get" and is_in_flight and is_affected:
             return "write in flight"
         if responsive or not (request.verb == "get" or request.is_blind_delete):
             return None
         if fault.only_delays_messages:
-            return "read from a slow primary"
+            return None
         if isinstance(workload, Session) and history.requests[0].began_s <= fault.began_s:
             return "session's version is unreachable"
         return None

@@ -12,6 +12,7 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.onset.faults import Fault
+from tests.simulation.swarm.onset.forwards import ForwardLog
 from tests.simulation.swarm.onset.invariants import Invariants
 from tests.simulation.swarm.onset.workloads import BUCKET_TYPES, SLOPPY_DATABASE, WORKLOADS, Session
 
@@ -37,10 +38,12 @@ def follow(seed, plan, *, keep_all=False):
     if not plan.hedges:
         options = replace(options, settings=replace(options.settings, hedge_delay_s=0))
     excused = BAD_DISK_ERRORS if plan.fault == "fill_disk" else ()
-    return in_world(seed, options, lambda world: _run(world, plan), excused=excused)
+    forwards = ForwardLog()
+    with forwards.installed():
+        return in_world(seed, options, lambda world: _run(world, plan, forwards), excused=excused)
 
 
-async def _run(world, plan):
+async def _run(world, plan, forwards):
     world.trace.note_readable_event(str(plan))
     await world.start_all()
     database, sloppy = DATABASES[SLOPPY_DATABASE], {"sloppy_quorum": True}
@@ -48,8 +51,8 @@ async def _run(world, plan):
     await asyncio.sleep(2)
     fault = Fault(world, plan)
     workloads = await _run_workloads(world, plan, fault)
-    await _wait_for_recovery(world)
-    invariants = Invariants(plan, fault)
+    await wait_for_recovery(world)
+    invariants = Invariants(plan, fault, forwards)
     for workload in workloads:
         invariants.check_availability(workload)
         await workload.send(fault.entry_nodes[0], "get")
@@ -98,7 +101,7 @@ async def _run_workloads(world, plan, fault):
     return workloads
 
 
-async def _wait_for_recovery(world):
+async def wait_for_recovery(world):
     await world.restart_exited_nodes()
     await world.wait_until_healthy()
     await until(

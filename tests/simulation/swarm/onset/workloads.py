@@ -51,11 +51,11 @@ class Workload:
     merges, needs_majority, has_one_coordinator = True, False, False
     key_count, context_share = 1, 0.0
 
-    def __init__(self, world, ports, name):
+    def __init__(self, world, ports, name, n=3):
         self._world, self._ports, self._name, self._rng = world, ports, name, world.rng(name)
         node = next(world.running_nodes())
         self.histories = [
-            History(key, frozenset(primaries(node, Key(*self.bucket, key.encode()))))
+            History(key, frozenset(primaries(node, Key(*self.bucket, key.encode()), n)))
             for key in (name + "+" * number for number in range(self.key_count))
         ]
 
@@ -83,13 +83,13 @@ class Workload:
 
 
 class Siblings(Workload):
-    context_share, query = 0.7, ""
+    context_share, query, value_bytes = 0.7, "", 0
 
     async def _exchange(self, request, **headers):
         headers |= {"Content-Type": "text/plain", "Accept": "multipart/mixed, */*;q=0.5"}
         if request.basis:
             headers["X-Riak-Vclock"] = request.basis.context
-        body = f"<{request.number}>" if request.verb == "put" else ""
+        body = f"<{request.number}>".ljust(self.value_bytes) if request.verb == "put" else ""
         path = f"keys/{self._name}{self.query}"
         reply = await self._ask_http(request, request.verb.upper(), path, headers, body)
         request.values = _parse_values(reply.body)
@@ -181,12 +181,15 @@ class RedisString(Workload):
     def _update(self, number):
         return "SET", self._name, f"<{number}>"
 
-    async def _exchange(self, request):
-        commands = {
+    def _commands(self, number):
+        return {
             "get": ("GET", self._name),
-            "put": self._update(request.number),
+            "put": self._update(number),
             "delete": ("DEL", self._name),
         }
+
+    async def _exchange(self, request):
+        commands = self._commands(request.number)
         socket = RedisSocket(self._world, request.node)
         _, reply = await socket.pipeline(("SELECT", self.database), commands[request.verb])
         socket.close()
