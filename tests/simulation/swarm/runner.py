@@ -19,7 +19,8 @@ cold stores on slow disks, where no node may wait for a page on its event loop. 
 of the worlds of regions, outages, guards, order and conditions, from seed 1000 on.
 
 Without --regions, one seed in sixteen from 1000 on checks availability from the first moment of a
-single fault (`onset/`). With `--only onset`, every seed does.
+single fault (`onset/`). With `--only onset`, every seed does. One in 32 checks that stalls shorter
+than the grace period cause no wrong results (`grace/`, or `--only grace`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -49,6 +50,8 @@ from tests.simulation.swarm.cluster.stored_trees import trees_of_seed
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions import trial as of_conditions
 from tests.simulation.swarm.features.table import FEATURES
+from tests.simulation.swarm.grace import trial as of_grace
+from tests.simulation.swarm.grace.plans import draw as draw_grace
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
 from tests.simulation.swarm.onset import trial as of_onset
@@ -59,7 +62,7 @@ from tests.simulation.swarm.outages import trial as of_outages
 from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.regions import trial as of_regions
 
-ORDER, CONDITIONS, GUARDS, ONSET = "order", "conditions", "guards", "onset"
+ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
 
 
 def run(
@@ -99,6 +102,11 @@ def has_onset(seed: int, *, regions: bool = False) -> bool:
     return not regions and seed >= NAMED_SEEDS and seed % 32 in (8, 9)
 
 
+def has_grace(seed: int, *, regions: bool = False) -> bool:
+    """Whether a seed checks the results of requests during brief stalls."""
+    return not regions and seed >= NAMED_SEEDS and seed % 32 == 12
+
+
 def _on_its_disks(seed: int, plan: Plan) -> Plan:
     has_slow_disks = seed >= NAMED_SEEDS and seed % 16 in (4, 10)
     return with_slow_disks(plan) if has_slow_disks else plan
@@ -115,6 +123,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_guards.follow(seed, draw_guards(seed), **how)
     if only == ONSET or (not only and has_onset(seed, regions=regions)):
         return of_onset.follow(seed, draw_onset(seed), keep_all=keep_all)
+    if only == GRACE or (not only and has_grace(seed, regions=regions)):
+        return of_grace.follow(seed, draw_grace(seed), keep_all=keep_all)
     if only:
         return of_cluster.follow(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
@@ -205,7 +215,7 @@ def main() -> None:
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
         "--only",
-        choices=[ORDER, CONDITIONS, GUARDS, ONSET, *FEATURES],
+        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, *FEATURES],
         help="the clients of this feature alone",
     )
     asked = parser.parse_args()

@@ -24,7 +24,14 @@ from tests.simulation.swarm.cluster.nemesis import (
 from tests.simulation.swarm.cluster.plans import draw
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.keys.plans import EVENTS
-from tests.simulation.swarm.runner import Campaign, has_guards, has_onset, has_outages, run
+from tests.simulation.swarm.runner import (
+    Campaign,
+    has_grace,
+    has_guards,
+    has_onset,
+    has_outages,
+    run,
+)
 
 pytestmark = pytest.mark.simulation
 
@@ -89,7 +96,7 @@ def next_with_a_chance(after: int, wanted: set[str]) -> int:
     kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
     kinds |= {"sliding"} if "sliding increments" in wanted else set()
     for seed in range(after + 1, after + 1000):
-        if has_outages(seed) or has_guards(seed) or has_onset(seed):
+        if has_outages(seed) or has_guards(seed) or has_onset(seed) or has_grace(seed):
             continue
         plan = draw(seed)
         if not kinds or kinds.intersection((*plan.troubles.kinds, *plan.commands.styles)):

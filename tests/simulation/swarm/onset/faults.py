@@ -48,6 +48,11 @@ class Fault:
     def only_delays_messages(self):
         return self._plan.fault in ("delay_nodes", "delay_link", "delay_links")
 
+    @property
+    def silences_nodes(self):
+        """Whether the affected nodes stop replying promptly, without closing their connections."""
+        return self._plan.fault in ("pause", "power_off", *NETWORK_FAULTS)
+
     async def run(self):
         """Start the fault now, and end it after the planned duration."""
         world = self._world

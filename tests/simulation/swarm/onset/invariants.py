@@ -8,6 +8,7 @@ from tests.simulation.swarm.conditions import register
 from tests.simulation.swarm.onset.workloads import Consistent, HttpSet, RedisString, Session
 
 DEADLINE_S, CONSENSUS_DEADLINE_S = 0.3, 0.5
+GRACE_S = 1.0
 MAJORITY = 2
 CALM_HINTS_PER_WRITE_MAX = 0.05
 CLOCK_RESOLUTION_MS = 2
@@ -33,13 +34,34 @@ class Invariants:
             # A bulk response waits for its slowest key.
             has_deadline = not self._plan.is_calm and not any(exemptions)
             has_deadline &= not any(self._waits_for_slow_primary(workload, *part) for part in parts)
+            has_grace = any(self._may_wait_for_majority(workload, *part) for part in parts)
+            self.counts["allowed the grace period"] += has_grace
+            limit_s = deadline_s + GRACE_S if has_grace else deadline_s
             for (history, request), exemption in zip(parts, exemptions, strict=True):
                 self.counts["writes"] += request.verb != "get"
                 self.counts[f"exempt: {exemption}" if exemption else f"guaranteed {kind}"] += 1
                 if not exemption and not request.succeeded:
                     self._report(f"unavailable {kind}", history, request)
-                elif has_deadline and request.ended_s - request.began_s > deadline_s:
+                elif has_deadline and request.ended_s - request.began_s > limit_s:
                     self._report(f"late {kind}", history, request)
+
+    def _may_wait_for_majority(self, workload, history, request):
+        """Whether a sloppy request could lose data, and most of its primaries are unresponsive."""
+        fault = self._fault
+        # A Redis GET cannot know in advance that its key holds a counter.
+        is_redis_read = isinstance(workload, RedisString) and request.verb == "get"
+        could_lose_data = not workload.merges or request.is_blind_delete or is_redis_read
+        if workload.needs_majority or not could_lose_data:
+            return False
+        if not fault.silences_nodes or request.ended_s < fault.began_s:
+            return False
+        nodes = {request.node}.union(*self._hops(workload, history, request))
+        return any(
+            len(history.primaries & fault.responsive_from(node)) < MAJORITY for node in nodes
+        )
+
+    def _hops(self, workload, history, request):
+        return self._forwards.hops_during(Key(*workload.bucket, history.name.encode()), request)
 
     def _waits_for_slow_primary(self, workload, history, request):
         """Whether a request must succeed, but needs a primary that is slow and still responding."""
@@ -61,7 +83,7 @@ class Invariants:
             return None
         if workload.needs_majority and len(responsive) < MAJORITY:
             return "no majority"
-        hops = self._forwards.hops_during(Key(*workload.bucket, history.name.encode()), request)
+        hops = self._hops(workload, history, request)
         is_affected = any(target not in fault.responsive_from(source) for source, target in hops)
         is_in_flight = request.began_s <= fault.began_s + UNPROBED_FORWARDING_S
         if request.verb != "get" and is_in_flight and is_affected:
