@@ -89,6 +89,18 @@ def test_stand_in_for_a_dead_primary_does_not_replace_a_stalled_one():
     with_key(scenario)
 
 
+def test_write_is_relayed_if_only_its_coordinator_cannot_reach_the_primaries():
+    async def scenario(key):
+        first, *others = key.primaries
+        for name in others:
+            key.world.network.cut(first, name, Cut.STALL)
+        assert (await key.ask(first, "PUT", b"v")).status == 204
+        assert key.took_s < SLA_S
+        assert (await key.ask(others[0], "GET")).body == b"v"
+
+    with_key(scenario)
+
+
 def test_write_waits_for_a_primary_to_coordinate_it():
     async def scenario(key):
         key.isolate(key.primaries, STALL_S)

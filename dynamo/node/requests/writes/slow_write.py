@@ -389,10 +389,7 @@ class SlowPathWrite:
         may_relay = detector.is_hedging and self._is_relayable
         if self.done.done() or not self._has_time or (self._needs_primaries and not may_relay):
             return False
-        if (wait := self._primary_wait) is not None:
-            if self._is_relayable:  # replicas can serve such a write before it is durable
-                wait.track_delivery(self._tally.awaited)
-            wait.poll(self._tally.good, self._tally.awaited)
+        required = self._poll_primaries()
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
         # A relay cannot help a primary whose disk has stalled.
         probes_disks = not self._needs_primaries and (
@@ -402,17 +399,25 @@ class SlowPathWrite:
             awaited, self._quorum.required_acks, self._preference, is_write=probes_disks
         )
         for node in [node for node in self._stands_in_for if node in stragglers]:
-            match self._choose_action(node, Failure.STRAGGLING, stragglers):
-                case Action.HEDGE if self._ask_stand_in(self._primary_of(node), node, responsive):
-                    self._ctx.counters.writes_hedged += 1
-                case Action.RELAY if self._relay(node, responsive):
-                    self._failures.are_definite = False
-                case _:
-                    continue
-            if self._trace_recorder is not None:
+            action = self._choose_action(node, Failure.STRAGGLING, stragglers)
+            is_sent = action is Action.HEDGE and self._ask_stand_in(
+                self._primary_of(node), node, responsive
+            )
+            self._ctx.counters.writes_hedged += is_sent
+            if action is Action.RELAY or (may_relay and node in required):
+                is_sent |= self._relay(node, responsive)
+            if is_sent and self._trace_recorder is not None:
                 self._trace_recorder.record_straggler(node)
         self._advance()
         return not self.done.done()
+
+    def _poll_primaries(self) -> Set[NodeId]:
+        """Return the primaries that the majority rule still requires, and probe them."""
+        if (wait := self._primary_wait) is None:
+            return frozenset()
+        if self._is_relayable:  # replicas can serve such a write before it is durable
+            wait.track_delivery(self._tally.awaited)
+        return wait.poll(self._tally.good, self._tally.awaited)
 
     def _relay(self, primary: NodeId, responsive: Set[NodeId]) -> bool:
         """Send the write to a straggler through other nodes. Returns whether any was asked."""
@@ -426,6 +431,7 @@ class SlowPathWrite:
         request = RelayPut(self._key, self._state, primary, self.route.epoch)
         for relay in relays:
             used.append(relay)
+            self._failures.are_definite = False
             ctx.counters.writes_relayed += 1
             if self._trace_recorder is not None:
                 self._trace_recorder.record_relay_request(primary, relay)
