@@ -8,11 +8,12 @@ timestamp than the returned value.
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
+from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import (
     KeyRecord,
@@ -63,6 +64,30 @@ def find_lost_updates(trial: Trial) -> LostUpdates:
         lost=sum(lost for _, lost in by_mode.values()),
         by_mode=by_mode,
         lost_by_key=lost_by_key,
+    )
+
+
+class Anomalies(NamedTuple):
+    """The indexes of the requests to last-write-wins buckets that had a wrong result."""
+
+    stale_reads: set[int]
+    lost_updates: set[int]
+
+
+def find_anomalies(trial: Trial) -> Anomalies:
+    """Find the stale reads and lost updates in a trial's last-write-wins buckets.
+
+    A chain of lost updates counts once, at its last write. Otherwise, a single false "not found"
+    would count the key's whole history, including the writes from before the fault.
+    """
+    bases = {op.based_on for op in trial.operations if op.is_write and op.is_answered}
+    built_on = {text for op in trial.operations if op.index in bases for text in op.shown or ()}
+    lost = {index for some in find_lost_updates(trial).lost_by_key.values() for index in some}
+    modes = {mode.name for mode in trial.head.modes if mode.conflicts is Conflicts.LWW}
+    reads = check_reads_for_staleness(trial.operations, trial.head.modes)
+    return Anomalies(
+        {read.operation for read in reads if read.is_stale and read.mode in modes},
+        {op.index for op in trial.operations if op.index in lost and op.written not in built_on},
     )
 
 

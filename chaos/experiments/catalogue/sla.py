@@ -1,4 +1,4 @@
-"""E48: latency and errors from the first moment of a fault, with hedging on and off.
+"""E48: what hedging and the grace period for primaries do to latency and to correctness.
 
 The target is the Dynamo paper's example SLA (section 2.2).
 """
@@ -15,10 +15,11 @@ from chaos.checkers.findings import (
     make_observation,
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import SLOPPY
-from chaos.checkers.recordings.recording import LATE, Operation, Trial
+from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import LATE, Operation, RecordedFault, Trial
+from chaos.checkers.rules.last_write_wins import find_anomalies
 from chaos.checkers.support.spans import possible_fault_span
-from chaos.experiments.catalogue.halves import split_in_halves
+from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.trial.plan import NODES, PARTITIONS, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
@@ -27,23 +28,43 @@ from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import quantile, requests_under_load
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
+from chaos.workloads.serial_updates import SerialUpdates
+from dynamo.core.quorums.quorum import majority
 
 LIMIT_MS: Final = 300
 ON_TIME_PERCENT_MIN: Final = 99.9
 
-HEDGED, UNHEDGED = "hedging-on", "hedging-off"
+GRACE_S: Final = 1.0
+
+HEDGED, UNHEDGED, NO_GRACE = "hedging-on", "hedging-off", "no-grace"
+
+WITHOUT_SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
 MEETS_SLA: Final = Rule(
     f"with hedging, {ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms",
     "request",
     needs_cases=True,
 )
+READS_ARE_CURRENT: Final = Rule(
+    "with the grace period, a bucket without siblings has no stale read before the partition",
+    "read",
+    needs_cases=True,
+)
 
 _FAULTY_NODE: Final = NODES[-1]
 _DELAY_MS: Final = 400
-_FAULT_S: Final = 4.0
-_RECOVERY_S: Final = 3.0
-_RATE_HZ: Final = 120
+_FAULT_S: Final = 3.0
+_RECOVERY_S: Final = 2.0
+_STALLS: Final = 3
+_STALL_S: Final = 0.5
+_STALL_DELAY_MS: Final = 200
+"""A delayed round trip exceeds the SLA, but ends well within the clients' timeout."""
+_STALL_INTERVAL_S: Final = 1.5
+_RATE_HZ: Final = 60
+"""Requests per second to each of the two buckets."""
+
+_UPDATED_KEYS: Final = 12
+"""Few enough that some keys are updated twice within one brief stall."""
 
 _LAB_DELAY_S_MAX: Final = 0.1
 """If the lab falls this far behind its own schedule, the machine may have caused an SLA miss."""
@@ -52,46 +73,53 @@ _PRODUCTION_TIMING: Final = {
     "heartbeat_interval_s": 0.5,
     "gossip_interval_s": 0.5,
     "replica_timeout_s": 2.0,
+    "primary_grace_s": GRACE_S,
 }
 """The store's defaults. The lab's usual, shorter intervals would understate the detection time."""
 
 
 @conclude_from_all_trials
 def measure_sla(trials: Sequence[Trial]) -> Iterator[Finding]:
-    """Measure every request of each trial, and check the SLA for the trial with hedging."""
+    """Measure every request of each trial, and check the trial with the default settings."""
     for trial in trials:
-        results = _summarize(requests_under_load(trial))
+        results = _summarize(trial, requests_under_load(trial))
         yield LatencyTarget(trial=trial.name, limit_ms=LIMIT_MS)
         yield from make_measurements(trial.head.title, **results)
         yield make_observation(
             "With {setting}, {failed} of {requests:request} failed, and {late} more took longer"
-            " than {limit_ms}.",
+            " than {limit_ms}. The bucket without siblings had {stale_reads:stale read} and"
+            " {lost_updates:lost update}.",
             setting=trial.head.title,
             limit_ms=LIMIT_MS,
             **results,
         )
         if trial.name == HEDGED:
             yield _check_sla(trial)
+            yield _check_reads(trial)
     yield Table(
         "Results by fault",
-        f"Late requests succeeded after more than {LIMIT_MS} ms. Latencies include failures.",
+        f"Late requests succeeded after more than {LIMIT_MS} ms. Latencies include failures."
+        " Stale reads and lost updates are counted in the bucket without siblings.",
         [
             {"trial": trial.head.title, "fault": fault.description}
-            | _summarize([*possible_fault_span(fault, trial.head.duration_s).select(trial)])
+            | _summarize(trial, [*possible_fault_span(fault, trial.head.duration_s).select(trial)])
             for trial in trials
             for fault in trial.head.faults
         ],
     )
 
 
-def _summarize(requests: Sequence[Operation]) -> dict[str, float | None]:
+def _summarize(trial: Trial, requests: Sequence[Operation]) -> dict[str, float | None]:
     latencies_ms = [1000 * request.latency_s for request in requests]
+    stale, lost = find_anomalies(trial)
     return {
         "requests": len(requests),
         "failed": sum(not request.is_answered for request in requests),
         "late": sum(request.is_answered and _misses_sla(request) for request in requests),
         "p50_ms": quantile(latencies_ms, 0.5),
         "p99.9_ms": quantile(latencies_ms, 0.999),
+        "stale_reads": sum(request.index in stale for request in requests),
+        "lost_updates": sum(request.index in lost for request in requests),
     }
 
 
@@ -111,62 +139,132 @@ def _is_interrupted_write(request: Operation, trial: Trial) -> bool:
     )
 
 
+def _separates_halves(fault: RecordedFault) -> bool:
+    """Whether a fault is the partition or a brief stall. The others affect only one node."""
+    return not all(_FAULTY_NODE in target for target in fault.targets)
+
+
+def _is_within_grace(request: Operation, trial: Trial) -> bool:
+    """Whether a request succeeded after a permitted wait for a majority of its primaries."""
+    allowed_s = GRACE_S + LIMIT_MS / 1000
+    if request.mode != WITHOUT_SIBLINGS.name:
+        return False
+    if not request.is_answered or request.latency_s > allowed_s:
+        return False
+    [side] = [nodes for nodes in SIDES.values() if request.node in nodes]
+    is_cut_off = any(
+        len({*side} & {*placement.primaries}) < majority(len(placement.primaries))
+        for placement in trial.head.placements
+        if (placement.bucket, placement.key) == request.bucket_and_key
+    )
+    return is_cut_off and any(
+        fault.began.from_s <= request.returned_s <= fault.began.until_s + allowed_s
+        for fault in filter(_separates_halves, trial.head.faults)
+    )
+
+
 def _check_sla(trial: Trial) -> RuleOutcome:
     requests = requests_under_load(trial)
     covered = [request for request in requests if not _is_interrupted_write(request, trial)]
+    slow = [*filter(_misses_sla, covered)]
     misses = [
         Breach(f"{op.label}: {op.error or f'took {1000 * op.latency_s:.0f} ms'}", (op.index,))
-        for op in filter(_misses_sla, covered)
+        for op in slow
+        if not _is_within_grace(op, trial)
     ]
-    numbers = {"missed": len(misses), "excluded_writes": len(requests) - len(covered)}
+    numbers = {
+        "missed": len(misses),
+        "waited_for_primaries": len(slow) - len(misses),
+        "excluded_writes": len(requests) - len(covered),
+    }
     if (percent(len(covered) - len(misses), len(covered)) or 0) >= ON_TIME_PERCENT_MIN:
         return MEETS_SLA.judge(trial, len(covered), numbers)
-    unknown = ""
-    if (delay_s := trial.head.figures.get(LATE, 0.0)) > _LAB_DELAY_S_MAX:
-        unknown = f"the machine delayed the lab by {1000 * delay_s:.0f} ms; retry when it is idle"
+    unknown = _describe_busy_machine(trial)
     return MEETS_SLA.judge(trial, len(covered), numbers, breaches=misses, unknown=unknown)
 
 
+def _check_reads(trial: Trial) -> RuleOutcome:
+    partitions_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "cut"]
+    until_s = min(partitions_s, default=trial.head.duration_s)
+    reads = [
+        op
+        for op in requests_under_load(trial)
+        if op.mode == WITHOUT_SIBLINGS.name and op.is_answered and not op.is_write
+        if op.returned_s < until_s
+    ]
+    stale = find_anomalies(trial).stale_reads
+    breaches = [Breach(f"{op.label} was stale", (op.index,)) for op in reads if op.index in stale]
+    unknown = _describe_busy_machine(trial) if breaches else ""
+    return READS_ARE_CURRENT.judge(trial, len(reads), breaches=breaches, unknown=unknown)
+
+
+def _describe_busy_machine(trial: Trial) -> str:
+    if (delay_s := trial.head.figures.get(LATE, 0.0)) <= _LAB_DELAY_S_MAX:
+        return ""
+    return f"the machine delayed the lab by {1000 * delay_s:.0f} ms; retry when it is idle"
+
+
+def _schedule_faults(cut: str) -> list[ScheduledFault]:
+    single_faults = (
+        Fault.of("pause", _FAULTY_NODE),
+        Fault.of("delay", _FAULTY_NODE, delay_ms=_DELAY_MS),
+        Fault.of("slow-disk", _FAULTY_NODE, delay_ms=_DELAY_MS),
+    )
+    stall = Fault.of("delay", *SIDES.values(), delay_ms=_STALL_DELAY_MS)
+    schedule, at_s = [], 0.0
+    for fault in single_faults:
+        schedule.append(ScheduledFault(fault, _FAULT_S, at_s=at_s))
+        at_s += _FAULT_S + _RECOVERY_S
+    for _ in range(_STALLS):
+        schedule.append(ScheduledFault(stall, _STALL_S, at_s=at_s))
+        at_s += _STALL_INTERVAL_S
+    return [*schedule, ScheduledFault(split_in_halves(cut), _FAULT_S, at_s=at_s)]
+
+
 class Sla(Experiment):
-    """Latency and errors during faults, with and without hedging."""
+    """Latency and lost updates during faults, with and without hedging."""
 
     id = "E48"
     name = "sla"
     hypothesis = (
         "With hedging, sloppy requests route around an unresponsive node without waiting for"
         " failure detection. Without hedging, some requests stall at the start of each fault."
+        " Without the grace period for primaries, even a brief stall loses updates."
     )
     faults = (
-        f"Three faults of {_FAULT_S:g} s each: {_FAULTY_NODE} is paused, its links are delayed by"
-        f" {_DELAY_MS} ms, and n1 and n2 are partitioned from the rest. Clients use every node"
+        f"{_FAULTY_NODE} is paused, and then its links and its disk are delayed by {_DELAY_MS} ms,"
+        f" for {_FAULT_S:g} s each. The links from n1 and n2 to the rest then stall {_STALLS} times"
+        f" for {_STALL_S:g} s, and are finally cut for {_FAULT_S:g} s. Clients use every node"
         f" except {_FAULTY_NODE}, and do not retry."
     )
     must_hold = (
         f"With hedging, {ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms. Writes"
         " that are in flight when a fault begins are excluded from this check, but are included in"
-        " the chart and measurements."
+        " the chart and measurements. In the bucket without siblings, a request that is cut off"
+        f" from most of its primaries may wait for the first {GRACE_S:g} s of a fault, and no read"
+        " is stale before the partition."
     )
     expect = (measure_sla,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        faults = (
-            Fault.of("pause", _FAULTY_NODE),
-            Fault.of("delay", _FAULTY_NODE, delay_ms=_DELAY_MS),
-            split_in_halves(preferred_cut(cuts)),
+        loads = (
+            *load_per_mode([SLOPPY], Registers, _RATE_HZ, keys=PARTITIONS),
+            *load_per_mode([WITHOUT_SIBLINGS], SerialUpdates, _RATE_HZ / 2, keys=_UPDATED_KEYS),
         )
-        [load] = load_per_mode([SLOPPY], Registers, _RATE_HZ, keys=PARTITIONS)
         hedged = TrialPlan(
             name=HEDGED,
-            title="hedging on",
+            title="hedging and grace period (default)",
             sides={"clients": NODES[:-1]},
             node=_PRODUCTION_TIMING,
-            load=[replace(load, seed=str(seed))],
-            faults=[
-                ScheduledFault(fault, _FAULT_S, at_s=number * (_FAULT_S + _RECOVERY_S))
-                for number, fault in enumerate(faults)
-            ],
+            load=[replace(load, seed=f"{seed} {load.mode.name}") for load in loads],
+            faults=_schedule_faults(preferred_cut(cuts)),
             after_s=_RECOVERY_S,
             light_sampling=True,
         )
         disabled = {**_PRODUCTION_TIMING, "hedge_delay_s": 0.0}
-        return replace(hedged, name=UNHEDGED, title="hedging off", node=disabled), hedged
+        no_grace = {**_PRODUCTION_TIMING, "primary_grace_s": 0.0}
+        return (
+            replace(hedged, name=UNHEDGED, title="hedging off", node=disabled),
+            replace(hedged, name=NO_GRACE, title="hedging but no grace period", node=no_grace),
+            hedged,
+        )

@@ -7,10 +7,19 @@ import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import SLOPPY
-from chaos.checkers.recordings.recording import LATE, Action
-from chaos.experiments.catalogue.sla import HEDGED, MEETS_SLA, UNHEDGED, Sla, measure_sla
+from chaos.checkers.recordings.recording import LATE, Action, StoredSibling
+from chaos.experiments.catalogue.sla import (
+    HEDGED,
+    MEETS_SLA,
+    READS_ARE_CURRENT,
+    UNHEDGED,
+    WITHOUT_SIBLINGS,
+    Sla,
+    measure_sla,
+)
 from chaos.report.charts.sla import draw_sla
 from dynamo.settings.schema import NodeConfig
+from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.findings import measured, rule
 from tests.unit.chaos.experiments.recordings import Cut
 
@@ -48,6 +57,47 @@ def test_sla_excludes_only_interrupted_writes_and_still_reports_them(action, sen
     assert measured(measure_sla([trial]))["failed"] == 2
 
 
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({}, Verdict.PASS),
+        ({"mode": SLOPPY}, Verdict.FAIL),
+        ({"side": "A"}, Verdict.FAIL),
+        ({"at_s": [11.5] * 2}, Verdict.FAIL),
+        ({"at_s": [5] * 2}, Verdict.FAIL),
+        ({"took_s": 1.4}, Verdict.FAIL),
+        ({"answered": False}, Verdict.FAIL),
+        ({"faults": (fault("pause", 10, 20, "n5"),)}, Verdict.FAIL),
+    ],
+)
+def test_sla_allows_for_the_grace_period_only_where_it_applies(change, expected):
+    options = {"side": "B", "at_s": [10.1] * 2, "took_s": 0.9, **change}
+    cut, faults = Cut(mode=options.pop("mode", WITHOUT_SIBLINGS)), options.pop("faults", ())
+    cut.asks(action=Action.GET, **options)
+    trial = cut.trial(HEDGED)
+    head = msgspec.structs.replace(trial.head, faults=faults or trial.head.faults)
+    assert verdict_of(msgspec.structs.replace(trial, head=head)) is expected
+
+
+@pytest.mark.parametrize(("read_s", "expected"), [(5, Verdict.FAIL), (15, Verdict.PASS)])
+def test_stale_read_is_reported_and_fails_the_run_only_before_the_partition(read_s, expected):
+    cut = Cut(mode=WITHOUT_SIBLINGS)
+    for action, at_s, details in (
+        (Action.PUT, 1, {"written": "a"}),
+        (Action.GET, 2, {"shown": ("a",)}),
+        (Action.PUT, 3, {"written": "b", "based_on": 1}),
+        (Action.GET, read_s, {"shown": ()}),
+        (Action.PUT, 16, {"written": "c", "based_on": 3}),
+    ):
+        cut.asks("A", action, [at_s])
+        cut.operations.append(msgspec.structs.replace(cut.operations.pop(), **details))
+    trial, values = cut.trial(HEDGED), (StoredSibling(text="c"),)
+    final = tuple(msgspec.structs.replace(one, digest="c", values=values) for one in trial.final)
+    findings = measure_sla([msgspec.structs.replace(trial, final=final)])
+    assert rule(findings, READS_ARE_CURRENT, HEDGED).verdict is expected
+    assert (measured(findings)["stale_reads"], measured(findings)["lost_updates"]) == (1, 1)
+
+
 def test_sla_miss_is_invalid_on_a_busy_machine():
     trial = make_trial(Action.GET, [11, 11], took_s=0.4)
     head = msgspec.structs.replace(trial.head, figures={LATE: 0.2})
@@ -55,7 +105,8 @@ def test_sla_miss_is_invalid_on_a_busy_machine():
 
 
 def test_trials_use_default_timing_and_differ_only_in_hedging():
-    off, on = Sla().plan_trials(["drop"], 1)
+    off, no_grace, on = Sla().plan_trials(["drop"], 1)
+    assert no_grace.node == {**on.node, "primary_grace_s": 0}
     assert on.load[0].make_workload().keys == off.load[0].make_workload().keys
     assert on.node == {one.name: one.default for one in fields(NodeConfig) if one.name in on.node}
     assert off == replace(on, name=UNHEDGED, title=off.title, node={**on.node, "hedge_delay_s": 0})
@@ -67,7 +118,7 @@ def test_chart_counts_errors_and_uses_the_same_scale_for_both_trials():
         make_trial(Action.PUT, [11]),
     ]
     chart = draw_sla(measure_sla(trials).latency_targets, trials)
-    latency_off, errors_off, latency_on, errors_on = chart.figure.axes
+    latency_off, errors_off, _, _, latency_on, errors_on, _, _ = chart.figure.axes
     assert [bar.get_height() for bar in errors_off.containers[0]] == [2, 1]
     assert latency_on.get_ylim() == latency_off.get_ylim()
     assert latency_on.get_ylim()[1] > 1000
