@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
-from tests.support.selection import parse_shard, sample_combinations
+from tests.support.selection import parse_shard, read_deferred, sample_combinations
 
 pytest_plugins = [
     "tests.isolation.plugin",
@@ -28,6 +28,11 @@ QUICK_FOLDERS = ("chaos", "unit", "paper", "simulation")
 
 LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"
 """All of its tests count as `slow`, since the quick tests are about the store."""
+
+DEFERRED = read_deferred(TESTS / "deferred.txt")
+
+DEFAULT_SELECTION = "quick and not deferred"
+"""What pytest runs if the command line selects nothing, as in the README."""
 
 USUAL_FRACTION_OF_SEEDS = 1 / 4
 """How much of `parametrize("seed", range(n))` a quick simulation runs without `--thorough`.
@@ -76,7 +81,7 @@ def pytest_configure(config):
     if not asked.thorough:
         _draw_no_constants_from_modules(config)
     if not (asked.thorough or asked.file_or_dir or asked.markexpr or asked.keyword):
-        asked.markexpr = "quick"
+        asked.markexpr = DEFAULT_SELECTION
 
 
 def _draw_no_constants_from_modules(config):
@@ -103,7 +108,10 @@ def pytest_collection():
 
 def pytest_ignore_collect(collection_path, config):
     """A run of the quick tests does not import the files that have none."""
-    if config.option.markexpr == "quick" and collection_path.match("test_*.py"):
+    selection = config.option.markexpr
+    if selection == DEFAULT_SELECTION and (collection_path, "") in DEFERRED:
+        return True
+    if selection in ("quick", DEFAULT_SELECTION) and collection_path.match("test_*.py"):
         is_wanted = _is_in_quick_folder(collection_path)
         return None if is_wanted or b"mark.quick" in collection_path.read_bytes() else True
     return None
@@ -127,6 +135,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("thorough")
         elif _is_in_quick_folder(item.path) and "slow" not in markers:
             item.add_marker("quick")
+        if (item.path, "") in DEFERRED or (item.path, item.originalname) in DEFERRED:
+            item.add_marker("deferred")
         if "linux" in markers and sys.platform != "linux":
             item.add_marker(pytest.mark.skip(reason="needs Linux"))
         is_wanted = item in shard and (SEARCH.is_thorough or not is_thorough)
@@ -162,7 +172,11 @@ def pytest_runtest_setup(item):
 def pytest_terminal_summary(terminalreporter, config):
     if SEARCH.is_thorough:
         return
-    if config.option.markexpr == "quick":
+    if config.option.markexpr == DEFAULT_SELECTION:
+        terminalreporter.write_line(
+            "Left out: the tests in tests/deferred.txt. Include them with pytest -m quick"
+        )
+    if config.option.markexpr in ("quick", DEFAULT_SELECTION):
         terminalreporter.write_line(
             "Left out: slow tests, most tests of real processes, the console, the fuzzers"
             " and the chaos lab. Run them with .ci/run, or name a folder: pytest tests/cluster"

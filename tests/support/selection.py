@@ -1,7 +1,14 @@
-"""Chooses subsets of the collected tests: shards, and samples of parameter combinations."""
+"""Chooses subsets of the collected tests: shards, parameter samples and deferred tests."""
 
 import re
 from argparse import ArgumentTypeError
+
+
+def read_deferred(table):
+    """The (path, function name) pairs in `table`. The name is empty for a whole file."""
+    lines = [line for line in table.read_text().splitlines() if line and not line.startswith("#")]
+    entries = [line.partition("::") for line in lines]
+    return {(table.parent / file, function) for file, _, function in entries}
 
 
 def parse_shard(text):

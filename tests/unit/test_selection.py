@@ -1,11 +1,24 @@
-"""Shards and parameter samples must not silently drop tests."""
+"""Shards, parameter samples and deferral must not silently drop tests."""
 
 from argparse import ArgumentTypeError
 from itertools import product
+from pathlib import Path
 
 import pytest
 
-from tests.support.selection import parse_shard, sample_combinations
+from tests.support.selection import parse_shard, read_deferred, sample_combinations
+
+TESTS = Path(__file__).parents[1]
+
+
+def test_every_deferred_entry_names_an_existing_test():
+    for path, function in read_deferred(TESTS / "deferred.txt"):
+        assert (f"def {function}(" if function else "") in path.read_text(), path
+
+
+def test_paper_and_chaos_tests_are_never_deferred():
+    paths = [path for path, _ in read_deferred(TESTS / "deferred.txt")]
+    assert not {path.relative_to(TESTS).parts[0] for path in paths} & {"paper", "chaos"}
 
 
 @pytest.mark.parametrize("count", [1, 9, 30])
