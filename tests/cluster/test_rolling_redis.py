@@ -135,6 +135,7 @@ class Rivals:
         RELEASES["0.4.0"],
         RELEASES["0.5.0"],
         RELEASES["0.6.0"],
+        RELEASES["0.7.0"],
     ],
     ids=lambda it: it.version,
 )

@@ -77,7 +77,7 @@ def test_documented_operating_procedures_work(machines):
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
     printed = do("operate/deployment.md", "Three machines")
-    assert "cluster shop, 3 nodes, 3 answer, level 7" in printed, printed
+    assert "cluster shop, 3 nodes, 3 answer, level 8" in printed, printed
     assert "dump verified: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 3)
     master = (
@@ -90,7 +90,9 @@ def test_documented_operating_procedures_work(machines):
     until(lambda: n2("systemctl show -P NRestarts dynamo") == "1\n")
     front("dynamo status --wait-s 60")
 
-    assert re.search(r"nothing moves.*\nn4 +member", do("operate/members.md", "Add nodes"), re.S)
+    assert re.search(
+        r"no rebalance in progress.*\nn4 +member", do("operate/members.md", "Add nodes"), re.S
+    )
     until(lambda: front(query).count("=> 0 ") == 4)
     balanced = "dynamo get carts alice --node https://10.0.0.10:8098"
     assert [front(balanced).strip() for _ in range(4)] == ["milk"] * 4  # each node in turn

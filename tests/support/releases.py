@@ -31,6 +31,7 @@ RELEASES = {
         Release("92cb812", "0.4.0"),
         Release("acf2c71", "0.5.0"),
         Release("d603bca", "0.6.0"),
+        Release("93a1d79", "0.7.0"),
     )
 }
 

@@ -49,6 +49,8 @@ class Feature(enum.Enum):
 
     SETTLED_READS = 7, "a linearizable read that needs no disk space"
 
+    SHARED_GRACE = 8, "a grace period that spans forwarding"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

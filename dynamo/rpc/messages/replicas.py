@@ -236,7 +236,7 @@ class PutDone(Reply):
     receipt: str
 
 
-@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, added=1)
+@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, added=2)
 class ForwardPut(Request[PutDone], omit_defaults=True):
     """Asks a primary of `key` to coordinate a write.
 
@@ -251,6 +251,7 @@ class ForwardPut(Request[PutDone], omit_defaults=True):
         epoch: the epoch of the sender's placement.
         is_blind: the client sent no context, so `context` comes from its session token or from a
             read made for it.
+        waited_ms: how much of its grace period the request has used. 0 below feature level 8.
     """
 
     key: bytes
@@ -262,6 +263,7 @@ class ForwardPut(Request[PutDone], omit_defaults=True):
     trace: bool
     epoch: int = ANY_EPOCH
     is_blind: bool = False
+    waited_ms: int = 0
 
 
 @reply(108)
@@ -297,6 +299,7 @@ class ForwardUpdate(Request[UpdateDone]):
         is_relay: the receiver must not coordinate the update, but only pass it on to a primary that
             comes before the sender in the preference list. The sender cannot reach any of those
             itself.
+        waited_ms: see `ForwardPut`.
     """
 
     key: bytes
@@ -308,6 +311,7 @@ class ForwardUpdate(Request[UpdateDone]):
     trace: bool
     epoch: int
     is_relay: bool = False
+    waited_ms: int = 0
 
 
 ForwardWrite = ForwardPut | ForwardUpdate

@@ -173,6 +173,20 @@ def test_delete_that_misses_most_primaries_removes_the_value_that_it_could_not_r
     with_key(scenario)
 
 
+def test_forwarded_delete_waits_for_a_slow_primary_only_once():
+    async def scenario(key):
+        _, slow, dead = key.primaries
+        assert (await key.ask(key.others[0], "PUT", b"v", "?w=3")).status == 204
+        key.world.crash(dead)
+        await asyncio.sleep(4)
+        for name in {*key.world.names} - {slow}:
+            key.world.network.link(name, slow).base_s = 0.8
+        assert (await key.ask(key.others[0], "DELETE")).status == 204
+        assert 0.8 < key.took_s < GRACE_S + SLA_S
+
+    with_key(scenario)
+
+
 def test_distant_primaries_are_not_stragglers():
     async def scenario(world):
         for near in world.names[:2]:

@@ -53,6 +53,8 @@ class ForwardedWriteHandler(Part):
         request = steps.from_message(message, decode_key(message.key), _write(*numbers), asked)
         request.trace = Trace(self._ctx.stopwatch_s, self._stragglers) if message.trace else None
         request.is_counted = False
+        if message.waited_ms > 0:
+            request.first_step_began_s = self._ctx.stopwatch_s() - message.waited_ms / 1000
         request.begin(partial(self._respond, asked))
         self.at_work += 1
 

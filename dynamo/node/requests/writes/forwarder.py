@@ -12,6 +12,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import N_MAX
@@ -284,7 +285,11 @@ class WriteForwarder:
         if request.trace is not None:
             request.trace.record_forward(node, me)
         quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
-        return (to_message or request.steps.to_message)(request, quorum, epoch)
+        message: ForwardWrite = (to_message or request.steps.to_message)(request, quorum, epoch)
+        if self._view.level >= Feature.SHARED_GRACE.level:
+            began_s = min(request.began_s, request.first_step_began_s)
+            message.waited_ms = int(1000 * (self._ctx.stopwatch_s() - began_s))
+        return message
 
 
 def primaries_before_me(me: NodeId, route: Route) -> list[NodeId]:
