@@ -69,7 +69,7 @@ def test_freeze_rejects_redis_writes_and_allows_an_immediate_retry():
     run_with_ports(story)
 
 
-@pytest.mark.parametrize("method", ["DELETE"])
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
 def test_writes_in_progress_at_a_freeze_do_not_overwrite_newer_values(method):
     async def story(world, connect):
         other, requests = await connect("n2"), []

@@ -71,7 +71,9 @@ class WriteForwarder:
     def _send(self, request: AnyWriteRequest, route: Route, node: NodeId | None) -> None:
         ctx = self._ctx
         remaining_s = request.deadline_s - ctx.loop.time()
-        if node is None or remaining_s <= 0 or request.on_done is None:
+        # After a freeze, the slow path gives `api/freezes.py` time to cancel the write.
+        is_old = ctx.stopwatch_s() - request.began_s > ctx.cluster.stragglers_s_max
+        if node is None or remaining_s <= 0 or request.on_done is None or is_old:
             self._fall_back(request, FallbackReason.LATE)
             return
         try:
