@@ -148,19 +148,6 @@ def test_write_is_acknowledged_once_primaries_with_stalled_disks_serve_it():
     with_key(scenario)
 
 
-def test_write_is_not_acknowledged_while_primaries_have_only_received_it():
-    async def scenario(key):
-        first, *slow = key.primaries
-        for name in slow:
-            key.world.machines[name].stall_s = lambda: 0.5
-        key.isolate(slow, STALL_S)
-        assert (await key.ask(first, "PUT", b"v")).status == 204
-        key.world.pause(first)
-        assert (await key.ask(slow[0], "GET", query="?r=1")).body == b"v"
-
-    with_key(scenario)
-
-
 def test_delete_that_misses_most_primaries_removes_the_value_that_it_could_not_read():
     async def scenario(key):
         key.isolate([key.primaries[0], key.others[0]], 3)

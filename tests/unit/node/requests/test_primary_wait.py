@@ -1,0 +1,30 @@
+"""When a primary that has not acknowledged a write counts towards the majority rule."""
+
+from types import SimpleNamespace
+
+from dynamo.core.quorums.quorum import WriteQuorum
+from dynamo.core.quorums.stragglers import ProbeLog
+from dynamo.node.requests.primary_wait import PrimaryWait
+from tests.unit.node.replicas import N1, N2, N3, Replicas, route
+
+
+async def test_primary_counts_only_while_it_is_known_to_serve_the_write():
+    clock, log = SimpleNamespace(now_s=0.0), ProbeLog()
+    ctx = Replicas().context(N1, stopwatch_s=lambda: clock.now_s, hedge_delay_s=0.1)
+    detector = SimpleNamespace(probers=SimpleNamespace(reads=SimpleNamespace(log=log)))
+    wait = PrimaryWait(ctx, detector, WriteQuorum(n=3, w=2), route(()).preference, until_s=1)
+
+    def is_waiting(now_s, pending=frozenset({N2, N3})):
+        clock.now_s = now_s
+        wait.track_delivery(pending)
+        return bool(wait.awaited({N1}, pending))
+
+    log.record_probe(N2, -0.1)
+    log.record_reply(N2, 0.05)
+    assert is_waiting(0.05)
+    assert is_waiting(0.2), "the probe was sent before the write"
+    log.record_probe(N2, 0.2)
+    log.record_reply(N2, 0.21)
+    assert is_waiting(0.21), "a replica does not serve a write that it has only just received"
+    assert not is_waiting(0.26)
+    assert is_waiting(0.27, pending={N3}), "its commit or connection has failed"
