@@ -111,6 +111,8 @@ def pytest_ignore_collect(collection_path, config):
     selection = config.option.markexpr
     if selection == DEFAULT_SELECTION and (collection_path, "") in DEFERRED:
         return True
+    if selection == "quick and deferred" and collection_path.match("test_*.py"):
+        return None if any(path == collection_path for path, _ in DEFERRED) else True
     if selection in ("quick", DEFAULT_SELECTION) and collection_path.match("test_*.py"):
         is_wanted = _is_in_quick_folder(collection_path)
         return None if is_wanted or b"mark.quick" in collection_path.read_bytes() else True
