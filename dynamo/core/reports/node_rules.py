@@ -132,7 +132,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{list_nodes(rivals)} continued as a separate cluster, and may have writes that are"
             " missing from this one.",
             "No. The smaller side shuts down, and its writes exist only on its own disks.",
-            'Keep those disks, and see "Removed on both sides" in docs/operate/members.md.',
+            'Keep those disks, and see "Mutual removal" in docs/operate/members.md.',
         )
     if strangers := seen.nodes_named_in_reports(lambda vitals: vitals.strangers):
         yield Finding(
