@@ -113,11 +113,12 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
 def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
     """Why a trial should be repeated; "" if it should not.
 
-    It is repeated if the lab could not finish it or send the planned load, unless a safety rule
-    failed.
+    It is repeated if the machine was too busy to send the planned load, or if a step failed before
+    the first fault, unless a safety rule failed. An error after a fault may be an intermittent bug
+    in the store, which a second attempt would hide.
     """
     reason = describe_load_deviation(trial)
-    if not trial.head.cut_short:  # otherwise a lost node may have caused the lab's error
+    if not trial.head.cut_short and not trial.head.faults:
         reason = trial.head.lab_error or reason
     if reason:
         rules = experiment.rules(trial)

@@ -29,7 +29,14 @@ from chaos.experiments.runner.judging import (
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
-from tests.unit.chaos.checkers.histories import LWW, HistoryBuilder, is_unknown_for, probe, sample
+from tests.unit.chaos.checkers.histories import (
+    LWW,
+    HistoryBuilder,
+    fault,
+    is_unknown_for,
+    probe,
+    sample,
+)
 from tests.unit.chaos.experiments.findings import observed
 from tests.unit.chaos.experiments.recordings import named, recording
 
@@ -338,6 +345,17 @@ def test_unresponsive_node_fails_unless_machine_is_starved(trial, verdict):
     assert of_rule(judgement, TO_THE_END).verdict is verdict
     assert judgement.verdict is verdict
     assert bool(reason_to_repeat_trial(Concluding(Findings()), trial)) == (verdict is INVALID)
+
+
+def test_error_after_a_fault_is_repeated_only_if_the_machine_was_busy():
+    experiment, error = Concluding(Findings()), "cannot remove n5"
+    faults = (fault("kill", 1, 2, "n5"),)
+    after_fault = healthy(lab_error=error, faults=faults)
+    assert not reason_to_repeat_trial(experiment, after_fault)
+    assert judged(after_fault).verdict is INVALID
+    assert reason_to_repeat_trial(experiment, healthy(lab_error=error)) == error
+    busy = healthy(lab_error=error, faults=faults, figures={LATE: LATE_S_MAX + 1})
+    assert reason_to_repeat_trial(experiment, busy)
 
 
 def test_unreliable_trial_is_repeated_unless_safety_rule_failed():
