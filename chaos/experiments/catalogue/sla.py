@@ -260,6 +260,7 @@ class Sla(Experiment):
             faults=_schedule_faults(preferred_cut(cuts)),
             after_s=_RECOVERY_S,
             light_sampling=True,
+            latency_spikes=False,  # they would be unrecorded faults on the healthy nodes
         )
         disabled = {**_PRODUCTION_TIMING, "hedge_delay_s": 0.0}
         no_grace = {**_PRODUCTION_TIMING, "primary_grace_s": 0.0}

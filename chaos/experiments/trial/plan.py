@@ -119,6 +119,7 @@ class TrialPlan:
             ports, and Redis clients connect directly.
         light_sampling: compare the replicas of few keys in each sample, and make each
             key's final read through only one node.
+        latency_spikes: simulated links have random latency spikes in addition to the faults.
         parameters: further values that the experiment or the store under test reads.
     """
 
@@ -144,6 +145,7 @@ class TrialPlan:
     direct: bool = False
     redis_only: bool = False
     light_sampling: bool = False
+    latency_spikes: bool = True
     parameters: Mapping[str, object] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

@@ -21,6 +21,7 @@ from chaos.faults.schedule import KillTrigger
 from chaos.simulation.application import application
 from chaos.simulation.connection import Endpoint, Host
 from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT, serve_clients, url
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.simulation.process import Process, process_of_context
@@ -66,6 +67,7 @@ class SimulatedNodes(Deployment):
             partitions=settings.cluster.partitions,
             cluster=settings.cluster,
             settings=settings.node,
+            weather=LatencyProfile() if plan.latency_spikes else LatencyProfile(spike_share=0.0),
         )
         self._world = world = World(cast("VirtualLoop", asyncio.get_running_loop()), seed, options)
         clients = [client.name for client in plan.clients]

@@ -17,7 +17,9 @@ from chaos.experiments.catalogue.sla import (
     Sla,
     measure_sla,
 )
+from chaos.experiments.trial.deployments.simulated import SimulatedNodes
 from chaos.report.charts.sla import draw_sla
+from chaos.simulation.loop import simulate
 from dynamo.settings.schema import NodeConfig
 from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.findings import measured, rule
@@ -123,3 +125,16 @@ def test_chart_counts_errors_and_uses_the_same_scale_for_both_trials():
     assert latency_on.get_ylim() == latency_off.get_ylim()
     assert latency_on.get_ylim()[1] > 1000
     assert errors_on.get_ylim() == errors_off.get_ylim()
+
+
+def test_simulation_adds_no_latency_spikes_to_the_planned_faults(tmp_path):
+    def slowest_delivery_s(plan):
+        async def measure(loop):
+            link = SimulatedNodes(plan, tmp_path, loop.time, seed=2)._world.network.link("n1", "n2")
+            return max(link.draw_latency_s() for _ in range(5000))
+
+        return simulate(measure)
+
+    plans = Sla().plan_trials(["drop"], seed=2)
+    assert max(map(slowest_delivery_s, plans)) < 0.02
+    assert slowest_delivery_s(replace(plans[0], latency_spikes=True)) > 0.1
