@@ -140,11 +140,13 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         was written after the read. Use `delete(key, if_match=found)` to prevent that.
 
         Returns:
-            False if there was no value, or if the context belongs to another key.
+            False if there was no value, or if the context belongs to another key. In a bucket
+            without siblings, True if too few primaries responded to rule out a value.
 
         Raises:
             ConditionFailed: The condition does not hold, and the key is unchanged.
-            QuorumError: Too few replicas responded, or only stand-ins did and they have no value.
+            QuorumError: Too few replicas responded or, in a bucket with siblings, only stand-ins
+                did and they have no value.
         """
         full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
