@@ -123,10 +123,15 @@ class BulkRequests:
     ) -> list[DeleteResult | DynamoError]:
         """Delete several keys of a bucket, each as `ObjectService.delete` does."""
         self._checked_properties(bucket).delete_quorums(asked)
+        grace_start_s = self._keys.grace_start_s(len(deletes), timeout_s)
 
         def delete(at: int, left_s: float) -> Work[DeleteResult]:
             return self._objects.delete(
-                Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s
+                Key(*bucket, deletes[at].key),
+                deletes[at].context,
+                asked,
+                left_s,
+                grace_start_s=grace_start_s,
             )
 
         return await self._keys.run_requests(

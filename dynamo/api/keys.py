@@ -9,6 +9,7 @@ each counts as one request for admission control.
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
@@ -16,6 +17,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 from dynamo.api.admission import AdmissionControl
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.api.work_budget import WorkBudget
+from dynamo.core.quorums.grace import latest_grace_start_s
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
@@ -50,8 +52,18 @@ _KEY_REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one key requ
 class MultiKeyRunner:
     """Runs the multi-key requests of all front ends, under admission control."""
 
-    def __init__(self, admission: AdmissionControl) -> None:
+    def __init__(
+        self, admission: AdmissionControl, stopwatch_s: Callable[[], float], grace_s: float
+    ) -> None:
         self._admission = admission
+        self._stopwatch_s = stopwatch_s
+        self._grace_s = grace_s
+
+    def grace_start_s(self, key_count: int, timeout_s: float) -> float:
+        """The `KeyRequest.first_step_began_s` for the keys of a request that begins now."""
+        if key_count <= 1:
+            return math.inf
+        return latest_grace_start_s(self._stopwatch_s(), self._grace_s, timeout_s)
 
     async def run_requests(
         self,
@@ -88,7 +100,8 @@ class MultiKeyRunner:
         admission = self._admission
         if admission.in_flight - admitted >= admission.limit:
             raise Overloaded("this node has too many requests in flight")
-        run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s)
+        grace_start_s = self.grace_start_s(len(keys), timeout_s)
+        run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s)
         left, counted = len(keys), 0
         try:
             while left:
@@ -119,12 +132,14 @@ class _MultiKeyRun(Generic[_T]):
         order: PipelineOrder | None,
         join: Join | None,
         timeout_s: float,
+        grace_start_s: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._work = work
         self._is_read = is_read
         self._order = order
         self._join = join
+        self._grace_start_s = grace_start_s
         # The request queues (lanes) of keys whose next request must wait before it pushes to a list
         # or publishes. The dict's key is that request's index.
         self._waiting_lanes: dict[int, list[int]] = {}
@@ -182,7 +197,7 @@ class _MultiKeyRun(Generic[_T]):
             work.is_timed, work.read_semaphore = at % AT_ONCE_MAX == 0, self._slow_read_slots
             if len(lane) > 1 and self._join is not None and type(work) is UpdateRequest:
                 work = self._join(work, reversed(lane), left_s)
-            work.owner = asyncio.current_task()
+            work.owner, work.first_step_began_s = asyncio.current_task(), self._grace_start_s
             work.begin(self._on_done)
             self._running[work] = lane
         else:

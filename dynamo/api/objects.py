@@ -9,6 +9,7 @@ Arguments that all requests have:
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
@@ -450,6 +451,7 @@ class ObjectService:
         session: SessionState | None = None,
         *,
         condition: Condition | None = None,
+        grace_start_s: float = math.inf,
     ) -> DeleteResult:
         """Delete the versions that `context` covers; without a context, those that a read finds.
 
@@ -487,6 +489,7 @@ class ObjectService:
             trace=trace,
             session=session,
             is_typed=bool(properties.datatype),
+            grace_start_s=grace_start_s,
         )
 
 

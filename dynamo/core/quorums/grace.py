@@ -48,3 +48,12 @@ def primaries_to_await(
 def longest_wait_s(grace_s: float, timeout_s: float, hedge_delay_s: float) -> float:
     """How long a request may wait for primaries in total, so that waiting never makes it fail."""
     return min(grace_s, timeout_s - RESERVED_DELAYS * hedge_delay_s)
+
+
+def latest_grace_start_s(now_s: float, grace_s: float, timeout_s: float) -> float:
+    """The latest time from which a key of a multi-key request may count its grace period.
+
+    Keys run in waves, and each wave could wait again for primaries that are slow but responding.
+    All waits therefore end halfway to the deadline, which leaves time for the remaining keys.
+    """
+    return now_s + timeout_s / 2 - grace_s

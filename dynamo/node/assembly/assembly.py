@@ -292,7 +292,17 @@ class NodeAssembly(LowerLayers, ABC):
             self._hidden_writes.count_hidden_writes,
         )
         self.coordinator = DataTypeCoordinator(
-            ctx, view, time, modes, batcher, writer, puts, updates, groups, observers
+            ctx,
+            view,
+            time,
+            modes,
+            batcher,
+            writer,
+            puts,
+            updates,
+            groups,
+            observers,
+            senders.stragglers,
         )
         self.object_requests = ObjectRequests(ctx, view, self.coordinator, observers)
         self.forwarded = ForwardedWriteHandler(

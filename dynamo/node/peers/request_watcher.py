@@ -15,6 +15,12 @@ Check = Callable[[], bool]
 
 _RUNS_PER_INTERVAL_MAX = 5
 
+_URGENT_INTERVALS = 12
+"""For this long, a check runs on all new evidence. Hedging normally ends a request sooner."""
+
+_BACKOFF_INTERVALS = 2
+"""Older checks pause this long between runs, so that waiting requests do not saturate the CPU."""
+
 
 class RequestWatcher:
     """Runs each check periodically, starting at its due time. Times are stopwatch readings.
@@ -31,6 +37,7 @@ class RequestWatcher:
         self._interval_s = interval_s
         self._on_timer = on_timer
         self._due_s: dict[Check, float] = {}
+        self._backs_off_at_s: dict[Check, float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
         self._next_run_s_min = -math.inf
@@ -45,6 +52,7 @@ class RequestWatcher:
     def remove(self, check: Check) -> None:
         """Stop running `check`, if it is still registered."""
         self._due_s.pop(check, None)
+        self._backs_off_at_s.pop(check, None)
 
     def rerun_soon(self) -> None:
         """Run the due checks in the next event loop iteration, because there is new evidence."""
@@ -71,10 +79,16 @@ class RequestWatcher:
             self._set_timer(min(at_s if at_s > run_s else again_s for at_s in self._due_s.values()))
 
     def _run_due_checks(self) -> None:
-        self._is_rerun_queued, until_s = False, self._now_s() + TIMER_SLACK_S
+        now_s, interval_s = self._now_s(), self._interval_s()
+        self._is_rerun_queued, until_s = False, now_s + TIMER_SLACK_S
+        urgent_until_s = now_s + _URGENT_INTERVALS * interval_s
         for check in [check for check, due_s in self._due_s.items() if due_s <= until_s]:
+            if check not in self._due_s:
+                continue
+            if now_s >= self._backs_off_at_s.setdefault(check, urgent_until_s):
+                self._due_s[check] = now_s + _BACKOFF_INTERVALS * interval_s
             try:
-                if check in self._due_s and check():
+                if check():
                     continue
             except Exception:  # the other requests must still be checked
                 log.exception("straggler check failed")

@@ -1,6 +1,7 @@
 """Requests that could lose data wait for most of their primaries during the grace period."""
 
 import asyncio
+import json
 from dataclasses import replace
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
@@ -172,6 +174,48 @@ def test_forwarded_delete_waits_for_a_slow_primary_only_once():
         assert 0.8 < key.took_s < GRACE_S + SLA_S
 
     with_key(scenario)
+
+
+@pytest.mark.parametrize(("action", "item"), [("put", {"key": "k", "value": "v"}), ("delete", "k")])
+def test_repeated_waits_do_not_use_up_the_timeout_of_a_bulk_request(action, item):
+    async def scenario(key):
+        for slow in key.primaries[1:]:
+            for name in {*key.world.names} - {slow}:
+                key.world.network.link(name, slow).base_s = STALL_S
+        path, body = f"/buckets/b/bulk/{action}?timeout=4000", json.dumps({"keys": [item] * 12})
+        reply = await HttpPorts(key.world).ask(key.others[0], "POST", path, body=body.encode())
+        assert json.loads(reply.body)["failed"] == 0
+
+    with_key(scenario)
+
+
+@pytest.mark.parametrize(("method", "body", "checks_max"), [("GET", b"", 70), ("PUT", b"v", 15)])
+def test_waiting_request_is_not_checked_after_every_probe(monkeypatch, method, body, checks_max):
+    checks, find = [], StragglerDetector.find
+
+    def counting_find(*arguments, **options):
+        checks.append(arguments)
+        return find(*arguments, **options)
+
+    async def scenario(key):
+        key.isolate(key.primaries[1:])
+        await key.ask(key.primaries[0], method, body)
+        assert key.took_s > STALL_S
+
+    monkeypatch.setattr(StragglerDetector, "find", counting_find)
+    with_key(scenario)
+    assert len(checks) <= checks_max
+
+
+def test_delete_of_a_missing_key_stores_no_tombstone_without_hedging():
+    async def scenario(key):
+        key.world.crash(key.primaries[2])
+        await asyncio.sleep(4)
+        key.isolate([key.primaries[1]], STALL_S)
+        query = "?notfound_ok=false&basic_quorum=true"
+        assert (await key.ask(key.primaries[0], "DELETE", query=query)).status == 404
+
+    with_key(scenario, hedge_delay_s=0)
 
 
 def test_distant_primaries_are_not_stragglers():

@@ -1,6 +1,7 @@
 """Extends the get/put coordinator with requests that handle data types: update, touch, delete."""
 
 import asyncio
+import math
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -36,6 +37,7 @@ from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import quorums_for_update, records_exact_resets
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.key_request import AnyKeyRequest, AnyWriteRequest
@@ -95,6 +97,7 @@ class DataTypeCoordinator(Coordinator):
         updates: UpdateSteps,
         groups: UpdateGrouper,
         observers: RequestObservers,
+        stragglers: StragglerDetector,
     ) -> None:
         super().__init__(ctx, batcher, puts, observers, self._encode_if_served)
         self.groups = groups
@@ -106,6 +109,7 @@ class DataTypeCoordinator(Coordinator):
         self._writer = writer
         self._update_steps = updates
         self._observers = observers
+        self._stragglers = stragglers
 
     def _encode_if_served(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while this region does not serve its bucket."""
@@ -240,6 +244,7 @@ class DataTypeCoordinator(Coordinator):
         trace: Trace | None = None,
         session: SessionState | None = None,
         is_typed: bool = False,
+        grace_start_s: float = math.inf,
     ) -> DeleteResult:
         """Store a tombstone for the versions in `context`; without one, for all that a read finds.
 
@@ -254,12 +259,14 @@ class DataTypeCoordinator(Coordinator):
         counter values that it has seen, its priority over concurrent updates, or its ordering
         stamp. `is_typed` says that the bucket is for data types, as a Redis database always is.
 
+        A bulk request passes `grace_start_s` to limit the wait for primaries.
+
         Raises:
             RequestError: as for `get` and `put`.
         """
         ctx, deadline_s = self._ctx, self._clock_s() + timeout_s
         existed = has_primaries = True
-        encoded, began_s = self._encode_key(key), ctx.stopwatch_s()
+        encoded, began_s = self._encode_key(key), min(ctx.stopwatch_s(), grace_start_s)
 
         def terms() -> dict[str, Any]:
             left_s = max(deadline_s - self._clock_s(), 0.0)
@@ -284,7 +291,7 @@ class DataTypeCoordinator(Coordinator):
                 raise
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
             reading.decides_change = True
-            state, has_primaries = await reading, reading.primaries > 0
+            state, has_primaries = await _as_step(reading, began_s), reading.primaries > 0
             may_exist = conflicts is not Conflicts.SIBLINGS and self._missed_majority(reading)
             if not (wins or may_exist or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
@@ -329,7 +336,7 @@ class DataTypeCoordinator(Coordinator):
     def _missed_majority(self, reading: AnyKeyRequest) -> bool:
         """Whether a finished read had to do without primaries that the majority rule requires."""
         replicas = len(self._view.preference_list(reading.encoded, reading.read.n).replica_sets[0])
-        has_rule = reading.read.sloppy and self._ctx.config.primary_grace_s > 0
+        has_rule = reading.read.sloppy and self._stragglers.grace_s > 0
         return has_rule and reading.primaries < primaries_needed(reading.read, replicas)
 
     def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:

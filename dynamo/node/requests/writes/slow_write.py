@@ -390,6 +390,10 @@ class SlowPathWrite:
         if self.done.done() or not self._has_time or (self._needs_primaries and not may_relay):
             return False
         required = self._poll_primaries()
+        has_relays_left = any(len(self._relays.get(node, ())) < _RELAYS_MAX for node in required)
+        if self._tally.verdict is QuorumVerdict.MET and not (may_relay and has_relays_left):
+            self._advance()  # there is nothing left to send, so further comparisons are wasted
+            return not self.done.done()
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
         # A relay cannot help a primary whose disk has stalled.
         probes_disks = not self._needs_primaries and (
