@@ -140,7 +140,7 @@ def test_listed_differences_are_recorded_and_unique() -> None:
 
 
 def test_riak_page_documents_exactly_the_difference_groups() -> None:
-    section = DOCUMENTED.read_text().partition("\n## Differences from recorded answers\n")[2]
+    section = DOCUMENTED.read_text().partition("\n## Differences from recorded responses\n")[2]
     table = section[section.index("\n|") :].partition("\n\n")[0].strip()
     _, _, *rows = [row.strip("| ").split(" |")[0] for row in table.splitlines()]
     # Gaps of the record are a fault of the recording, and no difference that a user meets.

@@ -60,7 +60,7 @@ _MADE_BY_FOUNDING: Final = (MEMBER, PLACEMENT, LEVEL)
 
 _RIVALS_MESSAGE: Final = (
     "{me} and {peer} are in two groups of nodes that have removed each other's members; the smaller"
-    ' group stops and keeps its data. See "Removed on both sides" in the manual'
+    ' group stops and keeps its data. See "Mutual removal" in the manual'
 )
 
 

@@ -68,7 +68,7 @@ def test_removed_nodes_cannot_shut_down_the_nodes_that_removed_them():
             await world.start(name)
         await asyncio.sleep(5)
         assert serving(world) == stays
-        assert "Removed on both sides" in shut_out(world.machines["n1"])
+        assert "Mutual removal" in shut_out(world.machines["n1"])
         for key in KEYS:
             assert seen_in(await get(world, "n3", key, R1)).values == {"old"}
 
