@@ -200,7 +200,8 @@ class ClusterConfig:
         stragglers_s_max: Time in seconds after which a delayed request or message can no longer
             take effect. Set it to several times `replica_timeout_s`: if a replica fails a write
             after this time, no stand-in is used and no hint is stored. Tombstones are kept for at
-            least eight times this long.
+            least eight times this long. Despite its name, this setting is unrelated to the slow
+            nodes (stragglers) that hedging routes around.
     """
 
     name: _Name = "dynamo"
