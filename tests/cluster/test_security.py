@@ -41,8 +41,8 @@ def serial_of(node, ca_file):
         return connection.getpeercert()["serialNumber"]
 
 
-@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 async def test_secure_up_prints_working_commands_and_leaks_no_secrets(tmp_path):
+    assert shutil.which("curl"), "this test requires curl on PATH"
     port, directory = free_base_port(2), tmp_path / "trial"
     options = ("--nodes", 2, "--base-port", port, "--data-dir", directory)
     async with dynamo("up", "--secure", *options) as up:

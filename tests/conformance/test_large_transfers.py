@@ -14,10 +14,7 @@ from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Dot
 from tests.conformance.redis.import_servers import both
-from tests.conformance.redis.real_server import needs_redis
 from tests.unit.commands.running import run
-
-pytestmark = needs_redis
 
 NAMES = [b"\xff", b"\\xff", *(b"m%d" % at for at in range(10_000))]
 READS = [

@@ -3,10 +3,8 @@
 import pytest
 
 from dynamo.resp.commands.table import COMMANDS
-from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.conformance.redis.real_server import redis_server
 from tests.support.redis_client import connected, front_end
-
-pytestmark = needs_redis
 
 NEWER = {"client|setinfo"}
 OTHER_ARITY = {"exec"}  # the session refuses its arguments

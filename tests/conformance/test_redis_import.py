@@ -7,9 +7,7 @@ import pytest
 from dynamo.commands.transfer.from_redis.discovery import TopologyDiscovery
 from dynamo.commands.transfer.from_redis.url import parse_url
 from tests.conformance.redis.import_servers import both
-from tests.conformance.redis.real_server import needs_redis, redis_server
-
-pytestmark = needs_redis
+from tests.conformance.redis.real_server import redis_server
 
 
 async def test_import_copies_all_databases_types_and_ttls_idempotently(tmp_path):

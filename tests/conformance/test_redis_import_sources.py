@@ -10,11 +10,8 @@ from redis.crc import key_slot
 
 from chaos.clusters.local.ports import free_ports
 from dynamo.tls.authority import CertificateAuthority
-from tests.conformance.redis.real_server import needs_redis
 from tests.conformance.redis.sources import lab, until
 from tests.support.redis_client import Error
-
-pytestmark = needs_redis
 
 KEYS = [b"key:%d" % number for number in range(90)]
 READER = ("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read", "+@connection")

@@ -13,10 +13,8 @@ from dynamo.core.commands.replies import Failure, encode
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.support.work_units import WorkCounter
 from dynamo.lua.sandbox import Sandbox
-from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.conformance.redis.real_server import redis_server
 from tests.search import SEARCH, sized
-
-pytestmark = needs_redis
 
 SHOW = """local function show(v) if type(v) == 'number' then return ('%.17g'):format(v) end
 if type(v) == 'string' then return '"' .. v .. '"' elseif type(v) == 'function' then return 'f' end

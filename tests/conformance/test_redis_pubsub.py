@@ -11,13 +11,13 @@ from random import Random
 import pytest
 
 from chaos.clusters.local.ports import free_ports
-from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.conformance.redis.real_server import redis_server
 from tests.search import SEARCH, sized
 from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
 from tests.support.redis_client import connected
 
-pytestmark = [needs_redis, pytest.mark.cluster]
+pytestmark = pytest.mark.cluster
 
 WORDS = {
     "channel": ["a", "a", "ab", "b", "a*", "", "a\r\nb", "ä", "c" * 70],

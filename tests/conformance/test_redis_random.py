@@ -11,11 +11,9 @@ import pytest
 
 from dynamo.core.chunks import workspace
 from dynamo.core.datatypes import bulk
-from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.conformance.redis.real_server import redis_server
 from tests.search import SEARCH, sized
 from tests.support.redis_client import connected, front_end
-
-pytestmark = needs_redis
 
 WORDS = {
     "key": "a a a a b c",

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from dynamo.core.commands.scripts import script_sha1
-from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.conformance.redis.real_server import redis_server
 from tests.conformance.redis.record_edges import (
     COMPARE,
     KEYS,
@@ -24,8 +24,6 @@ from tests.conformance.redis.record_edges import (
 from tests.conformance.redis.replay import is_equal, play
 from tests.search import SEARCH, sized
 from tests.support.redis_client import front_end
-
-pytestmark = needs_redis
 
 VALUES = r"""
     nil; true; false; 0; -3; 3.99; -0.5; 2^53; 1e100; 0/0; ''; 'a b'; '\0\255\r\n'; {}; KEYS; ARGV

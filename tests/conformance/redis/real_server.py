@@ -6,16 +6,13 @@ import subprocess
 import time
 from contextlib import contextmanager
 
-import pytest
-
 from chaos.clusters.local.ports import free_ports
-
-needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 
 
 @contextmanager
 def redis_server(folder, *options, config=()):
     """Its port. It keeps nothing on disk. `config` has the file that a Sentinel needs."""
+    assert shutil.which("redis-server"), "this test requires redis-server on PATH"
     (port,) = free_ports(1)
     command = ["redis-server", *config, "--port", port, "--bind", "127.0.0.1", "--save", ""]
     command += options
