@@ -1,4 +1,4 @@
-"""The dialling end of a connection, which sends calls and matches replies by call id.
+"""The outgoing end of a connection, which sends calls and matches replies by call ID.
 
 For speed, a call has no future, task or timer of its own. It is an entry in a dict until its reply
 arrives, the connection ends, or a timer shared by all calls finds its deadline passed.

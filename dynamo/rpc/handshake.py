@@ -1,4 +1,4 @@
-"""The handshake, in which two nodes identify themselves and the listener accepts or refuses.
+"""The handshake, in which two nodes identify themselves and the listener accepts or rejects.
 
     dialler    [version, cluster, cluster fingerprint, own node id, wanted node id,
                 own start, own address, own originals, last known start of the wanted node, extras]

@@ -1,4 +1,4 @@
-"""Detects two processes that run under one node id, and refuses the second.
+"""Detects two processes that use the same node ID, and rejects the second.
 
 Every start of a node has a number (`core/cluster/lineage.py`), which both sides send in the
 handshake. While this node hears one process, it refuses any other process with the same node id. A

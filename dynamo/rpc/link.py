@@ -50,7 +50,7 @@ class Dialler(Protocol):
 
 
 class PeerLink:
-    """Keeps up the connection to one peer in a task of its own.
+    """Maintains a peer connection in a dedicated task.
 
     Attributes:
         attempt: done when the current dial has succeeded or failed; None between dials.

@@ -1,4 +1,4 @@
-"""Resolves the host names of peers, so that no name delays another.
+"""Resolves peers' hostnames independently, so that a slow lookup does not delay the others.
 
 A look-up cannot be cancelled, and takes ten seconds or more if the name server is silent. The event
 loop's own look-ups share a few threads, which the repeated dials of one such name would fill. Here

@@ -1,4 +1,4 @@
-"""The calling side of a node's RPC, with one connection to each peer.
+"""A node's RPC client, with one connection to each peer.
 
 A node sends requests only over connections that it dialled itself, and replies use the same
 connection. So cutting the connection from A to B cuts exactly A's requests and B's replies to them.

@@ -1,4 +1,4 @@
-"""The answering side of a node's RPC, with the connections that peers dialled.
+"""A node's RPC server, which handles incoming peer connections.
 
 It never sends requests. The handler runs in the event loop and may answer at once or later (a write
 is answered when it is durable), so replies need not have the order of their requests. Malformed

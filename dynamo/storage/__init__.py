@@ -1,1 +1,1 @@
-"""What one node keeps on disk: objects, hints, and the engines below them."""
+"""A node's on-disk storage: objects, hints and the underlying engines."""

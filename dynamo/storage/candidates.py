@@ -1,4 +1,4 @@
-"""Finds on the disk the objects that may match a key or index query, in result order.
+"""Finds the stored objects that may match a key or index query, in result order.
 
 A *row* is a query result encoded as sortable bytes (`core/queries/rows.py`). Keys are sorted within
 each partition, so the requested partitions are merged. Index terms are sorted in their own table.

@@ -1,4 +1,4 @@
-"""The bounded, ordered queue of write batches that wait for the disk. Both engines use it.
+"""The bounded, ordered disk write queue that both engines use.
 
 While one group is flushed, later batches gather and become the next group (group commit). So under
 load one flush serves hundreds of writes, and without load a write waits for no other.

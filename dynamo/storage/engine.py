@@ -48,7 +48,7 @@ class RemovalBatch(list[Operation]):
 
 
 class CommitCounts(NamedTuple):
-    """What became durable since the engine was opened.
+    """Totals of the durable commits since the engine was opened.
 
     Attributes:
         groups: group commits, each of which is one flush to the disk.
@@ -89,7 +89,7 @@ class StoreSize(NamedTuple):
 
 
 class Engine(PageCache, Protocol):
-    """What a node needs of its disk. All methods are called on the event loop and return at once.
+    """A node's storage interface. All methods are non-blocking and run on the event loop.
 
     Promises:
         * A batch is all or nothing, and batches become durable in the order of `commit` calls.

@@ -1,4 +1,4 @@
-"""Knows which objects are large, and their clocks, without reading them.
+"""Tracks large objects and their clocks, so that the objects need not be read.
 
     storage key  "large:" | encoded key        in the table `META`
     record       checksum | size of the state (8 bytes) | encoded clock

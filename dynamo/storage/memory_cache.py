@@ -19,7 +19,7 @@ CACHED_S: Final = 0.25
 
 
 class SimulatedPageCache:
-    """Knows which pages of a `SimulatedDisk` are in memory."""
+    """Tracks which pages of a `SimulatedDisk` are in memory."""
 
     def __init__(self, sorted_keys: Mapping[Table, Sequence[bytes]]) -> None:
         self._sorted_keys = sorted_keys

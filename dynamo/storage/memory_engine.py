@@ -1,4 +1,4 @@
-"""An engine in memory, for simulations and tests, whose faults are chosen by the caller.
+"""An in-memory engine with fault injection, for simulations and tests.
 
 A `SimulatedDisk` outlives the engines that are opened on it, as a disk outlives processes. An
 engine does group commit, as the real one does: batches that were queued while the last group was

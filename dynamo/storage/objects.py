@@ -244,7 +244,7 @@ class ObjectStore(ObjectReader):
             CodecError: a state or key does not decode; that key and the later ones are not stored.
             ChunksMissing: a large collection has chunks that are not here; no key may be stored.
             NoDiskSpace: the disk is full, and a new key is deleted or expires; likewise.
-            Overloaded: too much waits for the disk; likewise.
+            Overloaded: the disk write queue is full; likewise.
             StorageError: the disk cannot be read; likewise.
         """
         states = [*states]
@@ -348,7 +348,7 @@ class ObjectStore(ObjectReader):
             very large state gets a batch of its own.
 
         Raises:
-            Overloaded: too much waits for the disk; nothing was stored.
+            Overloaded: the disk write queue is full; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored. Nothing is stored either if a
                 `MakeState` raises.
         """
@@ -396,7 +396,7 @@ class ObjectStore(ObjectReader):
             How many are removed. Those with a change on its way to the disk stay.
 
         Raises:
-            Overloaded: too much waits for the disk; nothing was removed.
+            Overloaded: the disk write queue is full; nothing was removed.
             StorageError: the disk cannot be read.
         """
         changes = []
@@ -433,7 +433,7 @@ class ObjectStore(ObjectReader):
             on_done: called once the other keys are durably gone, also those that were missing.
 
         Raises:
-            Overloaded: too much waits for the disk; some may be removed anyway.
+            Overloaded: the disk write queue is full; some may be removed anyway.
             StorageError: the disk cannot be read; likewise.
         """
         batch: list[ObjectChange] = []

@@ -1,10 +1,10 @@
-"""Times the background reads of a store, to notice a disk that crawls or hangs."""
+"""Times a store's background reads to detect a slow or hung disk."""
 
 import asyncio
 
 
 class PendingReads:
-    """The background reads that have begun and not ended. Times are by the event loop's clock."""
+    """The background reads in progress, timed with the event loop's clock."""
 
     def __init__(self) -> None:
         self.count = 0

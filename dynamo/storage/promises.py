@@ -65,7 +65,7 @@ class PaxosPromiseStore:
         A value below the one already promised is ignored. `on_done` is called after the commit.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         terms = {one: max(term, self.terms[one]) for one, term in terms.items() if term}
         floor_us = min(max(floor_us, self.floor_us), INSTANT_US_MAX)

@@ -1,4 +1,4 @@
-"""Drops a range of objects unread, in the order of the disk: a partition, or a bucket in one.
+"""Drops a partition, or one bucket within it, in storage order without reading the objects.
 
 Each page is one commit, with all that the other tables hold of its objects. So a drop can stop or
 crash after any page, and leaves a store that is consistent.
@@ -28,7 +28,7 @@ def range_with_prefix(prefix: bytes) -> StorageKeyRange:
 
 
 class DroppedPage(NamedTuple):
-    """What `drop_page_of_objects` did.
+    """The result of `drop_page_of_objects`.
 
     Attributes:
         keys: how many keys are removed.
@@ -49,7 +49,7 @@ def drop_page_of_objects(
     `on_done` is called once they are durably gone.
 
     Raises:
-        Overloaded: too much waits for the disk; nothing was removed.
+        Overloaded: the disk write queue is full; nothing was removed.
         StorageError: the disk cannot be read.
     """
     partition = int.from_bytes(storage_keys.start[:PARTITION_BYTES])

@@ -1,4 +1,4 @@
-"""What a key and its state look like on the disk: storage keys, and records with checksums.
+"""The on-disk format of keys and states: storage keys and checksummed records.
 
     storage key  prefix | encoded key                                    up to 510 bytes
                  its first 495 bytes | BLAKE2b-128 of the encoded key    if longer: 511 bytes

@@ -165,7 +165,7 @@ class SecondaryIndex:
         """Rewrite the index entries of objects, each given as (storage key, key, newest state).
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
             StorageError: the disk cannot be read.
         """
         self._require_lists(object_storage_key for object_storage_key, _, _ in objects)
@@ -183,7 +183,7 @@ class SecondaryIndex:
         """Remove index entries that match no object. Their objects must have no pending change.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         self._engine.commit(
             [DeleteRow(_TABLE, storage_key) for storage_key in storage_keys], lambda _error: None
@@ -193,7 +193,7 @@ class SecondaryIndex:
         """Note on the disk that every object has its secondary index entries.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         self._engine.commit([PutRow(Table.META, _COMPLETE_MARK, b"1")], on_done)
 

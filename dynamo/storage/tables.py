@@ -1,4 +1,4 @@
-"""The tables of a node, and ways to name some of their rows."""
+"""A node's tables, and types that select rows from them."""
 
 import enum
 from collections.abc import Mapping, Sequence

@@ -204,7 +204,7 @@ class DeadKeyList:
         The caller must make sure that no change of the object waits for the disk.
 
         Raises:
-            Overloaded: too much waits for the disk; nothing was removed.
+            Overloaded: the disk write queue is full; nothing was removed.
         """
         self._engine.commit([self.delete_operation(key)], on_done)
 

@@ -245,7 +245,7 @@ class MerkleTrees:
         """Call `on_done` once all that was queued before is durable.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         self._engine.commit((), on_done)
 
@@ -282,7 +282,7 @@ class MerkleTrees:
         """Rewrite a key's index entry to match its newest state.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         # Unload first, so that the journal row below comes after the gap that voids the snapshots.
         self.unload([self._partition_of(key)])
@@ -296,7 +296,7 @@ class MerkleTrees:
         """Remove an unreadable entry whose key is unknown.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         self._engine.commit((DeleteRow(Table.TREES, entry.storage_key),), on_done)
         self.unload([entry.partition])
@@ -305,7 +305,7 @@ class MerkleTrees:
         """Note on the disk that every object has its entry in the index of the hash trees.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         self._engine.commit((PutRow(Table.META, COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
         self.complete = True

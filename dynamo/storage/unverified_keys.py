@@ -44,7 +44,7 @@ class UnverifiedKeys:
         """Mark a key as verified. If the commit fails, it is verified again after a restart.
 
         Raises:
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         self._engine.commit([DeleteRow(Table.META, _meta_row_key(key))], lambda _error: None)
         del self.keys[key]

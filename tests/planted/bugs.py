@@ -1,4 +1,4 @@
-"""Bugs to plant: each replaces one method of the product by a wrong one, for as long as it is on.
+"""Planted bugs. While enabled, each replaces one product method with a faulty version.
 
 The store promises much, and a check that cannot fail promises nothing. These are the mistakes that
 stores of this kind have made. They work in a simulation, where `test_planted_bugs` shows for each

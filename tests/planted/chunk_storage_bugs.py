@@ -1,4 +1,4 @@
-"""Wrong rules for storing and freeing chunks. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs in storing and freeing chunks (see `bugs.py`)."""
 
 from dynamo.core.chunks import heads
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings

@@ -1,4 +1,4 @@
-"""Rules for large collections that look right and are not."""
+"""Planted bugs in large collections."""
 
 from dynamo.core.chunks import edits
 from dynamo.core.chunks.chunk import InnerChunk

@@ -1,4 +1,4 @@
-"""Ways to build conditional writes and consistent buckets that look right."""
+"""Planted bugs in conditional writes and consistent buckets."""
 
 import copy
 from contextlib import contextmanager

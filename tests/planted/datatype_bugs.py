@@ -1,4 +1,4 @@
-"""Rules for data types that look right and are not. Models and simulations find each of them."""
+"""Planted bugs in data types. Models and simulations detect each of them."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

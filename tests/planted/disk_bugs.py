@@ -1,4 +1,4 @@
-"""Ways to wait for a slow disk on the event loop. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs that block the event loop on a slow disk (see `bugs.py`)."""
 
 from dynamo.storage.hints.hint_reader import HintReader
 from dynamo.storage.steps import RestartableReadRunner

@@ -1,4 +1,4 @@
-"""Rules for expiry that look right. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs in expiry (see `bugs.py`)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Ways to flush that look right. Each leaves out a step of `core/objects/generations.py`."""
+"""Planted bugs in flushes. Each omits a step of `core/objects/generations.py`."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Rules for queues that look right. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs in queues (see `bugs.py`)."""
 
 from dynamo.api import operations, pops
 from dynamo.core.datatypes.lists import ListEditor

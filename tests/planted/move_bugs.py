@@ -1,4 +1,4 @@
-"""Mistakes in moves. Each leaves out one part of the rule (`core/cluster/placement.py`)."""
+"""Planted bugs in rebalancing. Each omits part of the rule in `core/cluster/placement.py`."""
 
 import contextlib
 

@@ -1,4 +1,4 @@
-"""Rules for ordered updates that look right. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs in ordered updates (see `bugs.py`)."""
 
 from collections import Counter
 from contextlib import contextmanager
@@ -298,7 +298,7 @@ def group_is_repeated():
 
 @contextmanager
 def pipeline_runs_backwards():
-    """Any order will do for the members of a group, also for those of a pipeline."""
+    """Reorders grouped commands, even within a pipeline."""
 
     def group_of(right, groups, members):
         return right(groups, members[::-1])

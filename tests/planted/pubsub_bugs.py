@@ -1,4 +1,4 @@
-"""Ways to publish and subscribe that look right. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs in publish and subscribe (see `bugs.py`)."""
 
 from dynamo.core.commands.channels import ScriptChannels
 from dynamo.node.extensions.pubsub.batches import BatchSender

@@ -1,4 +1,4 @@
-"""Ways to answer queries that look right. They are planted as the bugs of `bugs.py` are."""
+"""Planted bugs in queries (see `bugs.py`)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

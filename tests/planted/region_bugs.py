@@ -1,4 +1,4 @@
-"""Rules between regions that look right (`docs/design/regions.md`), planted as in `bugs.py`."""
+"""Planted bugs in inter-region replication (see `docs/design/regions.md` and `bugs.py`)."""
 
 from contextlib import ExitStack, contextmanager
 

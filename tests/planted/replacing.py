@@ -1,4 +1,4 @@
-"""How a bug is planted: a method of the product is replaced for as long as it is on."""
+"""Plants a bug by temporarily replacing a product method."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,4 +1,4 @@
-"""Ways to lose or deny a value that a client was never shown."""
+"""Planted bugs that lose a value that a client has never seen, or report it as missing."""
 
 from dynamo.api.contexts import ContextBinder
 from dynamo.node.extensions.coverage.key_lister import KeyLister

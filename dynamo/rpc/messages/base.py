@@ -88,7 +88,7 @@ class Message(msgspec.Struct, array_like=True, gc=False):
 
 
 class Reply(Message):
-    """The answer to a request."""
+    """The response to a request."""
 
 
 R = TypeVar("R", bound=Reply, covariant=True)
@@ -175,7 +175,7 @@ def _enter(cls: type[Message], number: int, table: dict[int, Any]) -> None:
 
 @reply(64)
 class Done(Reply):
-    """The request was done; for a write, durably."""
+    """The request succeeded. If it was a write, it is durable."""
 
 
 @reply(102)

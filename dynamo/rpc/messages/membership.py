@@ -18,7 +18,7 @@ from dynamo.rpc.messages.base import (
 
 @request(1, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class Heartbeat(Request[Done]):
-    """Checks that the peer answers."""
+    """Checks that the peer is responding."""
 
 
 @reply(147)
@@ -45,7 +45,7 @@ class ReportLineage(Request[Done]):
 
 @reply(67)
 class GossipDigest(Reply):
-    """The names and hashes of all the peer's gossiped facts.
+    """The names and hashes of all the peer's gossiped records.
 
     Both lists are empty if the offer's `view_hash` shows that the two nodes know the same.
     """
@@ -63,14 +63,14 @@ class GossipOffer(Request[GossipDigest]):
 
 @reply(68)
 class GossipFacts(Reply):
-    """The gossiped facts that were asked for, in order, as many as fit into one message."""
+    """The requested gossiped records, in order, up to the message size limit."""
 
     facts: Items[bytes]
 
 
 @request(6, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class GossipExchange(Request[GossipFacts]):
-    """Sends facts that the peer lacks and asks for others.
+    """Sends gossiped records that the peer lacks, and requests others.
 
     Repeated until both fact registries are equal, as one message holds only a limited batch of
     facts (`core/cluster/facts.py`).
@@ -122,7 +122,7 @@ class LevelPrepared(Reply):
 
 @request(49, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=2)
 class PrepareLevel(Request[LevelPrepared]):
-    """Asks the peer to refuse from now on the releases that do not support a feature level."""
+    """Asks the peer to start rejecting releases that do not support a feature level."""
 
     level_wanted: int
 

@@ -61,7 +61,7 @@ Roots: TypeAlias = Sequence[ChunkId]
 
 @dataclass(slots=True, eq=False)
 class ChunkBatch:
-    """What one commit does to the chunks of a key.
+    """The changes that one commit makes to a key's chunks.
 
     Attributes:
         roots: the trie roots in the key's new root record (*head*); None if that does not change.
@@ -148,7 +148,7 @@ class KeyChunks:
     # -- reading ---------------------------------------------------------------------------------
 
     def stored_chunk(self, chunk_id: ChunkId) -> bytes | None:
-        """An encoded chunk that is on the disk or on its way there."""
+        """An encoded chunk that is stored or queued for writing."""
         for batch in self._pending:
             if chunk_id in batch.puts:
                 return batch.puts[chunk_id]
@@ -315,7 +315,7 @@ class KeyChunks:
 
         Raises:
             CodecError: a chunk is malformed.
-            Overloaded: too much waits for the disk.
+            Overloaded: the disk write queue is full.
         """
         pin = self.pins[name := tuple(roots)]
 

@@ -1,4 +1,4 @@
-"""What a chunk looks like on the disk.
+"""The on-disk format of a chunk.
 
     row key   storage key of the object, cut to 479 bytes | its digest | id of the chunk
     value     length of what was cut (1 byte) | what was cut | the chunk

@@ -49,7 +49,7 @@ def sweep_rows(
         The number of garbage rows, and the missing chunks that the other rows refer to.
 
     Raises:
-        Overloaded: too much waits for the disk.
+        Overloaded: the disk write queue is full.
         StorageError: the disk cannot be read.
     """
     by_key = [(name, [*own]) for name, own in groupby(rows, lambda row: storage_key_in(*row))]

@@ -1,4 +1,4 @@
-"""Tells which keys of a store are in the page cache, and remembers the answers for a moment.
+"""Checks which keys are in the page cache, and briefly caches the results.
 
 A request asks about its key several times, and a check of its pages costs more than a read.
 """

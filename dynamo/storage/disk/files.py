@@ -1,4 +1,4 @@
-"""Writes files so that they are whole after a power cut."""
+"""Writes files so that they remain intact after a power failure."""
 
 import errno
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Stores the lineage of a data directory, the history of starts that tells it from its clones."""
+"""Stores a data directory's lineage: the startup history that distinguishes it from its clones."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The engine on a real disk: a write-ahead log before LMDB, with group commit in a thread.
+"""The disk engine: a write-ahead log in front of LMDB, with group commit in a thread.
 
 Reads run on the event loop, or ahead of it in threads (`readers.py`). Writes run in a thread, one
 group of batches at a time, because a flush takes up to milliseconds, for which the loop must not
@@ -57,7 +57,7 @@ _T = TypeVar("_T")
 
 
 class LmdbEngine:
-    """An `Engine` over a directory. Made and used on the event loop."""
+    """An `Engine` backed by a directory. Created and used on the event loop."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Makes the files of an LMDB store so that a full disk does no harm, now or later."""
+"""Creates an LMDB store's files so that a full disk cannot damage them."""
 
 import fcntl
 import os

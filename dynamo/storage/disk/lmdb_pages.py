@@ -1,4 +1,4 @@
-"""Tells which pages of an LMDB store are not in the page cache, and reads them side by side.
+"""Finds the pages of an LMDB store that are not in the page cache, and reads them concurrently.
 
 LMDB reads a page when it touches it, so 256 keys on a disk of 1 ms take 256 ms. Here each key's
 path is followed to its first missing page (`lmdb_tree.py`), and the system is asked for all of

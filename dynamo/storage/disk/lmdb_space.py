@@ -1,4 +1,4 @@
-"""Knows how far the file of an LMDB store can grow, and reserves space for writes that come later.
+"""Tracks how far an LMDB file can grow, and reserves space for later writes.
 
 On Linux the file system allocates the blocks behind the end of the file (fallocate), so that a
 quota counts them and no other program takes them. Elsewhere, free space is only looked at.

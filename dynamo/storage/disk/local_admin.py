@@ -1,4 +1,4 @@
-"""The login of the first administrator: a file in the data directory, made anew at each start.
+"""The initial administrator's login file in the data directory, regenerated at each startup.
 
 Whoever can read the file can read the data too. The login is valid only on this node, and only from
 this machine.

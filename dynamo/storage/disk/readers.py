@@ -78,7 +78,7 @@ class _Misses(NamedTuple):
 
 
 class ReaderThreads:
-    """Runs reads in threads. Made and used on the event loop."""
+    """Runs reads in threads. Created and used on the event loop."""
 
     def __init__(
         self, data: Path, set_cold: Callable[[bool], None], pages_read: Callable[[], int]

@@ -1,4 +1,4 @@
-"""What a hint looks like on the disk: its record, its row in the order of delivery, and the ledger.
+"""The on-disk format of hints: records, delivery order rows and the ledger.
 
     HINTS        target | partition | encoded key  ->  sequence | since | hinted at | state
     HINT_ORDER   target | sequence                 ->  since | hinted at | size | encoded key
@@ -52,7 +52,7 @@ class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 class HintCounts(NamedTuple):
-    """What became of all hints since the data directory was made. Stored on disk as the *ledger*.
+    """Hint outcomes since the data directory was created. Stored on disk as the *ledger*.
 
     In every state of the disk, stored = delivered + superseded + expired + the hints held now.
 

@@ -1,4 +1,4 @@
-"""Joins two states of one hint, within the limits that a key has."""
+"""Merges two states of one hint, within the per-key limits."""
 
 from typing import NamedTuple
 

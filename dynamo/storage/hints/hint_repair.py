@@ -48,7 +48,7 @@ def plan_hint_repair(
     keys: Collection[bytes],
     sequences: Collection[int],
 ) -> RepairedHints:
-    """Repair what was found unreadable among the hints for one target.
+    """Repair one target's corrupt hints.
 
     Args:
         engine: the storage engine.

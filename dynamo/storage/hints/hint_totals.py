@@ -53,7 +53,7 @@ class HintBacklog:
 
 
 class HintTotals:
-    """The durable hints of one node, counted.
+    """Totals of one node's durable hints.
 
     Attributes:
         size_bytes: the total size of the hints' keys and states.

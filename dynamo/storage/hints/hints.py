@@ -91,7 +91,7 @@ class _Removal(NamedTuple):
 
 @dataclass(slots=True)
 class _HintBatch:
-    """Changes that are stored together, or not at all.
+    """Changes that are committed atomically.
 
     Attributes:
         sequence: the last sequence number assigned.
@@ -99,7 +99,7 @@ class _HintBatch:
         operations: what to store, except the `HintCounts`.
         changes: the hints that change.
         merges: the merges whose reserved space is released at the end.
-        told: the callbacks, each with an error that overrides the commit's outcome, or None.
+        callbacks: each is paired with an error that overrides the commit's outcome, or None.
         work_bytes: the bytes that the batch's merges read and write.
         corrupted: how many records and rows it repairs.
         repaired: the unreadable hints that it repairs, each as target and key or sequence.
@@ -110,7 +110,7 @@ class _HintBatch:
     operations: list[Operation] = field(default_factory=list)
     changes: list[HintChange] = field(default_factory=list)
     merges: list[_Merge] = field(default_factory=list)
-    told: list[tuple[OnDone, DynamoError | None]] = field(default_factory=list)
+    callbacks: list[tuple[OnDone, DynamoError | None]] = field(default_factory=list)
     work_bytes: int = 0
     corrupted: int = 0
     repaired: set[tuple[NodeId, bytes | int]] = field(default_factory=set)
@@ -204,7 +204,7 @@ class HintStore(HintReader):
         Raises:
             CodecError: `incoming` or `key` does not decode; nothing was stored.
             HintsFull: there is no free space; nothing was stored.
-            Overloaded: too much waits for the disk, or the store is closed; nothing was stored.
+            Overloaded: the disk write queue is full or the store is closed; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored.
         """
         if self._is_closing:  # a write may still arrive just after the connections were closed
@@ -360,8 +360,8 @@ class HintStore(HintReader):
         try:
             record = self._engine.get(Table.HINTS, storage_key)
         except StorageError as error:  # only this hint's changes fail
-            batch.told += [(removal.on_done, error) for removal in removals]
-            batch.told += [(merge.on_done, error) for merge in merges]
+            batch.callbacks += [(removal.on_done, error) for removal in removals]
+            batch.callbacks += [(merge.on_done, error) for merge in merges]
             batch.merges += merges
             return len(merges)
         first_bytes = merges[0].size_bytes + len(record or b"") if merges else 0
@@ -374,7 +374,7 @@ class HintStore(HintReader):
             return None
         row = before
         for clock, outcome, on_done in removals:
-            batch.told.append((on_done, None))
+            batch.callbacks.append((on_done, None))
             if row is not None and clock_of(state) == clock:
                 batch.counted[outcome] += 1
                 row = None
@@ -393,7 +393,7 @@ class HintStore(HintReader):
                 )
             except BadRequest as error:
                 joined, refusal = None, error
-            batch.told.append((merge.on_done, refusal))
+            batch.callbacks.append((merge.on_done, refusal))
             if joined is None:
                 continue
             batch.sequence += 1
@@ -432,7 +432,7 @@ class HintStore(HintReader):
             self._is_busy = False
             if self._idle is not None:
                 self._idle.set_result(None)
-        for on_done, refusal in batch.told:
+        for on_done, refusal in batch.callbacks:
             try:
                 on_done(refusal or error)
             except Exception as failure:  # the other callbacks must still run
@@ -444,9 +444,9 @@ class HintStore(HintReader):
         """Move a target's queued changes into its failed repair batch, so that they fail too."""
         [target] = {target for target, _ in batch.repaired}
         for name in [name for name in self._removals if name[0] == target]:
-            batch.told += [(removal.on_done, None) for removal in self._removals.pop(name)]
+            batch.callbacks += [(removal.on_done, None) for removal in self._removals.pop(name)]
         for name in [name for name in self._merges if name[0] == target]:
             merges = self._merges.pop(name)
-            batch.told += [(merge.on_done, None) for merge in merges]
+            batch.callbacks += [(merge.on_done, None) for merge in merges]
             batch.merges += merges
             self._waiting_bytes -= sum([merge.size_bytes for merge in merges])

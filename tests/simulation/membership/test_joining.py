@@ -401,7 +401,7 @@ def test_oversized_gossip_batch_is_rejected() -> None:
 
 def test_node_joins_once_overloaded_disk_recovers():
     def refuse(batch, on_commit):
-        raise Overloaded("too much waits for the disk")
+        raise Overloaded("the disk write queue is full")
 
     async def scenario(world):
         await world.start_all()

@@ -57,7 +57,7 @@ def in_world(
 
 
 class _Complaints(logging.Handler):
-    """Errors that nodes log: in a world without bad disks and strangers there is no reason to."""
+    """Errors that nodes log: none are expected without disk faults or foreign nodes."""
 
     def __init__(self, excused: Collection[str]) -> None:
         super().__init__()

@@ -156,7 +156,9 @@ class ChunkSupplyingSender:
         except DynamoError as error:
             if copier.running_copy_age_s(node, key) and (node, key) not in self._deferred_heads:
                 with suppress(Overloaded):
-                    self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
+                    self._tasks.spawn(
+                        self._send_latest_state(node, key, timeout_s), "a head after its chunks"
+                    )
                     self._deferred_heads.add((node, key))
             # If the node had no space for the chunks, the write certainly had no effect there:
             # chunks change nothing until their root record is stored.
@@ -164,7 +166,7 @@ class ChunkSupplyingSender:
             return error.with_traceback(None)
         return None
 
-    async def _follow(self, node: NodeId, key: bytes, timeout_s: float) -> None:
+    async def _send_latest_state(self, node: NodeId, key: bytes, timeout_s: float) -> None:
         """Once a slow copy of chunks has ended, send the node the key's current state."""
         has_chunks = await self._copier.wait_for_copy(node, key)
         self._deferred_heads.remove((node, key))

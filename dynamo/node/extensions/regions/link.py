@@ -169,7 +169,7 @@ class RegionLink:
         )
 
     def can_replicate_to(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
-        """Whether a region can be reached, and may be told of these keys of a shared bucket."""
+        """Whether a region is reachable and allowed to receive these keys of a shared bucket."""
         config = self._view.regions.region_config
         return config.may_replicate_keys(origin, region, keys) and self.is_up(region)
 

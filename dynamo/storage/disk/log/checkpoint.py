@@ -45,7 +45,7 @@ Both are fractions of the memtable.
 
 
 class Checkpoint:
-    """Writes one memtable in a thread of its own, and then the checkpoint position.
+    """Writes one memtable in a dedicated thread, followed by the checkpoint position.
 
     Attributes:
         is_log_idle: no writes are arriving, so the pauses can be shorter.

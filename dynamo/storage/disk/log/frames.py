@@ -1,4 +1,4 @@
-r"""The bytes of a log file, and how a torn tail is told from damage.
+r"""The log file format, and how a torn final write is distinguished from corruption.
 
     file     header | frames | at least one more block          each begins at a multiple of 4 KiB
     header   "dynamo log\n" | salt

@@ -1,4 +1,4 @@
-"""What reads see: LMDB, with the memtables laid over it.
+"""The read view of a store: LMDB overlaid with the memtables.
 
 A checkpoint changes only keys that a memtable hides, and that memtable is removed afterwards. A
 read takes the memtables first and looks into LMDB then. So it never sees a checkpoint at work.
