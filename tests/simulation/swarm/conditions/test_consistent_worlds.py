@@ -36,6 +36,7 @@ RACING_RESTORES = world_with(
 )
 """No message is lost, so most dumps succeed, and restores often race with creates."""
 
+RACING_TOUCHES = replace(RACING_RESTORES, mixes=["lease touch touch get"])
 STRANDED = world_with(
     "create create get",
     repairs=False,
@@ -54,12 +55,12 @@ CONVICTIONS = [
         "returned",
     ),
     (bugs.versions_count_writes, world_with("create swap get flush"), 0, "returned"),
-    (bugs.restore_keeps_version, RESTORES, 1, "linearizable"),
-    (bugs.refusal_is_not_final, STRANDED, 3, "linearizable"),
-    (bugs.reads_are_not_ordered, world_with("swap get get"), 8, "linearizable"),
+    (bugs.restore_keeps_version, RESTORES, 2, "linearizable"),
+    (bugs.refusal_is_not_final, STRANDED, 7, "linearizable"),
+    (bugs.reads_are_not_ordered, world_with("swap get get"), 10, "linearizable"),
     (bugs.bulk_puts_are_not_ordered, world_with("get bulk_put"), 0, "linearizable"),
     (bugs.bulk_deletes_are_not_ordered, world_with("swap bulk_delete"), 0, "linearizable"),
-    (bugs.touches_are_not_ordered, world_with("swap lease touch get"), 6, "linearizable"),
+    (bugs.touches_are_not_ordered, RACING_TOUCHES, 3, "linearizable"),
     (bugs.restores_are_not_ordered, RACING_RESTORES, 1, "linearizable"),
     (
         bugs.lower_level_writes_as_before,
