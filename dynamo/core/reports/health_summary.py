@@ -1,7 +1,6 @@
 """Derives from the nodes' reports which nodes are unreachable, and how many replicas are live."""
 
 import enum
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Set
 
@@ -28,8 +27,7 @@ class Finding(Struct, frozen=True):
         sentence: A one-sentence description of what was observed.
         can_wait: Whether action can be postponed, and why.
         to_do: The recommended action.
-        presses: Whether the finding is urgent, which is the case if `can_wait` starts with "No".
-            The critical alert uses this field, so the alert always agrees with the text.
+        presses: Whether the finding is urgent. The critical alert uses this field.
     """
 
     tone: Severity
@@ -40,7 +38,9 @@ class Finding(Struct, frozen=True):
     presses: bool = False
 
     def __post_init__(self) -> None:
-        force_setattr(self, "presses", bool(re.match(r"No\b", self.can_wait)))
+        # Releases before 0.3.0 set this field only for warnings.
+        if self.tone is Severity.BAD:
+            force_setattr(self, "presses", True)
 
 
 class HealthSummary:

@@ -54,7 +54,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
     fewer = "No. New writes fail or are stored on fewer replicas."
     if full := seen.full:
         message = f"{subject_and_verb(full, 'has', 'have')} no free space left."
-        yield Finding(Severity.BAD, "A disk is full", message, fewer, more_space)
+        yield Finding(Severity.BAD, "A disk is full", message, fewer, more_space, presses=True)
     if failing := seen.nodes_where(_SIGNS["cannot store"]):
         writes = pluralize(
             seen.sum_over_nodes(lambda vitals: vitals.recent.commits_failed), "write"
@@ -65,21 +65,31 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{list_nodes(failing)} could not store {writes} {LATELY}.",
             "No. These writes have fewer replicas until they are repaired.",
             f"Check the log and disk on {list_nodes(failing)}. The store may be full. {more_space}",
+            presses=True,
         )
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
         message = f"{subject_and_verb(stalled, 'is', 'are')} not completing pending disk writes."
-        yield Finding(Severity.BAD, "A disk is stalled", message, fewer, "Check the disk.")
+        yield Finding(
+            Severity.BAD, "A disk is stalled", message, fewer, "Check the disk.", presses=True
+        )
     if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
         message = (
             f"{subject_and_verb(filling, 'has', 'have')} used over 90% of the available space."
         )
         wait = "No. Writes are rejected once the disk is full."
-        yield Finding(Severity.WARN, "A disk is nearly full", message, wait, more_space)
+        yield Finding(
+            Severity.WARN, "A disk is nearly full", message, wait, more_space, presses=True
+        )
     if damaged := seen.nodes_where(_SIGNS["damaged"]):
         message = f"{list_nodes(damaged)} detected corrupted records {LATELY}."
         wait = "No. The records are repaired from other replicas, but the disk may be failing."
         yield Finding(
-            Severity.WARN, "Corrupted records were detected", message, wait, "Check the disk."
+            Severity.WARN,
+            "Corrupted records were detected",
+            message,
+            wait,
+            "Check the disk.",
+            presses=True,
         )
     if crowded := seen.nodes_where(lambda vitals: vitals.current_counts.hints_refused):
         yield Finding(
@@ -88,6 +98,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{list_nodes(crowded)} had no space for hints {LATELY}.",
             "No. Writes that need a stand-in may fail.",
             "Bring the unreachable nodes back online, or raise `hints_bytes_max`.",
+            presses=True,
         )
 
 
@@ -104,6 +115,7 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
             f" {expired.obstacle}.",
             f"No. On {list_nodes(stuck)}, their size exceeds 25% of the remaining free space.",
             "Bring the unreachable nodes back online, or remove them if they are permanently lost.",
+            presses=True,
         )
 
 
@@ -116,6 +128,7 @@ def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{subject_and_verb(twice, 'is', 'are')} running twice.",
             "No. Each process receives only some of the writes.",
             "Stop one of the processes. `dynamo status` shows their addresses.",
+            presses=True,
         )
 
 
@@ -133,6 +146,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             " missing from this one.",
             "No. The smaller side shuts down, and its writes exist only on its own disks.",
             'Keep those disks, and see "Mutual removal" in docs/operate/members.md.',
+            presses=True,
         )
     if strangers := seen.nodes_named_in_reports(lambda vitals: vitals.strangers):
         yield Finding(
@@ -141,6 +155,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"A node from another cluster is responding at the address of {list_nodes(strangers)}.",
             "No. Clients that use this address reach the wrong cluster.",
             f"Stop that node so that {list_nodes(strangers)} can use the address again.",
+            presses=True,
         )
     if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
         awaited = list_nodes({node for one in waiting for node in seen.vitals[one].awaited})
@@ -268,6 +283,7 @@ def expired_certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"The certificate on {list_nodes(expired)} has expired.",
             "No. New TLS connections fail.",
             _RENEW,
+            presses=True,
         )
 
 
@@ -282,12 +298,22 @@ def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
     if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
         left = pluralize(min(due.values()), "full day remains", "full days remain")
         message = f"{subject_and_verb(due, 'needs', 'need')} a new certificate: {left}."
-        can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for a few days."
-        yield Finding(Severity.WARN, "A certificate expires soon", message, can_wait, _RENEW)
+        is_urgent = min(due.values()) < _CERTIFICATE_DAYS_URGENT
+        can_wait = wait if is_urgent else "Yes, for a few days."
+        yield Finding(
+            Severity.WARN,
+            "A certificate expires soon",
+            message,
+            can_wait,
+            _RENEW,
+            presses=is_urgent,
+        )
     if refusing := seen.nodes_where(lambda vitals: vitals.certificate_is_refused):
         message = f"{list_nodes(refusing)} could not load the new certificate and kept the old one."
         to_do = f"Check the log on {list_nodes(refusing)} for the reason."
-        yield Finding(Severity.WARN, "A new certificate was rejected", message, wait, to_do)
+        yield Finding(
+            Severity.WARN, "A new certificate was rejected", message, wait, to_do, presses=True
+        )
 
 
 def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -318,6 +344,7 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
             message,
             "No. Many clients are receiving errors.",
             to_do,
+            presses=True,
         )
     else:
         yield Finding(

@@ -222,6 +222,7 @@ def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
             f"Too few nodes are available: {outlook.now} fail.",
             "No. Clients receive 503 errors.",
             "Bring nodes back online, add nodes, or lower the buckets' quorums (r, w, dw, pr, pw).",
+            presses=True,
         )
 
 

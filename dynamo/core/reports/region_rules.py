@@ -26,7 +26,12 @@ def region_findings(seen: HealthSummary) -> Iterator[Finding]:
         message, _, to_do = fenced[0].rpartition(". ")
         wait = "No. Reads and writes of this data fail until you intervene."
         yield Finding(
-            Severity.BAD, "Replicated data is unavailable", f"{message}.", wait, f"{to_do}."
+            Severity.BAD,
+            "Replicated data is unavailable",
+            f"{message}.",
+            wait,
+            f"{to_do}.",
+            presses=True,
         )
     reports = [vitals.regions for vitals in seen.vitals.values() if vitals.regions.name]
     if not reports:
@@ -55,14 +60,18 @@ def _findings_of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]
         yield Finding(Severity.WARN, "A region is paused", f"{one.name} is paused.", wait, resume)
     elif one.problem:
         to_do = _STATUS
-        if (dead := report.waiting_dead_key_count(one.name)) >= PAUSE_KEYS_MIN:
+        dead = report.waiting_dead_key_count(one.name)
+        is_urgent = dead >= PAUSE_KEYS_MIN
+        if is_urgent:
             wait = (
                 f"No. {pluralize(dead, 'deleted or expired key')} cannot be collected, so disk"
                 " usage keeps growing."
             )
             to_do = f"Run `dynamo region pause {one.name}`, or `remove` if it is permanently lost."
         message = f"Region {one.name} cannot be reached."
-        yield Finding(Severity.WARN, "A region is unreachable", message, wait, to_do)
+        yield Finding(
+            Severity.WARN, "A region is unreachable", message, wait, to_do, presses=is_urgent
+        )
     elif (one.lag_ms or 0) > LAG_MS_MAX:
         is_stuck = one.slow_key and one.slow_key.problem
         state = "is missing a key whose transfer is stuck" if is_stuck else "is catching up"

@@ -56,6 +56,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
             "No. Keys in these partitions cannot be read, or appear to be missing, until a node"
             " that stores them returns.",
             to_do,
+            presses=True,
         )
     elif fewest == 1:
         yield Finding(
@@ -64,6 +65,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
             f"{message} 1 of {n} replicas left{end}",
             f"No. If one more {seen.unit} fails, some keys may become unavailable.",
             f"{to_do} Do not stop or remove any other node in the meantime.",
+            presses=True,
         )
     else:
         most = max(replicas for replicas in live if replicas < n)
@@ -75,6 +77,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
             if outlook.after_a_failure
             else "Yes, but the cluster can tolerate fewer failures.",
             to_do,
+            presses=bool(outlook.after_a_failure),
         )
 
 
@@ -89,6 +92,7 @@ def shared_machine_findings(seen: HealthSummary) -> Iterator[Finding]:
             if seen.away
             else "Only in a test cluster. If that machine fails, these keys become unavailable.",
             _unreachable_advice(seen) if seen.away else "Run nodes on at least three machines.",
+            presses=bool(seen.away),
         )
 
 

@@ -113,6 +113,7 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         sentence=first.sentence,
         can_wait=first.can_wait if pressing is first else f"No: {pressing.sentence}",
         to_do=first.to_do,
+        presses=pressing.presses,
         clients=_effect_on_clients(seen, outlook),
         next_failure=quorum_rules.describe_next_failure(seen, outlook),
         also=also,
