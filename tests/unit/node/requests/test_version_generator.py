@@ -30,7 +30,9 @@ KEY = encode_key(Key(b"default", b"b", b"k"))
 class _Node:
     """A store on a disk that can fail, and a clock that the test sets."""
 
-    def __init__(self, *, siblings_max=100, siblings_bytes_max=60 * 2**20) -> None:
+    def __init__(
+        self, *, siblings_max=100, siblings_bytes_max=60 * 2**20, synchronised_now_ms=lambda: 0
+    ) -> None:
         self.now_s = 0.0
         self.engine = MemoryEngine(SimulatedDisk())
         self.others = EMPTY
@@ -43,7 +45,7 @@ class _Node:
                 siblings_max=siblings_max,
                 siblings_bytes_max=siblings_bytes_max,
             ),
-            SimpleNamespace(synchronised_now_ms=lambda: 0),
+            SimpleNamespace(synchronised_now_ms=synchronised_now_ms, now_ms=lambda: 0),
             SimpleNamespace(
                 objects=ObjectStore(self.engine, lambda key: 0, rng),
                 hints=HintStore(self.engine, lambda key: 0),
@@ -275,3 +277,12 @@ async def test_touch_without_a_local_copy_is_rejected() -> None:
     with pytest.raises(NotReady):
         node.write_detached(PutChange(KEY, encode_value(touch), {}, Conflicts.SIBLINGS))
     assert node.detached == []
+
+
+async def test_write_with_an_outdated_context_needs_no_synchronised_clock() -> None:
+    node = _Node(synchronised_now_ms=pytest.fail)
+    outdated = decode_siblings(await node.write(b"first")).context()
+    held = decode_siblings(await node.write(b"second"))
+    put = _new(context=outdated, conflicts=Conflicts.LATEST)
+    node.versions.state_after_put(put, held, next(iter(outdated)), 2)
+    assert [value.body for value in put.hidden] == [b"second"]
