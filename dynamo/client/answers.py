@@ -25,6 +25,7 @@ from dynamo.client.errors import (
 from dynamo.client.headers import (
     DELETED,
     FOREIGN_CONTEXT,
+    NO_VALUE_FOUND,
     PRIMARIES,
     WARNING,
     parse_context,
@@ -155,7 +156,12 @@ def did_key_exist(answer: HttpAnswer) -> bool:
             raise only_stand_ins()
         return False
     expect_status(answer, 204, read=False)
-    return FOREIGN_CONTEXT not in answer.headers.get(WARNING, "")
+    return not reports_no_value(answer.headers.get(WARNING, ""))
+
+
+def reports_no_value(warnings: str) -> bool:
+    """Whether the warnings of a successful delete say that it has not found a value to remove."""
+    return FOREIGN_CONTEXT in warnings or NO_VALUE_FOUND in warnings
 
 
 def require_route(answer: HttpAnswer, feature: str) -> HttpAnswer:

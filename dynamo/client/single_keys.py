@@ -140,8 +140,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         was written after the read. Use `delete(key, if_match=found)` to prevent that.
 
         Returns:
-            False if there was no value, or if the context belongs to another key. In a bucket
-            without siblings, True if too few primaries responded to rule out a value.
+            False if no value was found, or if the context belongs to another key.
 
         Raises:
             ConditionFailed: The condition does not hold, and the key is unchanged.
@@ -155,7 +154,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         if is_unknown_path(answer):  # the node runs release 0.6 or earlier
             request = replace(request, method="DELETE", path=key_path(full_key))
             answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
-        if (was_there := did_key_exist(answer)) and not has_reached_primary(answer):
+        was_there = did_key_exist(answer)
+        if not has_reached_primary(answer):
             warn_of_stand_ins(UNDELETED)
         return was_there
 

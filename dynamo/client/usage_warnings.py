@@ -6,6 +6,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from dynamo.client.headers import NO_VALUE_FOUND
 from dynamo.core.buckets.property_rules import known_property_names
 from dynamo.core.support.typos import probably_meant_name
 
@@ -51,11 +52,12 @@ def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
 
     Unknown properties are left to `warn_of_unknown_properties`, which also works with older nodes
     and which the caller can disable. A warning about `timeout` is dropped, because the client adds
-    that parameter to every request, and enforces the deadline itself.
+    that parameter to every request, and enforces the deadline itself. A delete that has found no
+    value reports that in its result.
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in _BEFORE_WARNING_CODE.split(text):
-            if warning.startswith(_IGNORED_TIMEOUT):
+            if warning.startswith((*_IGNORED_TIMEOUT, NO_VALUE_FOUND)):
                 continue
             ignored = _IGNORED_PROPERTY.match(warning)
             if not (ignored and unknown_properties([ignored[1]])):

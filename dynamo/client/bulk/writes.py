@@ -3,10 +3,10 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
+from dynamo.client.answers import reports_no_value
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
-from dynamo.client.headers import FOREIGN_CONTEXT
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
@@ -116,7 +116,7 @@ def _key_existed(result: BulkResult) -> bool:
         if result.status != 204:
             raise only_stand_ins()
         warn_of_stand_ins(UNDELETED)
-    return result.status == 204 and FOREIGN_CONTEXT not in (result.warning or "")
+    return result.status == 204 and not reports_no_value(result.warning or "")
 
 
 def _too_large(_: _Delete) -> Awaitable[bool]:

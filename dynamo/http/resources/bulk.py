@@ -13,7 +13,7 @@ from msgspec.json import Decoder
 from dynamo.api.api import Api
 from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
-from dynamo.api.objects import DeleteResult, PutResult
+from dynamo.api.objects import NO_VALUE_FOUND, DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
     KEYS_MAX,
@@ -249,6 +249,8 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
 
 
 def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
+    if deleted.is_precautionary:
+        result.warning = NO_VALUE_FOUND
     result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_from_stand_ins:
         result.primaries = 0

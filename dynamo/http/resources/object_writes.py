@@ -11,7 +11,7 @@ from dynamo.api.api import Api
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
-from dynamo.api.objects import PutResult, Trace
+from dynamo.api.objects import NO_VALUE_FOUND, PutResult, Trace
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
@@ -222,8 +222,11 @@ class ObjectWriteHandlers:
         )
         if condition is not None and not api.objects.serializes_conditions:
             request.warnings += (UNSERIALIZED_CONDITION,)
+        if deleted.is_precautionary:
+            request.warnings += (NO_VALUE_FOUND,)
         # A delete with a context never gets 404, which would claim that the key is absent.
-        reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
+        is_stored = deleted.was_there or deleted.is_precautionary or context is not None
+        reply = DELETED if is_stored else NOT_FOUND
         return with_stand_in_header(reply, deleted.is_from_stand_ins)
 
     async def _read_body(

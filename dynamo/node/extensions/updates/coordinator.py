@@ -73,13 +73,16 @@ class DeleteResult(NamedTuple):
     """The result of a delete.
 
     Attributes:
-        was_there: False if no context was given and the key was found to have no value.
+        was_there: False if no context was given and no value was found.
         is_from_stand_ins: no primary has answered the read before the delete, or no primary has
             stored the tombstone.
+        is_precautionary: no value was found, but too few primaries answered to rule one out, so a
+            tombstone was stored anyway.
     """
 
     was_there: bool
     is_from_stand_ins: bool
+    is_precautionary: bool = False
 
 
 class DataTypeCoordinator(Coordinator):
@@ -265,7 +268,7 @@ class DataTypeCoordinator(Coordinator):
             RequestError: as for `get` and `put`.
         """
         ctx, deadline_s = self._ctx, self._clock_s() + timeout_s
-        existed = has_primaries = True
+        existed, has_primaries, may_exist = True, True, False
         encoded, began_s = self._encode_key(key), min(ctx.stopwatch_s(), grace_start_s)
 
         def terms() -> dict[str, Any]:
@@ -296,9 +299,8 @@ class DataTypeCoordinator(Coordinator):
             if not (wins or may_exist or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
             context = state.context()
-            existed = may_exist or (
-                has_non_tombstone_value(state)
-                and not is_dead(encode_siblings(state), self._time.now_ms())
+            existed = has_non_tombstone_value(state) and not is_dead(
+                encode_siblings(state), self._time.now_ms()
             )
             if holds_datatype(state):
                 seen, is_typed = state.version_vector(), True
@@ -307,7 +309,8 @@ class DataTypeCoordinator(Coordinator):
             seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
 
         def result_of(request: AnyWriteRequest) -> DeleteResult:
-            return DeleteResult(existed, request.is_at_stand_ins_only or not has_primaries)
+            is_from_stand_ins = request.is_at_stand_ins_only or not has_primaries
+            return DeleteResult(existed, is_from_stand_ins, may_exist and not existed)
 
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:

@@ -72,6 +72,14 @@ async def test_put_and_delete_warn_of_possible_older_value(python_client):
         assert await bucket.delete_many(["l"]) == [True]
 
 
+async def test_precautionary_delete_does_not_report_a_value(python_client):
+    bucket = python_client.bucket("b", codec=TEXT)
+    with pytest.warns(StandInWarning, match="older value"):
+        assert await bucket.delete("k") is False
+    with pytest.warns(StandInWarning, match="older value"):
+        assert await bucket.delete_many(["l"]) == [False]
+
+
 async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
     bucket = python_client.bucket("b", codec=TEXT)
     for write in (bucket.update("k", pytest.fail), bucket.put("k", "x", if_none_match=True)):
