@@ -165,6 +165,8 @@ class LazyCommandGroup(SuggestingGroup):
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  click's signature
         prepare_standard_streams()
         escape_terminal_output()
+        # On Windows, click would expand variables, `~` and wildcards even in quoted arguments.
+        extra["windows_expand_args"] = False
         try:
             with warnings.catch_warnings():
                 # The client's warnings are part of a command's output, so PYTHONWARNINGS must

@@ -1,10 +1,12 @@
 """The command line: help, usage errors, and the output of errors."""
 
+import os
 import re
 import socket
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -357,3 +359,13 @@ def test_invalid_url_error_names_environment_variable(url: str) -> None:
     done = CliRunner().invoke(main, ["get", "b", "k"], env={"DYNAMO_NODES": url})
     assert done.exit_code != 0
     assert "DYNAMO_NODES" in done.stderr
+
+
+def test_arguments_are_not_expanded_on_windows(monkeypatch) -> None:
+    monkeypatch.setattr(click.core, "os", SimpleNamespace(**{**vars(os), "name": "nt"}))
+    monkeypatch.setattr(sys, "argv", ["dynamo", "$WORD"])
+    with (
+        CliRunner().isolation(env={"WORD": "expanded"}),
+        pytest.raises(click.UsageError, match="WORD"),
+    ):
+        main(standalone_mode=False)
