@@ -32,7 +32,7 @@ _INDEX = "x-riak-index-"
 _LINK = re.compile(r"\s*<([^>]*)>\s*;\s*(riaktag|rel)=\"([^\"]*)\"\s*")
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _SECONDS = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?")
-_UNSENDABLE = re.compile(r"[\r\n\0]")
+_UNSENDABLE = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")  # control characters other than tab
 
 
 def headers_for_put(value: Value, context: Context | None) -> dict[str, str]:
@@ -131,8 +131,11 @@ def _check(name: str, text: str) -> None:
         text.encode("utf-8")
     except UnicodeEncodeError as error:
         raise BadRequest(f"header {name!r} cannot be encoded as UTF-8") from error
-    if _UNSENDABLE.search(text):
-        raise BadRequest(f"header {name!r} contains a line break or a NUL character")
+    if unsendable := _UNSENDABLE.search(text):
+        raise BadRequest(
+            f"header {name!r} contains the control character {unsendable[0]!r}, which HTTP does not"
+            " allow; remove it, or encode the text"
+        )
 
 
 def _modified_at_ms(headers: Mapping[str, str]) -> int:

@@ -94,3 +94,10 @@ def test_invalid_base64_context_raises_bad_answer() -> None:
 def test_invalid_header_content_is_rejected(value: Value) -> None:
     with pytest.raises(BadRequest):
         headers_for_put(value, None)
+
+
+@pytest.mark.parametrize("character", "\x01\x08\x0b\x1b\x1f\x7f")
+def test_control_characters_other_than_tab_are_rejected(character) -> None:
+    assert headers_for_put(Value(body=b"", meta=(("a", "b\tc"),)), None)
+    with pytest.raises(BadRequest):
+        headers_for_put(Value(body=b"", meta=(("a", character),)), None)
