@@ -4,7 +4,7 @@ Each route declares the input that it uses (`HttpRoute.parameters`), and the rou
 request against that declaration. Other input produces a warning rather than an error, because
 applications send cache busters and options that only Riak supports. The exception is input that
 restricts a write: ignoring it would change data that the client meant to protect, so the request is
-rejected.
+rejected. A precondition that cannot fail restricts nothing, and only produces a warning.
 
 Clients repeat the same headers and queries, so the results are cached.
 """
@@ -15,7 +15,6 @@ from typing import Final, NamedTuple, cast
 
 from dynamo.core.support.typos import probably_meant_name
 from dynamo.http.epoch_header import EPOCH, known_epoch
-from dynamo.http.failures import WRITING
 from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http_date_s
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.parameters import parse_n_val, parse_query, query_entries
@@ -66,10 +65,13 @@ class Findings(NamedTuple):
 
 
 class InputChecker:
-    """Checks requests against a route's method and parameters. `deletes` is `HttpRoute.deletes`."""
+    """Checks requests against a route's parameters. The flags are properties of `HttpRoute`."""
 
-    def __init__(self, method: str, declared: tuple[str, ...], *, deletes: bool) -> None:
-        self._method = method
+    def __init__(
+        self, declared: tuple[str, ...], *, writes: bool, deletes: bool, always_exists: bool
+    ) -> None:
+        self._writes = writes
+        self._always_exists = always_exists
         self._deletes = deletes
         self._parameters = _QUERY_PARAMETERS.intersection(declared)
         self._headers = {_family_of(name.lower()) for name in declared} | {_CLIENT_ID}
@@ -92,19 +94,26 @@ class InputChecker:
     def _check_headers(self, headers: Headers) -> Findings:
         names = [name for name in map(str.lower, headers) if name.startswith(_CHECKED_HEADERS)]
         unused = [name for name in names if _family_of(name) not in self._headers]
-        is_write = self._method in WRITING
-        if is_write and (unsupported := sorted(_PRECONDITIONS.intersection(unused))):
+        unsupported = sorted(name for name in unused if self._restricts_write(name, headers[name]))
+        if unsupported:
             return Findings(
                 (),
                 f"this endpoint does not support {unsupported[0].title()}: conditions apply only to"
                 " a PUT, POST or DELETE of a single key under /keys/",
             )
         used = {name: headers[name] for name in names if _family_of(name) in self._headers}
-        date = used.get("if-unmodified-since")
-        if is_write and date is not None and parse_http_date_s(date) is None:
+        date = "" if "if-match" in used else used.get("if-unmodified-since", "")
+        if self._restricts_write("if-unmodified-since", date) and parse_http_date_s(date) is None:
             return Findings((), f"If-Unmodified-Since {_EXPECTED_DATE}")
         ignored = map(_ignored_header, unused[:_WARNED_NAMES_MAX])
-        return Findings((*ignored, *_header_value_warnings(headers, used, is_write=is_write)), "")
+        unusable = _header_value_warnings(headers, used, is_write=self._writes)
+        return Findings((*ignored, *unusable), "")
+
+    def _restricts_write(self, name: str, text: str) -> bool:
+        """Whether a header is a precondition that could prevent this route from changing data."""
+        if not (self._writes and name in _PRECONDITIONS and text.strip()):
+            return False
+        return not (self._always_exists and name == "if-match" and text.strip() == "*")
 
 
 checker_for = cache(InputChecker)

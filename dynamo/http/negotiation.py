@@ -192,18 +192,22 @@ def has_write_conditions(headers: Headers) -> bool:
     return "If-None-Match" in headers or "If-Match" in headers or "If-Unmodified-Since" in headers
 
 
-def parse_condition(headers: Headers) -> Condition:
-    """The condition in the headers that both reads and writes can have."""
+def parse_condition(headers: Headers, *, is_write: bool = True) -> Condition:
+    """The condition in the headers that both reads and writes can have.
+
+    Some clients quote the `*` of `If-None-Match`. Treating that as an ETag, which never matches,
+    would let a write replace the value that the header was meant to protect.
+    """
     return Condition(
         _plain_tags(headers.get("If-Match"), weak=False),
-        _plain_tags(headers.get("If-None-Match"), weak=True),
+        _plain_tags(headers.get("If-None-Match"), weak=True, any_wildcard=is_write),
         parse_http_date_s(headers.get("If-Unmodified-Since")),
     )
 
 
 def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int) -> int | None:
     """The status that answers a read if a condition does not hold; None if all hold."""
-    condition = parse_condition(headers)
+    condition = parse_condition(headers, is_write=False)
     if not has_quoted_etag(headers.get("If-None-Match", "*")):  # Riak sends the value in this case
         condition = replace(condition, if_none_match=None)
     if (mismatch := find_mismatch(condition, current)) is not None:
@@ -216,10 +220,13 @@ def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int
     return None
 
 
-def _plain_tags(header: str | None, *, weak: bool) -> tuple[str, ...] | None:
+def _plain_tags(
+    header: str | None, *, weak: bool, any_wildcard: bool = False
+) -> tuple[str, ...] | None:
     """The ETags in a header, without `GZIP_TAG`. With `weak`, those marked `W/` count too.
 
     The quotes may be omitted, as they are in `vtag` and in the output of `dynamo get --json`.
+    With `any_wildcard`, a `*` matches every ETag even if it is quoted or part of a list.
     """
     if header is None:
         return None
@@ -227,7 +234,7 @@ def _plain_tags(header: str | None, *, weak: bool) -> tuple[str, ...] | None:
         return (ANY_TAG,)
     listed = _TAG.findall(header) + _BARE_TAG.findall(_TAG.sub(",", header))
     tags = (tag.removesuffix(GZIP_TAG) for marked, tag in listed if weak or not marked)
-    return tuple(tag for tag in tags if tag != ANY_TAG)
+    return tuple(tag for tag in tags if any_wildcard or tag != ANY_TAG)
 
 
 def has_quoted_etag(header: str) -> bool:

@@ -61,7 +61,12 @@ class Router:
         resources = ResourceHandlers(api, metrics, partial(openapi_document_bytes, VERSION))
         by_path: dict[str, dict[str, _BoundRoute]] = {}
         for route in ROUTES:
-            checker = checker_for(route.method, tuple(route.parameters), deletes=route.deletes)
+            checker = checker_for(
+                tuple(route.parameters),
+                writes=route.writes,
+                deletes=route.deletes,
+                always_exists=route.always_exists,
+            )
             bound = _BoundRoute(route, route.handler(resources), checker, route.cache_line)
             by_path.setdefault(route.path, {}).update(dict.fromkeys(route.methods, bound))
         self._paths = PathTable(by_path)

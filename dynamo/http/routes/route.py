@@ -81,6 +81,16 @@ class HttpRoute:
     no_store: bool = False
 
     @property
+    def writes(self) -> bool:
+        """Whether the route can change anything. A bulk read is a POST, but only reads."""
+        return self.method != "GET" and not self.path.endswith("/bulk/get")
+
+    @property
+    def always_exists(self) -> bool:
+        """Whether the resource exists before it is first written, as properties do."""
+        return self.path.endswith("/props") or (self.method, self.path) == ("PUT", "/riak/{bucket}")
+
+    @property
     def deletes(self) -> bool:
         """Whether the route is a DELETE, or a POST that stands for one."""
         return self.method == "DELETE" or self.path.endswith("/delete")

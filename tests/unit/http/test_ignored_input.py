@@ -80,6 +80,8 @@ async def test_headers_that_clients_and_proxies_always_send_get_no_warning(clien
         ("POST", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),
         ("DELETE", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),
         ("PUT", "", {"If-None-Match": "{tag}"}, 412),
+        ("PUT", "", {"If-None-Match": '"*"'}, 412),
+        ("DELETE", "", {"If-None-Match": '"other", W/"*"'}, 412),
     ],
 )
 async def test_write_with_unmet_condition_leaves_the_value_unchanged(
@@ -90,6 +92,27 @@ async def test_write_with_unmet_condition_leaves_the_value_unchanged(
     headers = {name: text.format(stale=stale, tag=tag[1:-1]) for name, text in headers.items()}
     assert (await client.ask(method, K + query, {**PLAIN, **headers}, b"")).status == status
     assert (await client.get(K)).body == b"new"
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "status"),
+    [
+        ("PUT", K, {"If-Unmodified-Since": ""}, 204),
+        ("PUT", K, {"If-Unmodified-Since": "invalid", "If-Match": "*"}, 204),
+        ("PUT", "/buckets/b/props", {"If-None-Match": ""}, 204),
+        ("PUT", "/buckets/b/props", {"If-Match": "*"}, 204),
+        ("PUT", "/riak/b", {"If-Match": "*"}, 204),
+        ("POST", "/buckets/b/bulk/get", {"If-None-Match": "*"}, 200),
+        ("PUT", "/buckets/b/props", {"If-None-Match": "*"}, 400),
+        ("POST", "/buckets/b/bulk/delete", {"If-Match": "*"}, 400),
+    ],
+)
+async def test_precondition_only_warns_if_it_is_harmless(client, method, path, headers, status):
+    await client.put(K)
+    body = b'{"keys": ["k"]}' if "bulk" in path else b'{"props": {"r": 1}}'
+    response = await client.ask(method, path, {**JSON, **headers}, body)
+    assert response.status == status
+    assert ("if-" in response.headers.get("x-dynamo-warning", "")) == (status < 400)
 
 
 async def test_if_match_accepts_an_unquoted_etag(client):

@@ -93,7 +93,8 @@ async def test_undeclared_input_is_named_in_an_error_or_a_warning(admin_client):
     for route in ROUTES:
         path = route.path.replace("{", "").replace("}", "")
         names = [name for name in UNDECLARED if name not in route.parameters]
-        restricting = [*PRECONDITIONS] if route.method in WRITING else []
+        is_write = route.method in WRITING and not path.endswith("/bulk/get")
+        restricting = [*PRECONDITIONS] if is_write else []
         if route.name.startswith(("delete", "remove", "reset")):
             restricting += ["vtag", "member", "prefix"]
         for name in set(restricting).intersection(names):
