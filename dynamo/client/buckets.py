@@ -3,6 +3,7 @@
 import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar, Unpack
 
@@ -13,10 +14,11 @@ from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import T, decode_with, encode_with
 from dynamo.client.conditions import condition_headers
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.errors import ConditionFailed
+from dynamo.client.errors import ConditionFailed, Undecodable
 from dynamo.client.headers import TTL
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
+from dynamo.client.network.endpoint_log import log
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -222,15 +224,26 @@ class BucketClient(SingleKeyRequests[T]):
         `timeout_s` for its result or error. Other processes may load the key too, so this method
         returns the newest sibling instead of raising `Conflict`. If only stand-ins responded and
         the bucket does not keep siblings, the loaded value is not stored, since it could hide one.
+
+        A value that the codec cannot decode, for example after a change to its class, is loaded
+        again and replaced. The client logs a warning when that happens.
         """
         check_options(options, UpdateOptions)
+        has_loaded = False
 
         async def read_again_or_load() -> Value:
+            nonlocal has_loaded
             seen = await self.get(
                 key, **options_declared_by(options, ReadOptions)
             )  # read again, since another caller may just have loaded the key
-            if (cached := _newest(seen.siblings)) is not None:
+            if (cached := self._newest_if_decodable(seen)) is not None:
                 return cached
+            if seen:
+                log.warning(
+                    "reloading a value in bucket %r that the codec cannot decode",
+                    self._requests.key(key).bucket.decode(errors="replace"),
+                )
+            has_loaded = True
             loaded = load()
             value = encode_with(
                 await loaded if inspect.isawaitable(loaded) else loaded, self._codec
@@ -246,16 +259,30 @@ class BucketClient(SingleKeyRequests[T]):
                 )
             except ConditionFailed:  # the bucket is consistent, and another process was first
                 seen = await self.get(key, **options_declared_by(options, ReadOptions))
-            return _newest(seen.siblings) or value
+                return self._newest_if_decodable(seen) or value
+            return value
 
         value = _newest((await self.get(key, **options_declared_by(options, ReadOptions))).siblings)
-        if value is None:
-            wait_s = options.get("timeout_s") or self._client_parts.timeout_s
-            full_key = self._requests.key(key)
-            value = await self._client_parts.loads.join_or_load(
-                full_key, read_again_or_load, wait_s
-            )
-        return decode_with(value, self._codec, key)
+        if value is not None:
+            with suppress(Undecodable):
+                return decode_with(value, self._codec, key)
+        wait_s = options.get("timeout_s") or self._client_parts.timeout_s
+        full_key = self._requests.key(key)
+        value = await self._client_parts.loads.join_or_load(full_key, read_again_or_load, wait_s)
+        try:
+            return decode_with(value, self._codec, key)
+        except Undecodable:
+            if has_loaded:
+                raise
+        # The value came from a concurrent caller that uses another codec.
+        return decode_with(await read_again_or_load(), self._codec, key)
+
+    def _newest_if_decodable(self, seen: Found[T]) -> Value | None:
+        if (value := _newest(seen.siblings)) is not None:
+            with suppress(Undecodable):
+                decode_with(value, self._codec)
+                return value
+        return None
 
     def counter(self, key: Name) -> CounterKey:
         """Return the counter at `key`.

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from dynamo import JSON, Client
+from dynamo import JSON, TEXT, Client, Undecodable, Value
 from dynamo.errors import DeadlineExceeded
-from tests.unit.client.scripted import MISSING, STORED, node, shows
+from tests.unit.client.scripted import MISSING, STORED, node, says, shows
 
 
 class Source:
@@ -72,3 +72,32 @@ async def test_waiter_takes_over_from_cancelled_loader(cold):
 async def test_loader_is_not_called_if_value_exists(script):
     async with node(*script) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).get_or_load("k", pytest.fail) is None
+
+
+@pytest.mark.parametrize("outcome", [STORED, says(412)], ids=["stored", "lost a race"])
+async def test_undecodable_value_is_reloaded_and_logged(outcome, caplog):
+    old = shows(b"not JSON")
+    async with node(old, old, outcome, old) as one, Client([one.url]) as client:
+        assert await client.bucket("b", codec=JSON).get_or_load("k", lambda: 7) == 7
+    assert "X-Riak-Vclock" in one.requests[2].headers
+    assert caplog.text.count("cannot decode") == 1
+
+
+async def test_undecodable_result_of_the_loader_is_not_loaded_again():
+    results = [Value(body=b"not JSON")]
+    async with node(is_empty) as one, Client([one.url]) as client:
+        with pytest.raises(Undecodable):
+            await client.bucket("b", codec=JSON).get_or_load("k", results.pop)
+
+
+async def test_waiter_loads_the_key_if_it_cannot_decode_the_shared_result():
+    async with node(is_empty) as one, Client([one.url]) as client, asyncio.TaskGroup() as group:
+        numbers, waiters = client.bucket("b", codec=JSON), []
+
+        async def load_text():
+            waiters.append(group.create_task(numbers.get_or_load("k", lambda: 7)))
+            await asyncio.sleep(0.05)
+            return "not JSON"
+
+        await client.bucket("b", codec=TEXT).get_or_load("k", load_text)
+        assert await waiters[0] == 7
