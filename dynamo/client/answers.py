@@ -46,7 +46,7 @@ GATEWAY_STATUSES = (502, 504)
 """Sent only by proxies, when a node fails or does not respond. A write may have been applied."""
 
 _MAY_BE_RESENT = (
-    "The outcome is unknown: the request passed through a proxy that may have sent it twice, and"
+    "The outcome is unknown: the client or a proxy may have sent the request twice, and"
     " the first copy may have succeeded. Check the current state before you retry."
 )
 
@@ -74,7 +74,7 @@ class HttpAnswer:
 
     Attributes:
         headers: by name in lower case; repeated headers are joined by `, `.
-        may_be_resent: a proxy may have sent the write twice, so a failure is never definite.
+        may_be_resent: the write may have been sent twice, so a failure is never definite.
     """
 
     status: int

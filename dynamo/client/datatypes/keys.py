@@ -4,7 +4,8 @@ Like any write, an update goes to the next endpoint only if it certainly had no 
 increment would count twice, so after an error that is not `definite` the application decides.
 
 A removal undoes only the adds that one read saw, not concurrent ones. The caller passes the
-context of that read, or the client reads first.
+context of that read, or the client reads first. Repeating a removal with the same context removes
+nothing more, so an update that only removes members or fields is retried after any failure.
 """
 
 import json
@@ -31,6 +32,7 @@ from dynamo.client.datatypes.operations import (
     decode_map_value,
     decode_set_value,
     has_removals,
+    is_repeatable,
     map_operation,
     set_operation,
 )
@@ -118,11 +120,12 @@ class DataTypeKey(Generic[_V]):
             options=[("returnvalue" if self._is_plain else "returnbody", returns or None)],
             headers={"content-type": "application/json"},
             body=json.dumps(operation).encode(),
+            is_idempotent=is_repeatable(operation),
         )
         try:
             answer = await self._ask(request, options, UpdateOptions)
         except DynamoError as error:
-            if not error.definite:
+            if not (error.definite or request.is_idempotent):
                 error.add_note(
                     "the update may have been applied; retrying an increment may count it twice"
                 )
@@ -263,7 +266,11 @@ class SetKey(CollectionKey[frozenset[str]]):
         return member in _warn_if_only_stand_ins(seen, "members may be missing").value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
-        """Add members. This is safe to retry."""
+        """Add members.
+
+        Retrying after an error that is not `definite` can restore a member that another client has
+        removed in the meantime, so the client does not do that automatically.
+        """
         await self._apply(
             set_operation(Members(add=_require_strings("add", members))), None, options
         )
@@ -274,7 +281,8 @@ class SetKey(CollectionKey[frozenset[str]]):
         """Remove members, undoing the additions that `context` covers.
 
         Without a context, the client reads the key first. A member that is added again concurrently
-        remains in the set. Removing a missing member does not raise an exception.
+        remains in the set. Removing a missing member does not raise an exception. If the response
+        is lost, the client retries with the same context.
         """
         operation = set_operation(Members(remove=_require_strings("remove", members)))
         if context is None:
@@ -296,7 +304,7 @@ class HllKey(DataTypeKey[int]):
     _read = staticmethod(decode_count_value)
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
-        """Add members to the estimate. This is safe to retry."""
+        """Add members to the estimate. A member that is added twice counts once."""
         await self._apply(
             set_operation(Members(add=_require_strings("add", members))), None, options
         )

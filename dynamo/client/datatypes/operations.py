@@ -111,6 +111,15 @@ def has_removals(changes: Changes) -> bool:
     )
 
 
+def is_repeatable(operation: Json) -> bool:
+    """Whether an operation only removes the members or fields that its context covers.
+
+    A removal inside a field does not qualify, because it also creates that field if it is missing.
+    """
+    removals = ({"context", "remove_all"}, {"context", "remove"})
+    return isinstance(operation, dict) and set(operation) in removals
+
+
 def decode_set_value(value: Json) -> frozenset[str]:
     """The value of a set.
 

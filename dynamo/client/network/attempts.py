@@ -4,8 +4,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Generic, TypeVar, cast
 
 from dynamo.client.answers import GATEWAY_STATUSES, HttpAnswer, has_reached_primary, was_carried_out
 from dynamo.client.errors import Lost, NoAnswer, Unavailable, Unreachable
@@ -96,6 +96,8 @@ class RequestAttempts(Generic[_T]):
         for failed, _ in self.failures:
             if failed != url:
                 self._demote(failed)
+        if isinstance(response, HttpAnswer) and any(not e.definite for _, e in self.failures):
+            return cast("_T", replace(response, may_be_resent=True))
         return response
 
     def most_informative_failure(self) -> DynamoError:

@@ -139,3 +139,44 @@ async def test_usage_error_suggests_alternative(answer, mistake, advice):
     async with node(answer) as one, Client([one.url]) as client:
         with pytest.raises(BadRequest, match=advice):
             await mistake(typed(client))
+
+
+@pytest.mark.parametrize(
+    "remove",
+    [
+        lambda bucket: bucket.set("k").remove("a", context=CONTEXT),
+        lambda bucket: bucket.map("k").update({"a": None}, context=CONTEXT),
+    ],
+    ids=["set", "map"],
+)
+async def test_removal_is_retried_with_the_same_context(remove):
+    async with (
+        node(hangs_up) as one,
+        node(STORED) as two,
+        Client([one.url, two.url], direct=False) as client,
+    ):
+        await remove(typed(client))
+    assert one.bodies == two.bodies
+
+
+@pytest.mark.parametrize("change", [Increment(), "text", Members(add=["a"]), {"inner": None}])
+async def test_removal_with_another_change_is_not_retried(change):
+    async with (
+        node(hangs_up) as one,
+        node(STORED) as two,
+        Client([one.url, two.url], direct=False) as client,
+    ):
+        with pytest.raises(DynamoError):
+            await typed(client).map("k").update({"a": None, "b": change}, context=CONTEXT)
+    assert not two.requests
+
+
+async def test_rejected_retry_leaves_the_outcome_of_a_removal_unknown():
+    async with (
+        node(hangs_up) as one,
+        node(says(429)) as two,
+        Client([one.url, two.url], direct=False) as client,
+    ):
+        with pytest.raises(DynamoError) as caught:
+            await typed(client).set("k").remove("a", context=CONTEXT)
+    assert not caught.value.definite
