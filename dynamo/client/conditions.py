@@ -4,7 +4,7 @@ import re
 from typing import Any
 
 from dynamo.client.headers import VCLOCK
-from dynamo.client.values import AbsentETag, Context, Found
+from dynamo.client.values import Context, Found, UnknownETag
 from dynamo.errors import BadRequest
 
 Expected = Found[Any] | str
@@ -19,22 +19,22 @@ def condition_headers(
     """The headers for a write's causal context and its conditions (If-Match, If-None-Match).
 
     If `if_match` is a read's result, that read's context is the default for `context`. If the read
-    found no value, the condition is that the key still has none.
+    found no value, the condition is that the key still has none. An empty ETag means the same.
 
     Raises:
         BadRequest: `if_match` has no valid ETag, or is combined with `if_none_match`.
     """
     if isinstance(if_match, Found):
         context = context or if_match.context
-        if_match = if_match.etag if if_match.exists else AbsentETag()
-    if isinstance(if_match, AbsentETag):
-        if_match, if_none_match = None, True
-    if if_match is not None and if_none_match:
-        raise BadRequest("if_match and if_none_match are mutually exclusive; pass only one of them")
-    if if_match == "":
+        if_match = (if_match.etag or UnknownETag()) if if_match.exists else ""
+    if isinstance(if_match, UnknownETag):
         raise BadRequest(
             "if_match is an empty ETag, as in results of get_many and get_each; use get instead"
         )
+    if if_match == "":
+        if_match, if_none_match = None, True
+    if if_match is not None and if_none_match:
+        raise BadRequest("if_match and if_none_match are mutually exclusive; pass only one of them")
     headers = {} if context is None else {VCLOCK: str(context)}
     if if_match is not None:
         headers["if-match"] = _quote_etag(if_match)

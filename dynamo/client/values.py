@@ -1,7 +1,7 @@
 """The result of a read: siblings, their context, and the single value.
 
-Concurrent writes leave siblings, and only the application can merge them (Dynamo 4.4). With several
-siblings and no resolver, `Found.value` raises `Conflict`, so that no application overlooks them.
+Concurrent writes leave siblings, and only the application can merge them (Dynamo 4.4). If they
+differ and there is no resolver, `Found.value` raises `Conflict`, so that they are not overlooked.
 """
 
 import base64
@@ -25,11 +25,12 @@ use `Found.siblings` instead of a resolver.
 """
 
 
-class AbsentETag(str):
-    """The empty ETag of a missing key. As a condition, it requires that the key is still missing.
+AbsentETag = str
+"""The type of a missing key's ETag. Results that release 0.7.0 pickled refer to this name."""
 
-    It is not None, because `if_match=None` means that a write has no condition.
-    """
+
+class UnknownETag(str):
+    """The empty ETag of an existing key in a bulk read, which `if_match` rejects."""
 
     __slots__ = ()
 
@@ -94,7 +95,7 @@ class Found(Generic[T]):
 
     def __post_init__(self) -> None:
         if self.etag is None:
-            object.__setattr__(self, "etag", "" if self.exists else AbsentETag())
+            object.__setattr__(self, "etag", UnknownETag() if self.exists else "")
 
     def __bool__(self) -> bool:
         return self.exists
@@ -109,11 +110,11 @@ class Found(Generic[T]):
         """The decoded value, after merging any siblings, or None if the key does not exist.
 
         Raises:
-            Conflict: There are several siblings, and the bucket has no resolver.
+            Conflict: The siblings differ in body or metadata, and the bucket has no resolver.
             BadRequest: The bucket has no codec, and the resolver did not return a `Value`.
             Undecodable: The codec cannot decode a sibling.
         """
-        if len(self.siblings) > 1 and self.resolve is None:
+        if len(self.siblings) > 1 and self.resolve is None and _differ(self.siblings):
             raise Conflict(self.siblings)
         values = self.values
         if len(values) > 1 and self.resolve is not None:
@@ -147,3 +148,18 @@ class Found(Generic[T]):
     def as_stored(self) -> "Found[Value]":
         """Return the same result without the bucket's resolver and codec."""
         return cast("Found[Value]", replace(self, resolve=None, codec=NO_CODEC))
+
+
+def _differ(siblings: Sequence[Value]) -> bool:
+    """Whether siblings differ in anything but their times and the order of their metadata."""
+    first, *others = (
+        replace(
+            sibling,
+            meta=tuple(sorted(sibling.meta)),
+            indexes=tuple(sorted(sibling.indexes)),
+            modified_at_ms=0,
+            expires_at_ms=None,
+        )
+        for sibling in siblings
+    )
+    return any(other != first for other in others)

@@ -1,6 +1,7 @@
 """`Found` and `Context`: conflicts must be resolved or inspected explicitly."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import cast
 
 import pytest
@@ -89,3 +90,26 @@ def test_resolver_returning_wrong_type_raises() -> None:
 )
 def test_a_result_is_true_only_if_the_key_has_a_value(siblings, exists):
     assert bool(Found(siblings=siblings, context=CONTEXT)) is exists
+
+
+def test_identical_siblings_do_not_conflict_but_all_reach_a_resolver() -> None:
+    found = Found(siblings=(MILK, replace(MILK, modified_at_ms=5)), context=CONTEXT)
+    assert found.value == MILK
+    assert replace(found, resolve=union).value == Value(body=b"milk+milk")
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [
+        {"content_type": "text/plain"},
+        {"content_encoding": "gzip"},
+        {"meta": (("a", "b"),)},
+        {"indexes": (("a_bin", "b"),)},
+        {"links": ((b"b", b"k", b"t"),)},
+        {"deleted": True},
+    ],
+)
+def test_siblings_with_equal_bodies_conflict_if_anything_else_differs(difference) -> None:
+    empty = Value(body=b"")
+    with pytest.raises(Conflict):
+        _ = Found(siblings=(empty, empty, replace(empty, **difference)), context=CONTEXT).value

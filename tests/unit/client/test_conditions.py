@@ -58,7 +58,7 @@ async def test_etag_of_missing_key_is_sent_as_if_none_match(read):
     async with node(read, STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
         etag = pickle.loads(pickle.dumps((await bucket.get("k")).etag))
-        assert not etag
+        assert (type(etag), etag) == (str, "")  # survives any serialization
         await bucket.put("k", b"", if_match=etag)
         await bucket.put("k", b"", if_match=etag, if_none_match=True)
         await bucket.delete("k", if_match=etag)
@@ -76,7 +76,6 @@ async def test_etag_is_quoted(given, sent):
 @pytest.mark.parametrize(
     "conditions",
     [
-        {"if_match": ""},
         {"if_match": "a\r\nb"},
         {"if_match": True},
         {"if_match": CONTEXT},
