@@ -25,7 +25,6 @@ from dynamo.client.errors import (
 from dynamo.client.headers import (
     DELETED,
     FOREIGN_CONTEXT,
-    NO_VALUE_FOUND,
     PRIMARIES,
     WARNING,
     parse_context,
@@ -34,6 +33,7 @@ from dynamo.client.headers import (
 )
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.paths import Name
+from dynamo.client.usage_warnings import NO_VALUE_FOUND
 from dynamo.client.values import Found, Resolver
 from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
 

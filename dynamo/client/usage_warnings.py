@@ -6,7 +6,6 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from dynamo.client.headers import NO_VALUE_FOUND
 from dynamo.core.buckets.property_rules import known_property_names
 from dynamo.core.support.typos import probably_meant_name
 
@@ -15,6 +14,9 @@ UNDELETED: Final = "an older value may survive the delete"
 
 UNREPLACED: Final = "the write was stored, but might not replace an older value"
 """The warning for a put that has reached no primary."""
+
+NO_VALUE_FOUND: Final = "no-value-found:"
+"""The start of the server's warning that a delete only stored a tombstone."""
 
 _BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")
 _IGNORED_PROPERTY: Final = re.compile(r"ignored-property: (\S*)")
