@@ -77,6 +77,11 @@ class RequestAttempts(Generic[_T]):
         """Make one attempt, and return its response or its error."""
         try:
             response = await self._send_if_alive(url)
+        except asyncio.CancelledError:
+            # If the application always gives up first, no attempt ever reveals a frozen node.
+            if self.untried:
+                self.pinger.ping_if_silent(url)
+            raise
         except BadRequest as error:
             return error
         except DynamoError as error:

@@ -25,9 +25,11 @@ class Pinger:
         self._ping = ping
         self._now_s = asyncio.get_running_loop().time
         self._pings: dict[str, asyncio.Task[bool]] = {}
+        self._is_closed = False
 
     async def close(self) -> None:
         """Cancel all pings."""
+        self._is_closed = True
         pings = list(self._pings.values())
         for ping in pings:
             ping.cancel()
@@ -36,6 +38,11 @@ class Pinger:
     def ping_failed_endpoints(self) -> None:
         """Ping, in the background, the unreachable endpoints whose rest period has ended."""
         for url in self._endpoints.urls_due_for_ping(self._now_s()):
+            self._start_ping(url)
+
+    def ping_if_silent(self, url: str) -> None:
+        """Ping an endpoint in the background, unless its state was observed recently."""
+        if not self._is_closed and self._endpoints.answered_recently(url, self._now_s()) is None:
             self._start_ping(url)
 
     @asynccontextmanager

@@ -295,3 +295,29 @@ async def test_sync_client_hedges_over_http_when_a_node_responds_only_to_pings()
         asyncio.timeout(30),  # failover without hedging would take 60 s
     ):
         assert await asyncio.to_thread(read, [stuck.url, healthy.url]) == scripted.HELLO
+
+
+@pytest.mark.parametrize("hedge_s", [0.1, None])
+@pytest.mark.parametrize(("node", "avoided"), [(PAUSED, [0]), (Node(read_s=0.08), [])])
+def test_cancelled_read_avoids_its_endpoint_only_if_a_ping_fails(hedge_s, node, avoided):
+    async def scenario(cluster):
+        cluster.nodes[0] = node
+        await asyncio.sleep(1)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(cluster.send(READ), 0.05)
+        await asyncio.sleep(0.5)
+        assert cluster.avoided() == avoided
+
+    run(scenario, hedge_s=hedge_s)
+
+
+def test_read_cancelled_after_close_starts_no_ping():
+    async def scenario(cluster):
+        cluster.nodes[0] = PAUSED
+        await asyncio.sleep(1)
+        await cluster.failover.close()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(cluster.send(READ), 0.05)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    run(scenario)
