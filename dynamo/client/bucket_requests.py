@@ -94,8 +94,8 @@ class BucketRequestSender:
         Raises:
             Unsupported: the node ignored the expiry or the session.
         """
-        parameters = [*request.options, *query_parameters_of(options, kind)]
-        request = replace(request, options=parameters, encoded_key=encode_key(key))
+        parameters = query_parameters_of(options, kind) if options else ()
+        request = request.for_key(encode_key(key), parameters)
         session = options.get("session")
         sent = () if session is None else session.parts()
         if session is not None:

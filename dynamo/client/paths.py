@@ -4,7 +4,9 @@ Names are byte strings; a `str` means its UTF-8 form. Listings return bytes that
 as surrogates, and such a name can be used in requests.
 """
 
+import re
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Literal
 from urllib.parse import quote
 
@@ -17,6 +19,8 @@ Quorum = int | Literal["one", "quorum", "all", "default"]
 """A number of replicas. `"quorum"` is a majority, and `"default"` uses the bucket's property."""
 Option = tuple[str, object]
 """A query parameter as (name, value). With the value None it is not sent, so defaults apply."""
+
+_NEEDS_NO_ESCAPES = re.compile(rb"[\w~-][\w.~-]*")
 
 
 def name_bytes(name: Name) -> bytes:
@@ -62,7 +66,12 @@ def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis
         BadRequest: a name is empty or too long.
     """
     encode_key(key)
-    return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_segment(key.key)}"
+    return f"{_key_prefix(key.bucket_type, key.bucket)}/{resource}/{_segment(key.key)}"
+
+
+@lru_cache(maxsize=1024)
+def _key_prefix(bucket_type: bytes, bucket: bytes) -> str:
+    return bucket_path(Bucket(bucket_type, bucket))
 
 
 def index_query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
@@ -101,5 +110,7 @@ def _quote_query_value(value: object) -> str:
 
 
 def _segment(name: bytes) -> str:
+    if _NEEDS_NO_ESCAPES.fullmatch(name):
+        return name.decode()
     # Escape a name of only dots, since some proxies would resolve `.` and `..` as directories.
     return quote(name, safe="") if name.strip(b".") else "%2E" * len(name)

@@ -11,9 +11,9 @@ SMALL_BYTES_MAX = 64 * 1024
 """The largest request or response body whose transfer time is considered negligible."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class ClientRequest:
-    """One request.
+    """One request. Treat it as immutable: it is not frozen only because that is slower.
 
     Attributes:
         is_query: a POST that only reads.
@@ -33,6 +33,20 @@ class ClientRequest:
     is_idempotent: bool = False
     encoded_key: bytes | None = None
     expires_at_s: float | None = None
+
+    def for_key(self, encoded_key: bytes, options: Sequence[Option]) -> "ClientRequest":
+        """A copy with a key and further options; much faster than `dataclasses.replace`."""
+        return ClientRequest(
+            method=self.method,
+            path=self.path,
+            options=[*self.options, *options],
+            headers=self.headers,
+            body=self.body,
+            is_query=self.is_query,
+            is_idempotent=self.is_idempotent,
+            encoded_key=encoded_key,
+            expires_at_s=self.expires_at_s,
+        )
 
     @property
     def is_read(self) -> bool:

@@ -68,6 +68,8 @@ class RequestAttempts(Generic[_T]):
 
     async def prefer_responsive_endpoints(self) -> None:
         """Before a write, wait briefly for a ping, and skip endpoints that are slow to respond."""
+        if self.endpoints.all_answered_recently(self.untried, _now_s()):
+            return
         urls = [self.health.best_of(self.untried), *self.untried]
         wait_s = min(self.health.hedge_s, patience_within(self.deadline_s - _now_s()))
         if not await self.pinger.is_alive(urls, wait_s):
@@ -143,11 +145,11 @@ class RequestAttempts(Generic[_T]):
         # on requests.
         limit_s = left_s if is_last_hope else left_s / 2
         if not self.endpoints.has_failed(url) or await self.pinger.is_alive(urls, patience_s):
-            with suppress(TimeoutError):
-                async with self.pinger.while_alive(
-                    urls, patience_s, lambda: self.has_response or not is_last_hope
-                ):
-                    return await self._send(self._new_attempt(url, limit_s, limit_s))
+            watch = self.pinger.while_alive(
+                urls, patience_s, lambda: self.has_response or not is_last_hope
+            )
+            with suppress(TimeoutError), watch:
+                return await self._send(self._new_attempt(url, limit_s, limit_s))
         raise NoAnswer(f"no response from {url}", definite=self.request.is_read)
 
     async def _send_to_last(self, attempt: EndpointAttempt, patience_s: float) -> _T:
@@ -162,9 +164,9 @@ class RequestAttempts(Generic[_T]):
             self.pinger.ping_failed_endpoints()
             return bool(self._recovered_endpoints())
 
-        with suppress(TimeoutError):
-            async with self.pinger.while_alive([attempt.url], patience_s, has_alternative):
-                return await self._send(attempt)
+        watch = self.pinger.while_alive([attempt.url], patience_s, has_alternative)
+        with suppress(TimeoutError), watch:
+            return await self._send(attempt)
         raise NoAnswer(f"no response from {attempt.url}", definite=self.request.is_read)
 
     async def _send_at_most_once(self, urls: Sequence[str], patience_s: float) -> _T:
@@ -172,9 +174,9 @@ class RequestAttempts(Generic[_T]):
         url = urls[0]
         if await self.pinger.is_alive(urls, patience_s):
             attempt = self._new_attempt(url, patience_s, self.deadline_s - _now_s())
-            with suppress(TimeoutError):
-                async with self.pinger.while_alive(urls, patience_s, lambda: attempt.is_unsent):
-                    return await self._send(attempt)
+            watch = self.pinger.while_alive(urls, patience_s, lambda: attempt.is_unsent)
+            with suppress(TimeoutError), watch:
+                return await self._send(attempt)
             if not attempt.is_unsent:  # it got a connection just as it was being cancelled
                 raise NoAnswer(f"no response from {url}", definite=False)
         raise Unreachable(f"{url} did not respond to a ping, so nothing was sent to it")

@@ -1,8 +1,8 @@
 """Decides which endpoint to try next: round-robin, but those that failed come last."""
 
 import logging
+import math
 from collections.abc import Sequence
-from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from dynamo.client.network.endpoint_log import EndpointLog
@@ -10,18 +10,6 @@ from dynamo.errors import ConfigError
 
 SEEN_S = 0.4
 """How long an endpoint's last answer or failure is trusted without a new ping."""
-
-
-class _Observation(NamedTuple):
-    """The last observation of an endpoint.
-
-    Attributes:
-        answered: whether it answered, with any status.
-        at_s: when.
-    """
-
-    answered: bool
-    at_s: float
 
 
 class EndpointSelector:
@@ -44,7 +32,8 @@ class EndpointSelector:
         self.urls = tuple(normalize_origin(url) for url in urls)
         self.rest_s = rest_s
         self.log = EndpointLog()
-        self._observations: dict[str, _Observation] = {}
+        self._seen_at_s: dict[str, float] = {}  # the last response or failure of each endpoint
+        self._failed_at_s: dict[str, float] = {}  # only those that have not responded since
         self._rotation = 0
 
     def ordered_urls(self, preferred: Sequence[str] = ()) -> list[str]:
@@ -56,48 +45,55 @@ class EndpointSelector:
 
     def forget_other_endpoints(self, urls: Sequence[str]) -> None:
         """Forget the state of all endpoints except `urls`, so that they are no longer pinged."""
-        self._observations = {url: seen for url in urls if (seen := self._observations.get(url))}
+        for times_s in (self._seen_at_s, self._failed_at_s):
+            for url in times_s.copy().keys() - urls:
+                times_s.pop(url, None)
 
     def order_by_failure(self, urls: Sequence[str]) -> list[str]:
         """The URLs in their given order, except that endpoints that have failed come last."""
-        failed_at_s = self._failed_at_s()
-        return sorted(urls, key=lambda url: failed_at_s.get(url, -1.0))
+        if not self._failed_at_s:
+            return list(urls)
+        return sorted(urls, key=lambda url: self._failed_at_s.get(url, -1.0))
 
     def has_failed(self, url: str) -> bool:
         """Whether an endpoint failed and has not answered since."""
-        seen = self._observations.get(url)
-        return seen is not None and not seen.answered
+        return url in self._failed_at_s
 
     def urls_due_for_ping(self, now_s: float) -> list[str]:
         """The endpoints that failed at least `rest_s` ago; none if there is only one endpoint."""
-        if len(self.urls) == 1 and len(self._observations) <= 1:
+        if not self._failed_at_s or (len(self.urls) == 1 and len(self._seen_at_s) <= 1):
             return []
-        return [url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self.rest_s]
+        failures = self._failed_at_s.copy()  # another thread may record an outcome meanwhile
+        return [url for url, at_s in failures.items() if now_s - at_s >= self.rest_s]
 
     def answered_recently(self, url: str, now_s: float) -> bool | None:
         """Whether an endpoint answered its last request or ping.
 
         Returns None if there was none within the last `SEEN_S`.
         """
-        seen = self._observations.get(url)
-        return seen.answered if seen is not None and now_s - seen.at_s < SEEN_S else None
+        seen_at_s = self._seen_at_s.get(url)
+        if seen_at_s is None or now_s - seen_at_s >= SEEN_S:
+            return None
+        return url not in self._failed_at_s
+
+    def all_answered_recently(self, urls: Sequence[str], now_s: float) -> bool:
+        """Whether `answered_recently` is True for each of the `urls`, so that none needs a ping."""
+        for url in urls:
+            if url in self._failed_at_s or now_s - self._seen_at_s.get(url, -math.inf) >= SEEN_S:
+                return False
+        return True
 
     def record_outcome(
         self, url: str, now_s: float, *, answered: bool, reason: str = "ping failed"
     ) -> None:
         """Record whether an endpoint has answered. `reason` describes a failure for the log."""
-        had_failed = self.has_failed(url)
-        if answered and had_failed:
+        if not answered:
+            if not self.has_failed(url):
+                self.log.record(logging.WARNING, now_s, "%s is unreachable: %s", url, reason)
+            self._failed_at_s[url] = now_s
+        elif self._failed_at_s.pop(url, None) is not None:
             self.log.record(logging.INFO, now_s, "%s is reachable again", url)
-        elif not answered and not had_failed:
-            self.log.record(logging.WARNING, now_s, "%s is unreachable: %s", url, reason)
-        self._observations[url] = _Observation(answered, now_s)
-
-    def _failed_at_s(self) -> dict[str, float]:
-        # A copy, because another thread may record an endpoint meanwhile.
-        return {
-            url: seen.at_s for url, seen in self._observations.copy().items() if not seen.answered
-        }
+        self._seen_at_s[url] = now_s
 
 
 def normalize_origin(url: str) -> str:

@@ -18,7 +18,7 @@ from typing import TypeVar
 from dynamo.client.network.attempts import RequestAttempts, is_conclusive, is_large
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import HEDGE_S, EndpointHealth
-from dynamo.client.network.pings import Pinger
+from dynamo.client.network.pings import PATIENCE_S, Pinger
 from dynamo.client.requests import ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DynamoError
 
@@ -100,15 +100,31 @@ class Failover:
         self.health.record_read()
         running: dict[str, asyncio.Task[_T | DynamoError]] = {}  # oldest first
         inconclusive: list[_T] = []
+        loop = asyncio.get_running_loop()
+
+        def wake() -> None:
+            if not woken.done():
+                woken.set_result(None)
+
+        async def send_and_wake(url: str) -> _T | DynamoError:
+            try:
+                return await attempts.send_to(url)
+            finally:
+                wake()  # one iteration of the event loop sooner than `asyncio.wait` would
+
         try:
             while running or (attempts.may_continue and not inconclusive):
+                woken: asyncio.Future[None] = loop.create_future()
                 wait_s = None if inconclusive else self._time_until_next_copy_s(attempts, running)
                 if wait_s == 0:
                     url, wait_s = attempts.take_endpoint(), self.health.hedge_s
-                    running[url] = asyncio.create_task(attempts.send_to(url))
-                await asyncio.wait(
-                    running.values(), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
-                )
+                    running[url] = loop.create_task(send_and_wake(url))
+                # Always set a timer: a task that is cancelled before it starts cannot call `wake`.
+                timer = loop.call_later(wait_s or PATIENCE_S, wake)
+                try:
+                    await woken
+                finally:
+                    timer.cancel()
                 for url in [url for url, task in running.items() if task.done()]:
                     overtaken = list(running)[: list(running).index(url)]
                     outcome = running.pop(url).result()

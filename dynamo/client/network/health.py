@@ -50,8 +50,9 @@ class EndpointHealth:
 
     def best_of(self, urls: Sequence[str]) -> str:
         """The first healthy endpoint, or else an overdue, a demoted or an unreachable one."""
-        if healthy := next(filter(self.is_healthy, urls), None):
-            return healthy
+        for url in urls:
+            if self.is_healthy(url):
+                return url
         return self._endpoints.order_by_failure(sorted(urls, key=self._penalties))[0]
 
     def record_response(self, tracker: LatencyTracker, flight: Flight, *, is_probe: bool) -> None:

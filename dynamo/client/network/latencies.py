@@ -93,8 +93,9 @@ class LatencyTracker:
     def record_response(self, flight: Flight) -> Pace:
         """Record the response time of a successful request, and classify it."""
         history, now_s = self._histories[flight.url], self._now_s()
-        history.samples_s.append(now_s - flight.sent_at_s)
-        if self.time_until_late_s(flight) > 0:
+        took_s = now_s - flight.sent_at_s
+        history.samples_s.append(took_s)
+        if took_s < self._late_s_min or self.time_until_late_s(flight) > 0:
             history.prompt_at_s = max(history.prompt_at_s, flight.sent_at_s)
             history.late_since_s = math.inf
             return Pace.PROMPT

@@ -1,10 +1,10 @@
 """Pings, which distinguish an endpoint that is working on a request from one that is dead."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Sequence
 
 from dynamo.client.network.endpoints import EndpointSelector
+from dynamo.client.network.time_limit import TimeLimit
 
 PATIENCE_S = 0.4
 """How long an endpoint may be silent before it is pinged, and how long a ping may take."""
@@ -45,36 +45,23 @@ class Pinger:
         if not self._is_closed and self._endpoints.answered_recently(url, self._now_s()) is None:
             self._start_ping(url)
 
-    @asynccontextmanager
-    async def while_alive(
+    def while_alive(
         self, urls: Sequence[str], patience_s: float, may_give_up: Callable[[], bool]
-    ) -> AsyncIterator[None]:
+    ) -> TimeLimit:
         """Ping `urls[0]` every `patience_s` during the block, whenever `may_give_up` returns True.
 
         Raises:
             TimeoutError: a ping failed, and the block was cancelled.
         """
-        watchers: list[asyncio.Task[None]] = []
 
-        async def watch() -> None:
+        async def wait_until_dead() -> None:
+            # Check twice, because the answer can change during the ping.
             while True:
-                # Check twice, because the answer can change during the ping.
                 if may_give_up() and not await self.is_alive(urls, patience_s) and may_give_up():
-                    limit.reschedule(self._now_s())
                     return
                 await asyncio.sleep(patience_s)
 
-        async with asyncio.timeout(None) as limit:
-            # Most requests finish before the first ping, and need no task.
-            timer = asyncio.get_running_loop().call_later(
-                patience_s, lambda: watchers.append(asyncio.create_task(watch()))
-            )
-            try:
-                yield
-            finally:
-                timer.cancel()
-                for watcher in watchers:
-                    watcher.cancel()
+        return TimeLimit(patience_s, extension=wait_until_dead)
 
     async def is_alive(self, urls: Sequence[str], patience_s: float) -> bool:
         """Whether the first of `urls` answers a ping.
@@ -83,6 +70,8 @@ class Pinger:
         costs only one ping timeout.
         """
         now_s = self._now_s()
+        if self._endpoints.all_answered_recently(urls, now_s):
+            return True
         pings = [
             self._start_ping(url)
             for url in urls

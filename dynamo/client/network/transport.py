@@ -3,10 +3,10 @@
 import asyncio
 import io
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, contextmanager
-from dataclasses import replace
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from functools import partial
+from typing import NoReturn
 
 import aiohttp
 from yarl import URL
@@ -17,8 +17,9 @@ from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
-from dynamo.client.network.pool import ReportingConnector, report_connection
+from dynamo.client.network.pool import ReportingConnector, on_connected
 from dynamo.client.network.routing import ClientRouter
+from dynamo.client.network.time_limit import TimeLimit
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
@@ -44,6 +45,8 @@ aiohttp warns about larger ones, because sending them in one piece blocks the ev
 """
 
 _PLACEMENT_S_MAX = 5.0
+
+_NETWORK_ERRORS = (aiohttp.ClientError, OSError)  # OSError includes TimeoutError
 
 _SERVER_FRACTION = 0.9
 """The timeout sent to the server, as a fraction of the client's timeout for the attempt.
@@ -114,20 +117,23 @@ class Transport:
                 request, deadline_s, partial(self._send_and_read, request)
             )
         primaries = self._router.primary_urls(request.encoded_key)
-        request = replace(request, headers={**request.headers, EPOCH: str(self._router.epoch)})
         ask = partial(self._send_routed, request)
         return await self._failover.send_with_failover(request, deadline_s, ask, primaries)
 
-    async def _send_and_read(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
-        with _translate_errors(request, attempt):
-            async with asyncio.timeout(attempt.answer_s):
-                response = await self._open(request, attempt)
+    async def _send_and_read(
+        self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None = None
+    ) -> HttpAnswer:
+        try:
+            with TimeLimit(attempt.answer_s):
+                response = await self._open(request, attempt, epoch)
                 if attempt.on_headers is not None:
                     attempt.on_headers()
                 return await _read(request, response)
+        except _NETWORK_ERRORS as error:
+            _raise_translated(error, request, attempt)
 
     async def _send_routed(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
-        answer = await self._send_and_read(request, attempt)
+        answer = await self._send_and_read(request, attempt, self._router.epoch)
         self._router.record_answer(attempt.url, answer.headers.get(EPOCH, ""))
         return answer
 
@@ -151,20 +157,24 @@ class Transport:
         async def opened(
             attempt: EndpointAttempt,
         ) -> tuple[aiohttp.ClientResponse, EndpointAttempt]:
-            with _translate_errors(request, attempt):
-                async with asyncio.timeout(attempt.answer_s):
+            try:
+                with TimeLimit(attempt.answer_s):
                     response = await self._open(request, attempt)
                     if response.status != 200:
                         expect_status(await _read(request, response), 200, read=True)
                     return response, attempt
+            except _NETWORK_ERRORS as error:
+                _raise_translated(error, request, attempt)
 
         response, attempt = await self._failover.send_with_failover(request, deadline_s, opened)
         headers = _headers_of(response)
         try:
             while True:
-                with _translate_errors(request, attempt):
-                    async with asyncio.timeout(deadline_s - self._now_s()):
+                try:
+                    with TimeLimit(deadline_s - self._now_s()):
                         chunk = await response.content.readany()
+                except _NETWORK_ERRORS as error:
+                    _raise_translated(error, request, attempt)
                 if not chunk:
                     return
                 yield HttpAnswer(status=response.status, headers=headers, body=chunk)
@@ -180,27 +190,40 @@ class Transport:
             return False
 
     async def _open(
-        self, request: ClientRequest, attempt: EndpointAttempt
+        self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None = None
     ) -> aiohttp.ClientResponse:
-        """Send the request and wait for the headers of the answer."""
+        """Send the request, with the placement's `epoch` if given, and wait for the headers."""
         session = self._retries if attempt.needs_new_connection else self._session
         if session.closed:
             raise Unreachable("the client was closed before the request was sent")
-        server_ms = max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))
-        query = query_text([*request.options, *_time_left(request), ("timeout", server_ms)])
+        headers = request.headers if epoch is None else {**request.headers, EPOCH: str(epoch)}
         body: bytes | io.BytesIO | None = request.body
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:
             body = io.BytesIO(body)
         attempt.is_unsent = True
-        with report_connection(attempt.mark_sent):
+        token = on_connected.set(attempt.mark_sent)
+        try:
             return await session.request(
                 request.method,
-                URL(f"{attempt.url}{request.path}?{query}", encoded=True),
-                headers=request.headers,
+                _url_of(request, attempt),
+                headers=headers,
                 data=body,
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=attempt.dial_s),
             )
+        finally:
+            on_connected.reset(token)
+
+
+def _url_of(request: ClientRequest, attempt: EndpointAttempt) -> URL:
+    """The URL of an attempt, built from its parts so that it need not be parsed."""
+    query = f"timeout={max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))}"
+    if options := query_text([*request.options, *_time_left(request)]):
+        query = f"{options}&{query}"
+    scheme, _, authority = attempt.url.partition("://")
+    return URL.build(
+        scheme=scheme, authority=authority, path=request.path, query_string=query, encoded=True
+    )
 
 
 def _time_left(request: ClientRequest) -> list[Option]:
@@ -233,39 +256,36 @@ async def _send_once(
         raise _ConnectionEnded(str(error) or "closed by the server") from error
 
 
-@contextmanager
-def _translate_errors(request: ClientRequest, attempt: EndpointAttempt) -> Iterator[None]:
-    """Translate aiohttp's errors to those of this client."""
+def _raise_translated(
+    error: Exception, request: ClientRequest, attempt: EndpointAttempt
+) -> NoReturn:
+    """Raise this client's equivalent of one of the `_NETWORK_ERRORS`."""
     url, read = attempt.url, request.is_read
-    try:
-        yield
-    except aiohttp.ClientConnectorCertificateError as error:
+    definite = read or attempt.is_unsent
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
         why = getattr(error.certificate_error, "verify_message", "").rstrip(".")
         raise Unreachable(
             f"the certificate of {url} is not trusted: {why}; use the cluster's ca.pem as the CA"
             " file (DYNAMO_CA_FILE), and a hostname that the certificate covers"
         ) from error
-    except aiohttp.ClientConnectorSSLError as error:
+    if isinstance(error, aiohttp.ClientConnectorSSLError):
         raise Unreachable(
             f"TLS handshake with {url} failed: {error.os_error}; https:// requires certs_dir or"
             " http_cert on the node"
         ) from error
-    except aiohttp.ClientConnectorError as error:
+    if isinstance(error, aiohttp.ClientConnectorError):
         raise Unreachable(f"cannot connect to {url}: {error.os_error}") from error
-    except aiohttp.ConnectionTimeoutError as error:
+    if isinstance(error, aiohttp.ConnectionTimeoutError):
         raise Unreachable(f"cannot connect to {url} within the timeout") from error
-    except TimeoutError as error:
-        definite = read or attempt.is_unsent
+    if isinstance(error, TimeoutError):
         raise NoAnswer(f"no response from {url} within the timeout", definite=definite) from error
-    except aiohttp.ClientResponseError as error:
+    if isinstance(error, aiohttp.ClientResponseError):
         # Raise `from None`: aiohttp's error has the request headers in its repr, with the password.
         message = (
             f"{url} does not speak HTTP: use the node's http_port, not its redis_port or rpc_port"
         )
         raise BadAnswer(f"{message} ({error.message})", definite=read) from None
-    except (aiohttp.ClientError, OSError) as error:
-        definite = read or attempt.is_unsent
-        raise Lost(f"lost connection to {url}: {error}", definite=definite) from error
+    raise Lost(f"lost connection to {url}: {error}", definite=definite) from error
 
 
 def _headers_of(response: aiohttp.ClientResponse) -> dict[str, str]:
@@ -283,11 +303,13 @@ async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> Htt
         Unavailable, QuorumError, DeadlineExceeded: its status is 500 or more.
     """
     body, read = bytearray(), request.is_read
-    async with response:
-        async for chunk in response.content.iter_any():
+    try:
+        while chunk := await response.content.readany():
             body += chunk
             if len(body) > _ANSWER_BYTES_MAX:
                 raise BadAnswer(f"response exceeds {_ANSWER_BYTES_MAX} bytes", definite=read)
+    finally:
+        response.release()
     headers = _headers_of(response)
     # Proxies such as nginx resend every method but POST, and replace the node's `Server` header.
     is_resendable = request.method != "POST" and not request.may_be_repeated

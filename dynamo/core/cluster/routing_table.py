@@ -5,6 +5,7 @@ request.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 
 import msgspec
 
@@ -32,7 +33,12 @@ class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
 
     def replicas_of(self, encoded_key: bytes) -> Sequence[str]:
         """The nodes that serve a key."""
-        return self.replicas[Ring(len(self.replicas)).partition_of(encoded_key)]
+        return self.replicas[_empty_ring(len(self.replicas)).partition_of(encoded_key)]
+
+
+@lru_cache(maxsize=8)
+def _empty_ring(partitions: int) -> Ring:
+    return Ring(partitions)
 
 
 def decode_routing_table(document: object) -> RoutingTable:

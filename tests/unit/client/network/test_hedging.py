@@ -271,6 +271,7 @@ def test_cancelling_a_read_cancels_its_hedges():
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(cluster.send(READ), 0.35)
         assert cluster.received.total() == 3
+        await asyncio.sleep(0.01)  # enough for the pings that follow, but not for a read
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
     run(scenario)
