@@ -118,13 +118,14 @@ class BucketClient(SingleKeyRequests[T]):
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
         conditional: bool = False,
+        drop_undeclared: bool = False,
         retry_s: float = RETRY_S,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
         """Read a value, apply `change`, and write the result with the context of the read.
 
-        The value keeps its content type, encoding, metadata, links and index entries, and any JSON
-        fields that a model class does not declare. To replace these, return a `Value`.
+        The value keeps its content type, encoding, metadata, links and index entries. With a model
+        class, unchanged and undeclared fields keep their JSON. To replace these, return a `Value`.
 
         In a consistent bucket, or with `conditional`, an update that loses to another write starts
         over. `change` may then be called several times, but at most one result is written.
@@ -141,6 +142,7 @@ class BucketClient(SingleKeyRequests[T]):
                 an expiry time, the client warns once per bucket, unless you pass False or `ttl_s`.
             indexes: New secondary index terms by field. Other fields keep their terms.
             conditional: Write only if the key is unchanged since the read.
+            drop_undeclared: Remove the stored fields that the model class does not declare.
             retry_s: The time after which no new attempt starts.
             **options: Options for the read and the write. `timeout_s` applies to each separately.
 
@@ -166,6 +168,7 @@ class BucketClient(SingleKeyRequests[T]):
                 keep_ttl=keep_ttl,
                 indexes=indexes,
                 conditional=conditional,
+                drop_undeclared=drop_undeclared,
             )
         )
 
@@ -179,13 +182,14 @@ class BucketClient(SingleKeyRequests[T]):
         keep_ttl: bool | None,
         indexes: Indexes | None,
         conditional: bool,
+        drop_undeclared: bool,
     ) -> T | ConditionFailed | None:
         """One attempt of `update`."""
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
-        inheritance = Inheritance(seen)
+        inheritance = Inheritance(seen, drop_undeclared=drop_undeclared)
         changed = change(inheritance.current)
         if changed is None:
             if not (seen or seen.reached_primary):

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from email.message import Message
-from typing import TYPE_CHECKING, Any, Generic, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, cast, get_origin, overload
 
 from dynamo.client.checked_values import checked_value
 from dynamo.client.errors import Undecodable
@@ -71,7 +71,7 @@ def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
     """
     if isinstance(given, Codec):
         return given
-    if not isinstance(given, type):
+    if not (get_origin(given) or isinstance(given, type)):
         raise BadRequest(
             "codec must be dynamo.JSON, dynamo.TEXT, a Codec, a dataclass, a msgspec struct or a"
             f" pydantic model, got {given!r:.80}"

@@ -1,21 +1,29 @@
 """Builds the value that `update` writes, preserving whatever the caller did not change."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from email.message import Message
-from typing import Generic
+from typing import Any, Generic
 
-from dynamo.client.codecs import NO_CODEC, ModelCodec, T, encode_with, is_built_in
+from dynamo.client.codecs import NO_CODEC, ModelCodec, T, decode_with, encode_with, is_built_in
+from dynamo.client.errors import Undecodable
+from dynamo.client.round_trips import differences
 from dynamo.client.unknown_fields import UnknownFields
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest
 
 _Entries = tuple[tuple[str, str], ...]
 
-_GZIP_NAMES = ("gzip", "x-gzip")
-_GZIP_MAGIC = b"\x1f\x8b"
+_MAGIC_NUMBERS = {
+    "gzip": (b"\x1f\x8b",),
+    "x-gzip": (b"\x1f\x8b",),
+    "deflate": (b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda"),
+    "zstd": (b"\x28\xb5\x2f\xfd",),
+    "bzip2": (b"BZh",),
+    "xz": (b"\xfd7zXZ",),
+}
 
 
 class Inheritance(Generic[T]):
@@ -25,10 +33,17 @@ class Inheritance(Generic[T]):
         current: The value to pass to the application's function, which may modify it in place.
     """
 
-    def __init__(self, found: Found[T]) -> None:
+    def __init__(self, found: Found[T], *, drop_undeclared: bool = False) -> None:
         codec = found.codec
-        self._unknown = UnknownFields(codec) if isinstance(codec, ModelCodec) else None
-        self.current = current = found.value if self._unknown is None else self._unknown.read(found)
+        if isinstance(codec, ModelCodec):
+            unknown: UnknownFields[T] = UnknownFields(codec, drop_undeclared=drop_undeclared)
+            current = unknown.read(found)
+            codec = ModelCodec(unknown.encode, codec.decode)
+        else:
+            if drop_undeclared:
+                warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
+            current = found.value
+        self.current = current
         live = (sibling for sibling in found.siblings if not sibling.deleted)
         self._siblings = sorted(live, key=lambda sibling: sibling.modified_at_ms)
         self._codec = codec
@@ -36,12 +51,7 @@ class Inheritance(Generic[T]):
         self._resolved: Value | None = None
         if codec is NO_CODEC and isinstance(current, Value):
             self._resolved = current
-        # A custom codec may derive attributes from the object. Those must not be inherited.
-        self._derived = Value(body=b"")
         self._is_custom = not is_built_in(codec)
-        if self._is_custom and current is not None:
-            with suppress(BadRequest):  # the update may be about to repair the object
-                self._derived = encode_with(current, codec)
 
     def encode(self, changed: T | Value | bytes) -> Value:
         """Encode the result of the application's function. A `Value` inherits nothing.
@@ -52,27 +62,63 @@ class Inheritance(Generic[T]):
         value = encode_with(changed, self._codec)
         if isinstance(changed, Value) or not self._siblings:
             return value
-        if self._unknown is not None:
-            value = self._unknown.add_to(value, changed)
+        if all(_attributes(sibling) == _attributes(value) for sibling in self._siblings) and (
+            self._resolved is None
+        ):
+            return value
+        inherited = self._inherit(value)
+        if not self._is_custom or inherited == value:
+            return inherited
+        return _without_stale_labels(value, inherited, self._decoding_check(value, changed))
+
+    def _derived_from(self, sibling: Value) -> Value:
+        """Return what a custom codec writes for an old value, to learn which attributes it owns."""
+        if self._is_custom:
+            # The encoder gets its own copy, and may fail on an object that the update repairs.
+            with suppress(Exception):
+                return encode_with(decode_with(sibling, self._codec), self._codec)
+        return Value(body=b"")
+
+    def _decoding_check(self, plain: Value, changed: object) -> Callable[[Value], bool]:
+        """Return a test of whether a value decodes to `changed`, or to the same as `plain`."""
+        codec = self._codec
+
+        def is_read_correctly(candidate: Value) -> bool:
+            with suppress(Exception):  # a wrong label can make a decoder raise anything
+                read = decode_with(candidate, codec)
+                if not any(differences(changed, read)):
+                    return True
+                try:
+                    expected, again = decode_with(plain, codec), decode_with(plain, codec)
+                except Undecodable:  # the decoder needs an inherited attribute
+                    return True
+                unstable = {one.path for one in differences(expected, again)}
+                if () in unstable:  # the objects cannot be compared
+                    return encode_with(read, codec).body == encode_with(expected, codec).body
+                return all(one.path in unstable for one in differences(expected, read))
+            return False
+
+        return is_read_correctly
+
+    def _inherit(self, value: Value) -> Value:
+        derived = [self._derived_from(sibling) for sibling in self._siblings]
+        owned_links = {link for one in derived for link in one.links}
         sources = self._siblings if self._resolved is None else [*self._siblings, self._resolved]
         meta = {name.lower(): text for source in sources for name, text in source.meta}
         indexes = tuple(entry for sibling in self._siblings for entry in sibling.indexes)
-        links = [
-            link for source in sources for link in source.links if link not in self._derived.links
-        ]
+        links = [link for source in sources for link in source.links if link not in owned_links]
         return replace(
-            self._with_format_of(sources[-1], value),
-            meta=_merge(value.meta, _sendable(meta), self._derived.meta),
-            indexes=_merge(value.indexes, indexes, self._derived.indexes),
+            self._with_format_of(sources[-1], value, derived[-1]),
+            meta=_merge(value.meta, _sendable(meta), sum((one.meta for one in derived), ())),
+            indexes=_merge(value.indexes, indexes, sum((one.indexes for one in derived), ())),
             links=tuple(dict.fromkeys([*value.links, *links])),
         )
 
-    def _with_format_of(self, stored: Value, value: Value) -> Value:
+    def _with_format_of(self, stored: Value, value: Value, derived: Value) -> Value:
         """Give `value` the stored content type and encoding, if they still describe its body."""
         content_type = stored.content_type
         if self._is_custom:
             # The codec may write another format than it read, unless it reproduces the stored body.
-            derived = self._derived
             is_same_format = (
                 derived.body == stored.body
                 and derived.content_type == value.content_type
@@ -83,9 +129,32 @@ class Inheritance(Generic[T]):
         if self._codec is not NO_CODEC and (not self._is_custom or "utf-8" in value.content_type):
             content_type = _as_utf8(content_type)
         encoding = value.content_encoding or stored.content_encoding
-        if encoding.lower() in _GZIP_NAMES and not value.body.startswith(_GZIP_MAGIC):
+        magic = _MAGIC_NUMBERS.get(encoding.lower(), ())
+        had_magic = "gzip" in encoding.lower() or stored.body.startswith(magic)
+        if magic and had_magic and not value.body.startswith(magic):
             encoding = value.content_encoding  # the application has decompressed the body
         return replace(value, content_type=content_type, content_encoding=encoding)
+
+
+def _attributes(value: Value) -> tuple[object, ...]:
+    return value.content_type, value.content_encoding, value.meta, value.indexes, value.links
+
+
+def _without_stale_labels(
+    value: Value, inherited: Value, is_read_correctly: Callable[[Value], bool]
+) -> Value:
+    """Give `value` each attribute of `inherited` that does not change how its body decodes."""
+    if is_read_correctly(inherited):
+        return inherited
+    for name in ("content_type", "content_encoding"):
+        if is_read_correctly(candidate := replace(value, **{name: getattr(inherited, name)})):
+            value = candidate
+    for name in ("meta", "indexes", "links"):
+        for entry in getattr(inherited, name):
+            entries: Any = tuple(dict.fromkeys([*getattr(value, name), entry]))
+            if is_read_correctly(candidate := replace(value, **{name: entries})):
+                value = candidate
+    return value
 
 
 def _sendable(meta: dict[str, str]) -> _Entries:

@@ -3,16 +3,30 @@
 pydantic is imported only for a class that was defined with it, so it is not a dependency.
 """
 
+import inspect
 import json
 import re
-from dataclasses import dataclass, is_dataclass
+from contextlib import suppress
+from dataclasses import dataclass, fields, is_dataclass
 from functools import lru_cache
 from importlib import import_module
-from typing import Any
+from typing import Any, get_args, get_origin
 
 import msgspec
 
 from dynamo.client.errors import FieldError
+from dynamo.client.model_parts import (
+    Json,
+    Part,
+    children,
+    class_layout,
+    layout_of,
+    parse,
+    parts_by_path,
+    serialize,
+)
+from dynamo.client.model_parts import field_path as field_path
+from dynamo.client.round_trips import Cause, Difference, differences, loss_in
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -23,7 +37,7 @@ _MSGSPEC_FIELD = re.compile(r"Object (?:missing required|contains unknown) field
 
 @dataclass(frozen=True, slots=True)
 class ModelFormat:
-    """The JSON encoding of one class. Unlike its validators, it can be pickled.
+    """The JSON encoding of a class, or of a type such as `list[Item]`. It can be pickled.
 
     Raises:
         BadRequest: the class is not supported.
@@ -33,39 +47,97 @@ class ModelFormat:
 
     def __post_init__(self) -> None:
         model = self.model
-        if not (_uses_pydantic(model) or is_dataclass(model) or issubclass(model, msgspec.Struct)):
+        if any(map(_is_pydantic_v1, _classes_in(model))):
             raise BadRequest(
-                f"{model.__name__} cannot be a codec: it is not a dataclass, a msgspec struct or a"
+                f"{self._name} cannot be a codec: it uses the pydantic v1 API. Derive it from"
+                " BaseModel of pydantic 2, or use a Codec with its json and parse_raw methods"
+            )
+        if not (get_args(model) or class_layout(get_origin(model) or model)):
+            raise BadRequest(
+                f"{self._name} cannot be a codec: it is not a dataclass, a msgspec struct or a"
                 " pydantic model. Use dynamo.JSON, dynamo.TEXT or a Codec for other types"
             )
         try:
             _validator(model)
-        except (TypeError, NameError) as error:
-            raise BadRequest(f"{model.__name__} cannot be stored as JSON: {error}") from error
+        except (TypeError, NameError, RuntimeError) as error:
+            raise BadRequest(f"{self._name} cannot be stored as JSON: {error}") from error
+
+    @property
+    def _name(self) -> str:
+        return str(self.model) if get_origin(self.model) else self.model.__name__
 
     def encode(self, instance: object) -> Value:
-        """Serialize an instance, and check that it can be read back.
+        """Serialize an instance, and warn if it will be read back differently.
 
-        Dataclasses and structs do not validate their fields, so without the check one wrong
-        assignment would store a value that no reader can decode.
+        Raises:
+            ValueError: the instance is invalid, or cannot be stored without loss.
         """
-        if not isinstance(instance, self.model):
-            reason = f"expected {self.model.__name__}, got {type(instance).__name__}"
+        value = json_value(self.dump(instance))
+        try:
+            read = self.decode(value)
+        except FieldError as error:
+            if cause := loss_in(instance, json.loads(value.body)):
+                raise ValueError(f"{error}. A field {cause.value}") from error
+            raise
+        found = list(differences(instance, read))
+        if found and (validated := self.review(found, value.body, read)):
+            return self.if_read_as(read, validated) or value
+        return value
+
+    def dump(self, instance: object) -> bytes:
+        """Serialize an instance without checking the result."""
+        is_generic = get_origin(self.model) is not None
+        if isinstance(instance, bytes) or not (is_generic or isinstance(instance, self.model)):
+            reason = f"expected {self._name}, got {type(instance).__name__}"
             if isinstance(instance, bytes):
                 reason += "; to bypass the codec, pass Value(body=...)"
             raise TypeError(reason)
         if not _uses_pydantic(self.model):
-            value = Value(body=msgspec.json.encode(instance), content_type="application/json")
-            if b"null" in value.body:
+            encoded = msgspec.json.encode(instance)
+            if _has_custom_equality(self.model) and b"null" in encoded:
                 _require_finite_numbers(instance)
-            self.decode(value)
-            return value
+            return encoded
         # Use the instance's own class, because pydantic would omit the fields of a subclass.
-        own_class: type = type(instance)
-        body = _validator(own_class).dump_json(instance, by_alias=True, round_trip=True)
-        value = Value(body=body, content_type="application/json")
-        self._warn_of_altered_fields(instance, self.decode(value))
-        return value
+        model: type = self.model if is_generic else type(instance)
+        body: bytes = _validator(model).dump_json(instance, **_dump_options())
+        if _has_one_way_alias(model):
+            return serialize(_with_readable_names(parse(body), instance))
+        return body
+
+    def explain(self, found: list[Difference], body: bytes, read: object) -> dict[Cause, str]:
+        """Describe the first difference of each cause. `body` encodes the written instance.
+
+        Raises:
+            ValueError: a difference destroys data.
+        """
+        documents = json.loads(body), json.loads(self.dump(read))
+        messages: dict[Cause, str] = {}
+        for one in found:
+            if (cause := one.cause(*documents)) in messages:
+                continue
+            what = f"field {field_path(one.path)!r:.200}" if one.path else "this instance"
+            types = {"written": type(one.written).__name__, "read": type(one.read).__name__}
+            messages[cause] = f"{what} of {self._name} {cause.value.format_map(types)}"
+            if cause.destroys_data:
+                raise ValueError(messages[cause])
+        return messages
+
+    def review(self, found: list[Difference], body: bytes, read: object) -> bytes | None:
+        """Warn with the results of `explain`. Return the validated JSON, if it should be stored."""
+        messages = self.explain(found, body, read)
+        for message in messages.values():
+            warn_at_caller(message)
+        # If a type has changed, `read` may lack the fields of a subclass.
+        is_validated = Cause.VALIDATED in messages and Cause.RETYPED not in messages
+        return self.dump(read) if is_validated else None
+
+    def if_read_as(self, expected: object, body: bytes) -> Value | None:
+        """Return a value with `body` if it decodes to `expected`. Validators may change it."""
+        value = json_value(body)
+        with suppress(ValueError):
+            if not any(differences(expected, self.decode(value))):
+                return value
+        return None
 
     def decode(self, value: Value) -> Any:  # noqa: ANN401 - an instance of `model`
         """Parse and validate a stored value.
@@ -87,20 +159,10 @@ class ModelFormat:
             first = error.errors()[0]
             raise FieldError(field_path(first["loc"]), first["msg"]) from error
 
-    def _warn_of_altered_fields(self, written: object, read: object) -> None:
-        """Warn about lossy serializers, such as that of `SecretStr`, which writes asterisks."""
-        dump = _validator(self.model).dump_python
-        try:
-            before, after = dump(written, round_trip=True), dump(read, round_trip=True)
-        except TypeError:  # pydantic cannot dump a set of objects, because dicts are not hashable
-            return
-        if isinstance(before, dict) and isinstance(after, dict):
-            for name in before:
-                if before[name] != after.get(name):
-                    warn_at_caller(
-                        f"field {name!r} of {self.model.__name__} will be read back with a"
-                        " different value; give it a type or serializer that preserves it in JSON"
-                    )
+
+def json_value(body: bytes) -> Value:
+    """Return the value that stores a JSON document."""
+    return Value(body=body, content_type="application/json")
 
 
 def json_with_computed_fields(instance: object) -> bytes:
@@ -111,23 +173,70 @@ def json_with_computed_fields(instance: object) -> bytes:
     return bytes(_validator(own_class).dump_json(instance, by_alias=True))
 
 
-def field_path(steps: tuple[str | int, ...]) -> str:
-    """Format the location of a nested field, such as `lines[0].price`."""
-    parts = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps)
-    return "".join(parts).removeprefix(".")
-
-
 def _require_finite_numbers(instance: object) -> None:
     """Raise `ValueError` for NaN and infinity, which msgspec would silently write as null."""
     document = msgspec.to_builtins(instance, str_keys=True, enc_hook=lambda _raw: None)
     try:
         json.dumps(document, allow_nan=False)
     except ValueError as error:
-        raise ValueError("JSON cannot represent NaN or infinity; use None instead") from error
+        raise ValueError(f"a field {Cause.NOT_FINITE.value}") from error
 
 
+@lru_cache(maxsize=256)
+def _has_custom_equality(model: type) -> bool:
+    """Whether `==` may skip a field of a dataclass or struct in `model`, and so hide its loss."""
+    for one in _classes_in_schema(msgspec.inspect.type_info(model)):
+        code = getattr(one.__eq__, "__code__", None)
+        if code and code.co_filename != "<string>":  # generated methods have no source file
+            return True
+        if is_dataclass(one) and not all(field.compare for field in fields(one)):
+            return True
+    return False
+
+
+def _with_readable_names(content: Json, part: Part) -> Json:
+    """Rename the fields that pydantic has written under names that it does not read."""
+    if not isinstance(content, dict | list):
+        return content
+    inner = children(part)
+    if isinstance(content, list):
+        return [_with_readable_names(item, inner.get(at)) for at, item in enumerate(content)]
+    if layout := layout_of(part):
+        content = {layout.renamed.get(name, name): item for name, item in content.items()}
+    return {name: _with_readable_names(item, inner.get(name)) for name, item in content.items()}
+
+
+@lru_cache(maxsize=256)
+def _has_one_way_alias(model: type) -> bool:
+    layouts = map(class_layout, _classes_in_schema(_validator(model).core_schema))
+    return any(layout and layout.renamed for layout in layouts)
+
+
+def _classes_in_schema(schema: object) -> list[type]:
+    parts = (get_origin(part) or part for part in parts_by_path(schema).values())
+    return [part for part in parts if isinstance(part, type)]
+
+
+@lru_cache(maxsize=1)
+def _dump_options() -> dict[str, bool]:
+    """Older pydantic releases omit the fields of a nested subclass, so such a write is rejected."""
+    supported = inspect.signature(import_module("pydantic").TypeAdapter.dump_json).parameters
+    wanted = ("by_alias", "round_trip", "polymorphic_serialization")
+    return {name: True for name in wanted if name in supported}
+
+
+def _classes_in(model: object) -> list[object]:
+    nested = (one for argument in get_args(model) for one in _classes_in(argument))
+    return [get_origin(model) or model, *nested]
+
+
+def _is_pydantic_v1(model: object) -> bool:
+    return hasattr(model, "__config__") and hasattr(model, "parse_raw")
+
+
+@lru_cache(maxsize=256)
 def _uses_pydantic(model: type) -> bool:
-    return hasattr(model, "__pydantic_validator__")
+    return any(hasattr(one, "__pydantic_validator__") for one in _classes_in(model))
 
 
 @lru_cache(maxsize=256)

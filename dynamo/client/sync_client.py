@@ -211,6 +211,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
         conditional: bool = False,
+        drop_undeclared: bool = False,
         retry_s: float = RETRY_S,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
@@ -220,6 +221,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
             keep_ttl=keep_ttl,
             indexes=indexes,
             conditional=conditional,
+            drop_undeclared=drop_undeclared,
             retry_s=retry_s,
             **options,
         )

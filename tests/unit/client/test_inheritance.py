@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import zlib
 from dataclasses import replace
 
 import pytest
@@ -85,3 +86,35 @@ async def test_update_sends_the_inherited_attributes():
     async with node(stored, STORED) as one, Client(one.url) as client:
         await client.bucket("b").update("k", lambda _: b"2")
     assert {name: one.requests[1].headers.get(name) for name in headers} == headers
+
+
+def test_deflate_encoding_is_kept_only_for_a_compressed_body():
+    stored = Value(body=zlib.compress(b"a"), content_encoding="deflate")
+    assert updated(NO_CODEC, zlib.compress(b"ab"), stored).content_encoding == "deflate"
+    assert updated(NO_CODEC, b"ab", stored).content_encoding == ""
+
+
+def test_metadata_that_changes_how_the_body_decodes_is_not_inherited():
+    def decode(value):
+        return int(value.body) * (100 if ("unit", "dollars") in value.meta else 1)
+
+    stored = Value(body=b"5", meta=(("author", "ann"), ("unit", "dollars")))
+    value = updated(Codec(lambda cents: Value(body=b"%d" % cents), decode), 501, stored)
+    assert value.meta == (("author", "ann"),)
+
+
+def test_metadata_that_is_part_of_the_object_is_inherited():
+    codec = Codec(lambda pair: Value(body=pair[0]), lambda value: (value.body, value.meta))
+    assert updated(codec, (b"2", DESCRIBED.meta), DESCRIBED).meta == DESCRIBED.meta
+
+
+@pytest.mark.parametrize("old", [{}, {"email": "old"}])
+def test_encoder_may_modify_or_reject_the_old_object(old):
+    def encode(user):
+        return Value(body=json.dumps(user).encode(), indexes=(("email_bin", user.pop("email")),))
+
+    stored = replace(DESCRIBED, body=json.dumps(old).encode())
+    codec = Codec(encode, lambda value: json.loads(value.body))
+    inheritance = Inheritance(Found(siblings=(stored,), context=None, codec=codec))
+    assert inheritance.current == old
+    assert inheritance.encode({"email": "new"}).indexes == (("email_bin", "new"), *stored.indexes)

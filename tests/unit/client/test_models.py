@@ -4,6 +4,7 @@ import itertools
 import json
 import pickle
 from dataclasses import dataclass, field
+from typing import Generic, TypeVar
 
 import msgspec
 import pydantic
@@ -109,11 +110,11 @@ def test_unsupported_class_is_rejected():
             codec_for(model)
 
 
-def test_lossy_pydantic_field_causes_a_warning():
+def test_lossy_pydantic_field_is_rejected():
     class Login(pydantic.BaseModel):
         token: pydantic.SecretStr
 
-    with pytest.warns(UsageWarning, match="'token'"):
+    with pytest.raises(BadRequest, match="'token'"):
         encode_with(Login(token="abc"), codec_for(Login))
 
 
@@ -167,7 +168,7 @@ def test_update_fails_if_an_old_alias_would_undo_it():
         updated(Renamed, lambda instance: setattr(instance, "new", 2), {"old": 1})
 
 
-def test_update_fails_if_the_class_reorders_items_with_undeclared_fields():
+def test_undeclared_fields_follow_items_that_the_class_reorders():
     @dataclass
     class Sorted:
         lines: list[Line]
@@ -175,15 +176,20 @@ def test_update_fails_if_the_class_reorders_items_with_undeclared_fields():
         def __post_init__(self):
             self.lines.sort(key=lambda line: line.price)
 
-    with pytest.raises(BadRequest, match="reorders"):
-        updated(Sorted, id, {"lines": [{"price": 2, "tax": 5}, {"price": 1}]})
+    lines = [{"price": 2, "tax": 5}, {"price": 1}]
+    assert updated(Sorted, id, {"lines": lines}) == {"lines": lines}
+    assert updated(Sorted, lambda one: one.lines.pop(0), {"lines": lines}) == {"lines": lines[:1]}
+    with pytest.warns(UsageWarning, match="lines"):
+        written = updated(Sorted, lambda one: one.lines.append(Line(0)), {"lines": lines})
+    assert written == {"lines": [{"price": 0}, *reversed(lines)]}
 
 
 @pytest.mark.parametrize("number", [float("inf"), float("nan")])
-def test_non_finite_float_is_not_stored_as_null(number):
+@pytest.mark.parametrize("compare", [True, False])
+def test_non_finite_float_is_not_stored_as_null(number, compare):
     @dataclass
     class Reading:
-        limit: float | None
+        limit: float | None = field(compare=compare)
 
     codec = codec_for(Reading)
     assert encode_with(Reading(None), codec).body == b'{"limit":null}'
@@ -261,17 +267,21 @@ def test_duplicates_in_a_stored_set_are_not_undeclared_fields(base):
 
     line = {"price": 1, "tax": 5}
     stored = {"tags": ["a", "a"], "lines": [line, line]}
-    assert updated(Post, id, stored) == {"tags": ["a"], "lines": [line]}
+    assert updated(Post, id, stored) == stored
+
+    def add(post):
+        post.lines |= {Line(2)}
+
+    assert line in updated(Post, add, stored)["lines"]
     with pytest.raises(BadRequest, match="lines"):
-        updated(Post, id, {"tags": [], "lines": [{"price": 1}, line]})
+        updated(Post, add, {"tags": [], "lines": [{"price": 1}, line]})
 
 
-def test_update_fails_if_the_class_ignores_trailing_list_items():
+def test_array_like_struct_keeps_undeclared_trailing_items():
     class Point(msgspec.Struct, array_like=True):
         x: int
 
-    with pytest.raises(BadRequest, match="ignores"):
-        updated(Point, id, [1, 1])
+    assert updated(Point, lambda point: setattr(point, "x", 2), [1, 1]) == [2, 1]
 
 
 @pytest.mark.parametrize("siblings", [1, 2])
@@ -298,3 +308,89 @@ def test_stored_excluded_field_is_kept_but_cannot_be_changed(name, stored):
     assert updated(Account, id, {name: stored}) == {name: stored}
     with pytest.raises(BadRequest, match=f"'{name}'.*exclude"):
         updated(Account, lambda account: setattr(account, "token", "new"), {name: stored})
+
+
+@for_each_library
+def test_container_of_models_is_a_codec(model):
+    codec = pickle.loads(pickle.dumps(codec_for(list[model])))
+    assert decode_with(encode_with([model(item="a")], codec), codec) == [model(item="a")]
+    stored = [{"item": "a", "x": 1}]
+    [written] = updated(list[model], lambda orders: setattr(orders[0], "item", "b"), stored)
+    assert written.items() >= {"item": "b", "x": 1}.items()
+
+
+Content = TypeVar("Content")
+
+
+@dataclass
+class Page(Generic[Content]):
+    first: Content
+
+
+@for_each_library
+def test_generic_dataclass_is_a_codec(model):
+    codec, page = codec_for(Page[model]), Page(model(item="a"))
+    assert decode_with(encode_with(page, codec), codec) == page
+
+
+@pytest.mark.filterwarnings("ignore:.*Pydantic V1")
+def test_pydantic_v1_model_is_rejected_by_name():
+    from pydantic import v1
+
+    with pytest.raises(BadRequest, match="v1"):
+        codec_for(v1.create_model("Old"))
+
+
+async def test_drop_undeclared_removes_undeclared_fields():
+    stored = shows(b'{"item": "a", "x": 1, "lines": [{"price": 1, "tax": 5}]}')
+    async with node(stored, stored, STORED) as one, Client(one.url) as client:
+        orders, order = client.bucket("b", codec=StructOrder), StructOrder("a", [Line(2)])
+        with pytest.raises(BadRequest, match="drop_undeclared=True"):
+            await orders.update("k", lambda _: order)
+        await orders.update("k", lambda _: order, drop_undeclared=True)
+    assert one.bodies[2] == msgspec.json.encode(order)
+
+
+def test_update_does_not_mix_the_formats_of_a_migrating_class():
+    @dataclass
+    class Price:
+        unit: str
+        amount: int
+
+        def __post_init__(self):
+            if self.unit == "dollars":
+                self.unit, self.amount = "cents", self.amount * 100
+
+    stored = {"unit": "dollars", "amount": 5, "x": 1}
+    written = updated(Price, lambda price: setattr(price, "amount", 501), stored)
+    assert written == {"unit": "cents", "amount": 501, "x": 1}
+
+
+def test_update_stores_the_validated_form():
+    @dataclass
+    class History:
+        pages: list[int]
+
+        def __post_init__(self):
+            self.pages = self.pages[-2:]
+
+    with pytest.warns(UsageWarning, match="'pages'"):
+        written = updated(History, lambda one: one.pages.append(4), {"pages": [1, 2, 3], "x": 1})
+    assert written == {"pages": [3, 4], "x": 1}
+
+
+def test_update_never_stores_a_masked_secret():
+    class Login(pydantic.BaseModel):
+        token: pydantic.SecretStr = pydantic.SecretStr("default")
+
+    assert updated(Login, id, {}) == {}
+    assert updated(Login, id, {"token": "a"}, {"token": "b"}) == {"token": "a"}
+    with pytest.raises(BadRequest, match="'token'"):
+        updated(Login, lambda one: setattr(one, "token", pydantic.SecretStr("b")), {"token": "a"})
+
+
+def test_union_member_that_is_read_as_another_class_is_rejected():
+    charge, refund = (pydantic.create_model(name, cents=(int, 0)) for name in ("Charge", "Refund"))
+    entry = pydantic.create_model("Entry", payment=(charge | refund, ...))
+    with pytest.raises(BadRequest, match=r"'payment'.*Charge instead of Refund"):
+        encode_with(entry(payment=refund()), codec_for(entry))
