@@ -72,6 +72,10 @@ class Merge:
         if _is_same(stored, original):
             return modified
         if type(stored) is type(original) is type(modified):
+            if isinstance(part, dict) and (spelling := _stored_keys(stored, original)):
+                stored = dict(zip(original, stored.values(), strict=True))
+                merged = self._merge_object(stored, original, modified, part, path)
+                return {spelling.get(key, key): content for key, content in merged.items()}
             if isinstance(stored, dict):
                 return self._merge_object(stored, original, modified, part, path)
             if isinstance(stored, list) and isinstance(part, msgspec.Struct):
@@ -265,6 +269,15 @@ def _stored_positions(
         counts = Counter(distinct.values())
         offered = {at: key for at, key in offered.items() if counts[key] == 1}
     return _match(wanted, offered)
+
+
+def _stored_keys(stored: Json, original: Json) -> dict[str, str]:
+    """Return the stored spelling of dict keys whose case the class changes, as for a UUID."""
+    if not isinstance(stored, dict) or stored.keys() == original.keys():
+        return {}
+    if [*map(str.lower, stored)] != [*map(str.lower, original)]:
+        return {}
+    return dict(zip(original, stored, strict=True))
 
 
 def _match(wanted: dict[int, bytes], offered: dict[int, bytes]) -> dict[int, int]:

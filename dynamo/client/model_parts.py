@@ -3,6 +3,7 @@
 The result is incomplete if a class has a custom serializer that changes the document's structure.
 """
 
+from collections import deque
 from dataclasses import dataclass, fields, is_dataclass
 from functools import lru_cache
 from typing import Any, TypeAlias
@@ -103,7 +104,7 @@ def children(part: Part) -> dict[str | int, Part]:
         return found | (getattr(part, "__pydantic_extra__", None) or {})
     if isinstance(part, dict):
         return {str(getattr(key, "value", key)): child for key, child in part.items()}
-    if isinstance(part, list | tuple | set | frozenset):
+    if isinstance(part, list | tuple | deque | set | frozenset):
         return dict(enumerate(part))
     return {}
 

@@ -5,6 +5,7 @@ Instances are compared instead of documents, because a lossy serializer gives bo
 
 import math
 import pickle
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date, time, timedelta
@@ -25,6 +26,9 @@ from dynamo.client.model_parts import (
     content_at,
     layout_of,
 )
+
+_INEXACT = (Number, date, time, timedelta, Iterator, type(None))
+"""The types that a serializer may approximate. Rounding a timestamp, for example, is deliberate."""
 
 
 class Cause(Enum):
@@ -70,7 +74,7 @@ class Difference:
                 return Cause.VALIDATED  # a custom serializer has changed the document's structure
             if content != content_at(read_document, self.path) or content == written:
                 return Cause.VALIDATED
-            if isinstance(written, Number | date | time | timedelta) and read is not None:
+            if read is not None and (isinstance(written, _INEXACT) or _is_reordered(written, read)):
                 return Cause.ROUNDED
             return Cause.RETYPED if _has_same_size(written, read) else Cause.LOST
         # `Box(...)` and `Box[int](...)` are instances of the same generic pydantic model.
@@ -78,6 +82,15 @@ class Difference:
         if layout_of(written) and layout_of(read) and not isinstance(written, origin):
             return Cause.WRONG_CLASS
         return Cause.RETYPED
+
+
+def _is_reordered(written: Part, read: Part) -> bool:
+    """Whether two sequences hold the same scalars."""
+    return (
+        isinstance(written, list | tuple)
+        and SCALARS.issuperset(map(type, written))
+        and sorted(map(repr, written)) == sorted(map(repr, read))
+    )
 
 
 def _has_same_size(written: Part, read: Part) -> bool:
@@ -118,7 +131,7 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
     if layout and layout_of(read):
         if not is_same_type or ours.keys() != theirs.keys():
             yield Difference(path, written, read)
-    elif not (is_same_type and _have_same_keys(written, read)):
+    elif not (is_same_type and _have_same_keys(written, read)) or _is_reordered(written, read):
         if not (is_same_type and _have_same_state(written, read)):
             yield Difference(path, written, read)
         return
@@ -135,7 +148,7 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
 def _have_same_keys(first: Part, second: Part) -> bool:
     if isinstance(first, dict):
         return bool(first.keys() == second.keys())
-    return isinstance(first, list | tuple) and len(first) == len(second)
+    return isinstance(first, list | tuple | deque) and len(first) == len(second)
 
 
 def _have_same_state(first: Part, second: Part) -> bool:

@@ -3,8 +3,10 @@
 import itertools
 import json
 import pickle
+from collections import deque
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeVar
+from uuid import UUID
 
 import msgspec
 import pydantic
@@ -394,3 +396,26 @@ def test_union_member_that_is_read_as_another_class_is_rejected():
     entry = pydantic.create_model("Entry", payment=(charge | refund, ...))
     with pytest.raises(BadRequest, match=r"'payment'.*Charge instead of Refund"):
         encode_with(entry(payment=refund()), codec_for(entry))
+
+
+@pytest.mark.parametrize(
+    ("kind", "content"),
+    [
+        (deque[Any], [(1, 2)]),
+        (Annotated[list[str], pydantic.PlainSerializer(sorted)], ["b", "a"]),
+        (Annotated[float, pydantic.PlainSerializer(lambda number: round(number, 1))], 0.123),
+        (Annotated[str | None, pydantic.PlainSerializer(lambda text: text or "")], None),
+        (Annotated[int, pydantic.AfterValidator(lambda number: number * 100)], 1),
+    ],
+)
+def test_harmless_difference_only_causes_a_warning(kind, content):
+    model = pydantic.create_model("Model", part=(kind, ...))
+    with pytest.warns(UsageWarning, match="'part"):
+        value = encode_with(model(part=content), codec_for(model))
+    assert value.body.decode() == model(part=content).model_dump_json()
+
+
+def test_dict_key_keeps_its_stored_spelling():
+    stored = {"AAAAAAAA-0000-0000-0000-000000000000": {"price": 1, "tax": 5}}
+    assert updated(dict[UUID, Line], id, stored) == stored
+    assert updated(dict[UUID, Line], dict.clear, stored) == {}
