@@ -138,6 +138,11 @@ class PropertyRegistry:
         """Like `properties_of`, but also for inactive types, which may be active elsewhere."""
         return self.properties_of(bucket) or self._inactive_types.get(bucket.bucket_type)
 
+    def is_for_datatypes(self, bucket: tuple[bytes, bytes]) -> bool:
+        """Whether a bucket is a Redis database, has a datatype, or is unknown and may have one."""
+        properties = self.properties_of(bucket)
+        return bucket[0] == REDIS_TYPE or properties is None or bool(properties.datatype)
+
     def properties_in_use(self) -> dict[Bucket, Properties]:
         """The properties of the active types, and of the buckets that have some of their own."""
         types = {

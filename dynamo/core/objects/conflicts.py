@@ -42,12 +42,14 @@ one value. So the daily scan drops the values that a deleted or expired one hide
 import enum
 
 from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.versions import cancelled_creations_of
 from dynamo.core.encoding.codec import (
     clock_of,
     decode_clock,
     decode_siblings,
     decode_value,
     has_one_sibling,
+    is_tombstone,
     with_write_and_expiry_times,
 )
 from dynamo.core.expiry.expiry_times import (
@@ -143,6 +145,26 @@ def context_of_hidden_values(state: Siblings, conflicts: Conflicts, now_ms: int)
     others = [(dot, decode_value(encoded)) for dot, encoded in state.dots() if dot not in visible]
     hidden = {dot for dot, value in others if not (value.deleted or value.is_kept_as_sibling)}
     return context_covering_dots(state, hidden)
+
+
+def context_of_completed_deletes(state: Siblings) -> Context:
+    """The context for a put that has none, in a bucket with siblings.
+
+    If `state` holds only tombstones, the put creates the key anew and replaces them, so its result
+    is the same as after their collection. The key's clock still covers the deleted values. A
+    tombstone beside a value is a conflict, and stays. So does one that may hide or cancel a
+    concurrent write, because replacing it would resurrect that write.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    for _, encoded in state.dots():
+        if not is_tombstone(encoded):
+            return {}
+        value = decode_value(encoded)
+        if value.is_touch or not value.is_kept_as_sibling or cancelled_creations_of(value):
+            return {}
+    return state.version_vector()
 
 
 def has_non_tombstone_value(state: Siblings) -> bool:

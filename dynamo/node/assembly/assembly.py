@@ -10,6 +10,7 @@ from functools import partial
 
 from dynamo.core.cluster.backups import BackupInterval, backup_window_s
 from dynamo.core.cluster.features import Feature
+from dynamo.core.ids import decode_key
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import list_nodes
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
@@ -163,6 +164,7 @@ class NodeAssembly(LowerLayers, ABC):
             time,
             stores,
             is_disk_straggling=self.stragglers.is_own_disk_stalled,
+            is_for_datatypes=lambda key: view.properties.is_for_datatypes(decode_key(key)[:2]),
             settled_ms=lambda key: view.regions.expiries_final_until_ms(
                 key, time.lower_bound_if_all_up_ms()
             ),

@@ -6,7 +6,13 @@ from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value
 from dynamo.core.ids import Actor
-from dynamo.core.objects.conflicts import Liveness, liveness_of, state_after_write, visible_values
+from dynamo.core.objects.conflicts import (
+    Liveness,
+    context_of_completed_deletes,
+    liveness_of,
+    state_after_write,
+    visible_values,
+)
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
@@ -190,3 +196,9 @@ def test_state_without_values_is_dead(conflicts: Conflicts) -> None:
     assert bare.entries
     assert not bare.dots()
     assert liveness_of(encode_siblings(bare), conflicts, 0) is Liveness.DEAD
+
+
+def test_put_without_context_keeps_a_tombstone_that_may_hide_a_value() -> None:
+    for policy in (None, *Conflicts):
+        state = EMPTY.write(A, encode_value(Value(body=b"", deleted=True, policy=policy)), {}, 0)
+        assert bool(context_of_completed_deletes(state)) == (policy is Conflicts.SIBLINGS)

@@ -694,3 +694,29 @@ async def test_value_posted_to_the_delete_path_is_rejected(client):
     await client.put(K, b"v")
     assert (await client.ask("POST", f"{K}/delete", PLAIN, b"meant for another key")).status == 400
     assert (await client.ask("GET", K)).status == 200
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+async def test_put_after_a_completed_delete_leaves_one_value(client, has_context):
+    context = (await client.put(f"{M}?returnbody=true", b"old")).headers["x-riak-vclock"]
+    await client.ask("DELETE", M, {"X-Riak-Vclock": context} if has_context else {})
+    await client.put(M, b"new")
+    assert (await client.get(M)).body == b"new"
+
+
+async def test_update_that_is_concurrent_with_a_delete_keeps_the_tombstone(client):
+    context = (await client.put(f"{M}?returnbody=true", b"old")).headers["x-riak-vclock"]
+    await client.ask("DELETE", M)
+    await client.put(M, b"updated", X_Riak_Vclock=context)
+    await client.put(M, b"without a context")
+    siblings = (await client.get(M, Accept="multipart/mixed")).body
+    assert b"X-Riak-Deleted" in siblings
+    assert b"updated" in siblings
+
+
+async def test_put_keeps_the_tombstone_in_a_bucket_of_data_types(client):
+    path = "/types/counters/buckets/b/keys/k"
+    await client.put(path)
+    await client.ask("DELETE", path)
+    await client.put(path)
+    assert (await client.get(path)).status == 300
