@@ -419,3 +419,19 @@ def test_dict_key_keeps_its_stored_spelling():
     stored = {"AAAAAAAA-0000-0000-0000-000000000000": {"price": 1, "tax": 5}}
     assert updated(dict[UUID, Line], id, stored) == stored
     assert updated(dict[UUID, Line], dict.clear, stored) == {}
+
+
+def test_validated_form_is_not_stored_if_it_would_lose_undeclared_fields():
+    @dataclass
+    class Customer:
+        name: str
+
+        def __post_init__(self):
+            self.name = self.name.lower()
+
+    def rename(customers):
+        customers[0].name, customers[1].name = "C", "D"
+
+    with pytest.warns(UsageWarning, match="name"):
+        written = updated(list[Customer], rename, [{"name": "a", "x": 1}, {"name": "b", "x": 2}])
+    assert written == [{"name": "C", "x": 1}, {"name": "D", "x": 2}]
