@@ -58,7 +58,7 @@ if TYPE_CHECKING:
         SyncSetKey,
         SyncUsers,
     )
-    from dynamo.client.usage_warnings import StandInWarning, UsageWarning
+    from dynamo.client.usage_warnings import PartialResultWarning, StandInWarning, UsageWarning
     from dynamo.client.users import Users
     from dynamo.client.values import Context, Found, Resolver
     from dynamo.core.receipts import Receipt
@@ -120,6 +120,7 @@ __all__ = [
     "OnReceipt",
     "OutOfSpace",
     "Page",
+    "PartialResultWarning",
     "Put",
     "PutOptions",
     "Quorum",
@@ -207,7 +208,7 @@ _EXPORTS = {
         "SyncSetKey",
         "SyncUsers",
     ),
-    "dynamo.client.usage_warnings": ("StandInWarning", "UsageWarning"),
+    "dynamo.client.usage_warnings": ("PartialResultWarning", "StandInWarning", "UsageWarning"),
     "dynamo.client.users": ("Users",),
     "dynamo.client.values": ("Context", "Found", "Resolver"),
     "dynamo.core.receipts": ("Receipt",),

@@ -6,9 +6,10 @@ from typing import Final
 
 from dynamo.api.buckets import BucketService
 from dynamo.api.work_budget import WorkBudget
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
-from dynamo.core.queries.query import RangeQuery
+from dynamo.core.queries.query import Completeness, RangeQuery
 from dynamo.core.queries.rows import decode_row_term
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
@@ -40,7 +41,7 @@ class IndexTermFilter:
 
 
 class QueryService:
-    """Runs queries with the quorum of their bucket."""
+    """Runs queries with the quorum of their bucket, unless they specify their own."""
 
     def __init__(self, node: Node, buckets: BucketService) -> None:
         self._view = node.view
@@ -54,6 +55,9 @@ class QueryService:
         timeout_s: float,
         wanted: int | None = None,
         term_regex: bytes | None = None,
+        *,
+        asked: RequestOptions = NO_OPTIONS,
+        completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """The query's first `wanted` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
@@ -61,6 +65,7 @@ class QueryService:
             LevelTooLow: the feature level is below 3. All errors here precede the first page.
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
+            QuorumTooLarge: `asked` requires more than N replicas.
         """
         self._view.require_feature(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
@@ -70,10 +75,11 @@ class QueryService:
             raise BadRequest("Can not use term regular expressions on integer queries")
         pages = self._key_lister.find_rows(
             query,
-            properties.read_quorum(),
+            properties.read_quorum(asked),
             properties.conflicts,
             timeout_s=timeout_s,
             wanted=None if terms else wanted,
+            completeness=completeness,
         )
         return _filter_pages(pages, terms, query.field, wanted) if terms else pages
 

@@ -13,7 +13,7 @@ from dynamo.client.bucket_requests import LISTING_S, BucketRequestSender
 from dynamo.client.errors import BadAnswer, Denied, Unsupported
 from dynamo.client.indexes import IndexQuery, Page, Term
 from dynamo.client.options import ReadOptions
-from dynamo.client.paths import Name, bucket_path, key_report_path, name_bytes
+from dynamo.client.paths import Name, Quorum, bucket_path, key_report_path, name_bytes
 from dynamo.client.properties import put_properties
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
@@ -71,7 +71,14 @@ class BucketAdmin:
         expect_status(await self._client_parts.exchange(request, timeout_s), 204, read=False)
 
     def query(
-        self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
+        self,
+        field: str,
+        first: Term,
+        last: Term | None = None,
+        *,
+        r: Quorum | None = None,
+        allow_partial: bool = False,
+        timeout_s: float | None = None,
     ) -> AsyncIterator[str]:
         """Iterate over the keys that match a secondary index query.
 
@@ -82,9 +89,14 @@ class BucketAdmin:
                 themselves.
             first: The term to match, or the start of a range.
             last: The inclusive end of the range, or None to match only `first`.
+            r: The number of primaries that must respond for each ring partition.
+            allow_partial: Whether to continue with a `PartialResultWarning` if fewer respond.
             timeout_s: The time limit for each page of results.
         """
-        return IndexQuery(self._client_parts, self._path, field, first, last).keys(timeout_s)
+        query = IndexQuery(
+            self._client_parts, self._path, field, first, last, r=r, allow_partial=allow_partial
+        )
+        return query.keys(timeout_s)
 
     async def query_page(
         self,
@@ -94,13 +106,18 @@ class BucketAdmin:
         *,
         size: int = 100,
         continuation: str | None = None,
+        r: Quorum | None = None,
+        allow_partial: bool = False,
         timeout_s: float | None = None,
     ) -> Page:
         """Return up to `size` results of `query`.
 
-        To get the next page, repeat the call with the result's `continuation`.
+        To get the next page, repeat the call with the result's `continuation`. With
+        `allow_partial`, check `is_partial` on each page; no warning is issued.
         """
-        query = IndexQuery(self._client_parts, self._path, field, first, last)
+        query = IndexQuery(
+            self._client_parts, self._path, field, first, last, r=r, allow_partial=allow_partial
+        )
         return await query.page(size, continuation, timeout_s)
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:

@@ -1,17 +1,20 @@
 """Secondary indexes: the entries of a write, and the pages of a query."""
 
 import re
+import time
 from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
 from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
-from dynamo.client.paths import index_query_path, name_bytes
+from dynamo.client.paths import Option, Quorum, index_query_path, name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.client.usage_warnings import PartialResultWarning, warn_at_caller
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, DynamoError
 
 Term = str | int
 """A secondary index term: a string for a `_bin` field, or an integer for an `_int` field."""
@@ -22,6 +25,9 @@ A field name must end in `_bin` for strings, or in `_int` for integers.
 """
 
 PAGE_RESULTS = 1000
+
+_COMPLETE_PAGE_S = 1.0
+"""How long to look for a complete page at other endpoints after receiving a partial one."""
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,1000}")
 _NOT_IN_A_HEADER = re.compile(r"\A\Z|\A\s|\s\Z|,\s", re.ASCII)
@@ -40,6 +46,17 @@ class Page(NamedTuple):
     keys: list[str]
     terms: list[Term]
     continuation: str | None
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether this page missed its quorum, so that keys may be missing or outdated."""
+        return isinstance(self, PartialPage)
+
+
+class PartialPage(Page):
+    """A partial page. It is a subclass because applications unpack a page into three values."""
+
+    __slots__ = ()
 
 
 def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
@@ -88,9 +105,19 @@ class IndexQuery:
     """A secondary index query of one bucket. `bucket` is the bucket's URL path."""
 
     def __init__(
-        self, shared: SharedClientState, bucket: str, field: str, first: Term, last: Term | None
+        self,
+        shared: SharedClientState,
+        bucket: str,
+        field: str,
+        first: Term,
+        last: Term | None,
+        *,
+        r: Quorum | None = None,
+        allow_partial: bool = False,
     ) -> None:
         self._client_parts = shared
+        self._r = r
+        self._allows_partial = allow_partial
         self._field = field = field if field == "$key" else _field(field)
         terms = [
             name_bytes(_term_text(field, one)) for one in (first, first if last is None else last)
@@ -99,7 +126,24 @@ class IndexQuery:
 
     async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
         """The first page, or the page after `continuation`."""
-        options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
+        options: list[Option] = [
+            ("max_results", size),
+            ("continuation", continuation),
+            ("return_terms", True),
+            ("r", self._r),
+        ]
+        if not self._allows_partial:
+            return await self._fetch(options, timeout_s)
+        began_s = time.monotonic()
+        page = await self._fetch([*options, ("allow_partial", True)], timeout_s)
+        left_s = (timeout_s or self._client_parts.timeout_s) - (time.monotonic() - began_s)
+        if page.is_partial and self._client_parts.endpoints > 1 and left_s > 0:
+            # The node may be isolated. Without the option, the request fails over to the others.
+            with suppress(DynamoError):
+                return await self._fetch(options, min(left_s, _COMPLETE_PAGE_S))
+        return page
+
+    async def _fetch(self, options: list[Option], timeout_s: float | None) -> Page:
         request = ClientRequest(method="GET", path=self._path, options=options)
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         match document.get("keys"), document.get("results"), document.get("continuation"):
@@ -116,14 +160,21 @@ class IndexQuery:
             raise BadAnswer(
                 f"invalid term for {self._field} in query response: {error}", definite=True
             ) from error
-        return Page([str(key) for _, key in pairs], terms, following)
+        page_type = PartialPage if document.get("partial") else Page
+        return page_type([str(key) for _, key in pairs], terms, following)
 
     async def keys(self, timeout_s: float | None) -> AsyncIterator[str]:
-        """The keys of all pages."""
+        """The keys of all pages. Issues a warning before the keys of a partial page."""
         continuation = None
         while True:
-            keys, _, continuation = await self.page(PAGE_RESULTS, continuation, timeout_s)
-            for key in keys:
+            page = await self.page(PAGE_RESULTS, continuation, timeout_s)
+            if page.is_partial:
+                warn_at_caller(
+                    "the query results are partial: too few primaries responded, so keys may be"
+                    " missing or outdated",
+                    PartialResultWarning,
+                )
+            for key in page.keys:
                 yield key
-            if continuation is None:
+            if (continuation := page.continuation) is None:
                 return

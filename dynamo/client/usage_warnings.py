@@ -34,6 +34,10 @@ class StandInWarning(UserWarning):
     """
 
 
+class PartialResultWarning(UserWarning):
+    """A query with `allow_partial` missed its quorum, so keys may be missing or outdated."""
+
+
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
     """Map each unknown property name to the known name that was probably meant, or to None."""
     known = known_property_names() | {"name"}  # reads include "name", and a user may write it back

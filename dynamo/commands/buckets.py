@@ -9,6 +9,7 @@ from click.core import ParameterSource
 from dynamo.client.answers import JsonObject
 from dynamo.client.bucket_requests import LISTING_S
 from dynamo.client.errors import Refused
+from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.key_options import help_examples
@@ -59,6 +60,13 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
     metavar="TERM",
     help="Match the range from the --index term to this term, inclusive.",
 )
+@options.r
+@click.option(
+    "--allow-partial",
+    is_flag=True,
+    help="If too few replicas respond to an --index query, print a warning and the available keys"
+    " instead of failing.",
+)
 @options.timeout_option(LISTING_S)
 @options.as_json
 @_name
@@ -68,6 +76,8 @@ def keys(
     prefix: str | None,
     indexes: options.Entries,
     last: str | None,
+    r: Quorum | None,
+    allow_partial: bool,
     timeout_s: float,
     as_json: bool,
     name: str,
@@ -83,10 +93,14 @@ def keys(
         raise click.UsageError("specify either --prefix or a single --index")
     if last is not None and not entries:
         raise click.UsageError("--to requires --index FIELD=TERM as the start of the range")
+    if (r is not None or allow_partial) and not entries:
+        raise click.UsageError("-r and --allow-partial require --index FIELD=TERM")
     with SyncClient(urls, **given_credential_options()) as client:
         asked = client.bucket(name, bucket_type=bucket_type)
         if entries:
-            listed = asked.query(*entries[0], last, timeout_s=timeout_s)
+            listed = asked.query(
+                *entries[0], last, r=r, allow_partial=allow_partial, timeout_s=timeout_s
+            )
         else:
             listed = asked.list_keys(prefix=prefix, timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)

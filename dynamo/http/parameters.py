@@ -182,6 +182,15 @@ def parse_timeout_ms(given: Mapping[str, str]) -> int | None:
     raise BadRequest(f'Bad timeout value "{value}"')
 
 
+def parse_r(given: Mapping[str, str]) -> Count | None:
+    """The `r` parameter, None if it is not given. Raises `BadRequest` if it is invalid."""
+    wrong: list[str] = []
+    r = _parse_count("r", given, wrong)
+    if wrong:
+        raise BadRequest(wrong[0])
+    return r
+
+
 def _parse_count(name: str, given: Mapping[str, str], wrong: list[str]) -> Count | None:
     value = given.get(name, "default")
     if value in ("default", "backend"):  # Riak accepts "backend" here, too

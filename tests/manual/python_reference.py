@@ -70,7 +70,7 @@ _TOPICS = {
         Client.check_upgrade Client.upgrade""",
     "User administration": "Users UserInfo UserChanged",
     "Region administration": "RegionAdmin Card Regions",
-    "Warnings": "UsageWarning StandInWarning",
+    "Warnings": "UsageWarning StandInWarning PartialResultWarning",
 }
 """The entries of each section. A method that is not listed follows its class.
 

@@ -3,10 +3,15 @@
 A page is the keys of one request. As with single requests, a key whose failure certainly had no
 effect is tried at the next endpoint, and a write of unknown outcome is never sent again. Once a
 whole request has failed, no further one is sent, since each would wait for its timeout.
+
+One node serves a whole page, and during a partition it cannot reach the primaries of every key.
+Reads of such keys are repeated as single requests, which the client routes by key.
 """
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, TypeVar
 
@@ -29,9 +34,10 @@ from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResponseBody, BulkResult, from_json
 from dynamo.core.ids import check_key
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 
 _PAGE_BYTES_MAX: Final = BYTES_MAX - len(b'{"keys":[]}')
+_SINGLE_READS_MAX: Final = 32
 _JSON: Final = {"content-type": "application/json"}
 _RESULTS: Final = Decoder(BulkResponseBody)
 
@@ -63,7 +69,7 @@ class BulkOperation(Generic[_Given, _Done]):
         kind: the TypedDict that lists the options it takes.
         encode: turns one of the caller's items into its key and its JSON; raises `BadRequest`.
         decode: turns the server's result for a successful key into the caller's result.
-        send_singly: the single request for a value that is too large for a bulk request.
+        send_singly: the single request for a key that a bulk request cannot serve.
     """
 
     name: Literal["get", "put", "delete"]
@@ -167,20 +173,42 @@ class BulkCall(Generic[_Given, _Done]):
                 return
             self._is_begun = True
             left_s, endpoints = left_s - (time.monotonic() - began_s), endpoints - 1
-            failed, left_out = [], []
+            failed, left_out, unreached = [], [], []
             for entry, result in zip(asked, results, strict=True):
-                if result.status == 503 and result.definite and endpoints > 0 and left_s > 0:
-                    failed.append(entry)
+                if self._is_read and _has_missed_replicas(result):
+                    unreached.append((entry, result))
+                elif result.status == 503 and result.definite and endpoints > 0:
+                    failed.append((entry, result))
                 elif result.status == 413 and self._is_read:
                     left_out.append(entry)
                 else:
                     yield entry, self._decode_result(result)
+            for at in range(0, len(unreached), _SINGLE_READS_MAX):
+                batch, began_s = unreached[at : at + _SINGLE_READS_MAX], time.monotonic()
+                reads = await asyncio.gather(*(self._read_again(*pair, left_s) for pair in batch))
+                left_s -= time.monotonic() - began_s
+                for read in reads:
+                    yield read
+            if left_s <= 0:
+                for entry, result in failed:
+                    yield entry, self._decode_result(result)
+                failed = []
             if len(left_out) == len(asked):
                 yield await self._send_singly(left_out.pop(0))
-            page = failed + left_out + page[at_once:]
+            page = [entry for entry, _ in failed] + left_out + page[at_once:]
             # Not all values fitted in one response. Ask next for twice as many keys as did fit.
             if len(page) > len(failed):
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
+
+    async def _read_again(
+        self, entry: BulkEntry[_Given], result: BulkResult, timeout_s: float
+    ) -> tuple[BulkEntry[_Given], _Done | DynamoError]:
+        """Read one key with a single request. If that fails, keep its bulk result."""
+        if timeout_s > 0:
+            with suppress(DynamoError, TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    return entry, await self._operation.send_singly(entry.given)
+        return entry, self._decode_result(result)
 
     def _decode_result(self, result: BulkResult) -> _Done | DynamoError:
         if result.warning is not None:
@@ -231,6 +259,13 @@ class BulkCall(Generic[_Given, _Done]):
     def _check_no_failure(self) -> None:
         if self._has_failed:
             raise Unreachable("not sent, because an earlier request failed")
+
+
+def _has_missed_replicas(result: BulkResult) -> bool:
+    """Whether a read missed its quorum, timed out, or reached only stand-ins."""
+    if result.error is None:
+        return result.primaries == 0
+    return isinstance(error_of_bulk_result(result, is_read=True), QuorumError | DeadlineExceeded)
 
 
 def key_bytes(key: Name) -> bytes:

@@ -32,7 +32,8 @@ def make_bulk_read_call(
 ) -> BulkCall[_Key, Found[T]]:
     """Make the bulk call that reads these keys.
 
-    `get` reads a single key whose value is too large for a bulk response.
+    `get` reads a single key whose value is too large for a bulk response, or whose replicas the
+    bulk request did not reach.
     """
 
     def decode(result: BulkResult) -> Found[T]:

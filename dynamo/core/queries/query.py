@@ -5,6 +5,7 @@ Error texts are Riak's to the letter where Riak has one, because clients match o
 
 import zlib
 from base64 import b64decode, urlsafe_b64encode
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import Bucket, encode_bucket
@@ -56,6 +57,17 @@ class RangeQuery(NamedTuple):
 
     def _checksum(self, row: bytes) -> bytes:
         return zlib.crc32(self.bucket + self.field + row).to_bytes(_CHECKSUM_BYTES)
+
+
+@dataclass(slots=True)
+class Completeness:
+    """Passed to a query to allow partial results, and to learn whether it returned any.
+
+    Attributes:
+        is_partial: the query has continued without a quorum for some partition or key.
+    """
+
+    is_partial: bool = False
 
 
 def prefix_query(bucket: Bucket, prefix: bytes) -> RangeQuery:

@@ -172,6 +172,11 @@ _QUERY: Final = (
         "Accepted for compatibility with Riak. Results are always sorted.",
         _TRUE_OR_FALSE,
     ),
+    _query_parameter(
+        "allow_partial",
+        "Whether to return results marked as `partial` if too few primaries respond.",
+        _TRUE_OR_FALSE,
+    ),
     _query_parameter("stream", "Whether to stream results as they are found.", _TRUE_OR_FALSE),
     _query_parameter("vtag", "Return only the sibling with this tag.", TEXT),
     _query_parameter(

@@ -5,12 +5,13 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.api import Api
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
-from dynamo.core.queries.query import RangeQuery, term_query
+from dynamo.core.queries.query import Completeness, RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.http.negotiation import negotiate_media_type
-from dynamo.http.parameters import WHOLE_NUMBER, parse_query
+from dynamo.http.parameters import WHOLE_NUMBER, parse_query, parse_r
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import (
     JSON,
@@ -46,10 +47,18 @@ _TIMED_OUT: Final = HttpReply(503, PLAIN + VARY + RETRY, b"request timed out\n")
 class _ResultRenderer:
     """Renders the pages of one query."""
 
-    def __init__(self, query: RangeQuery, wanted: int | None, *, with_terms: bool) -> None:
+    def __init__(
+        self,
+        query: RangeQuery,
+        wanted: int | None,
+        completeness: Completeness | None,
+        *,
+        with_terms: bool,
+    ) -> None:
         self.name = "results" if with_terms else "keys"
         self._query = query
         self._rows_left = wanted
+        self._completeness = completeness
         self._last_row = b""
 
     def render(self, rows: list[bytes]) -> list[object]:
@@ -62,16 +71,19 @@ class _ResultRenderer:
             for row in rows
         ]
 
-    def final_fields(self) -> dict[str, str]:
-        """The fields after the results: a continuation, if `max_results` rows were returned.
+    def partial_field(self) -> dict[str, object]:
+        """The `partial` field, if the query has missed a quorum so far."""
+        return {"partial": True} if self._completeness and self._completeness.is_partial else {}
+
+    def final_fields(self) -> dict[str, object]:
+        """The fields after the results, including a continuation if the page is full.
 
         It is sent even if no more rows exist, because Riak's clients rely on that.
         """
-        return (
-            {"continuation": self._query.continuation(self._last_row)}
-            if self._rows_left == 0
-            else {}
-        )
+        fields = self.partial_field()
+        if self._rows_left == 0:
+            fields["continuation"] = self._query.continuation(self._last_row)
+        return fields
 
 
 class QueryHandlers:
@@ -91,6 +103,7 @@ class QueryHandlers:
         try:
             wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
             _parse_flag("pagination_sort", given)  # only validated: results are always sorted
+            completeness = Completeness() if _parse_flag("allow_partial", given) else None
         except BadRequest as error:
             return text_reply(400, str(error))  # Riak ends these texts without a line break
         asked = term_query(bucket, target.field, target.key, target.last or target.key)
@@ -98,12 +111,20 @@ class QueryHandlers:
             asked = asked.resume_after(continuation)
         regex = given.get("term_regex")
         pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
-        pages = self._api.queries.find_rows(bucket, asked, _timeout_s(given), wanted, pattern)
+        pages = self._api.queries.find_rows(
+            bucket,
+            asked,
+            _timeout_s(given),
+            wanted,
+            pattern,
+            asked=RequestOptions(r=parse_r(given)),
+            completeness=completeness,
+        )
         with_terms = with_terms and asked.field != KEYS  # there, each key is its own term
         if with_terms and not target.last:
             with_terms = False
             request.warnings += (ignored_parameter("return_terms", "except in range queries"),)
-        results = _ResultRenderer(asked, wanted, with_terms=with_terms)
+        results = _ResultRenderer(asked, wanted, completeness, with_terms=with_terms)
         if given.get("stream") == "true":
             return StreamedReply(_MULTIPART + VARY, _stream_pages(pages, results))
         if negotiate_media_type(request.headers, ("application/json",)) is None:
@@ -126,8 +147,10 @@ async def _stream_pages(
     try:
         async with aclosing(pages):
             async for page in pages:
-                yield _PART + json_bytes({results.name: results.render(page)})
-        last: Mapping[str, str] = results.final_fields()
+                yield _PART + json_bytes(
+                    {results.name: results.render(page), **results.partial_field()}
+                )
+        last: Mapping[str, object] = results.final_fields()
     except DynamoError as error:
         last = listing_error_json(error)
     yield _PART + json_bytes(last) + _END if last else _END

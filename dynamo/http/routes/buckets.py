@@ -211,7 +211,7 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
         },
         (
             *("max_results", "continuation", "return_terms", "term_regex"),
-            *("pagination_sort", "stream", "timeout"),
+            *("pagination_sort", "stream", "timeout", "r", "allow_partial"),
         ),
         needs=(Permission.INDEX,),
         tag=BUCKETS,

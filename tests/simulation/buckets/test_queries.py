@@ -9,7 +9,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, encode_key
-from dynamo.core.queries.query import term_query
+from dynamo.core.queries.query import Completeness, term_query
 from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
@@ -42,10 +42,10 @@ async def store(world, name, user, at="n1", **asked):
     await world.ask(at, put)
 
 
-async def found(world, user, at="n1"):
+async def found(world, user, at="n1", **options):
     async def query(api):
         asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
-        pages = api.queries.find_rows(BUCKET, asked, 10)
+        pages = api.queries.find_rows(BUCKET, asked, 10, **options)
         return [key_name_in_row(asked.field, row).decode() async for page in pages for row in page]
 
     return await world.ask(at, query)
@@ -73,6 +73,22 @@ def test_query_returns_current_terms_despite_lagging_replica():
         await world.start_all()
         for at in world.names:
             assert (await found(world, "ann", at), await found(world, "bob", at)) == ([], ["k"])
+
+    in_world(1, UNREPAIRED, scenario)
+
+
+def test_partial_query_omits_key_whose_replicas_disagree_and_lack_a_quorum():
+    async def scenario(world):
+        await world.start_all()
+        for name in ("changed", "same"):
+            await store(world, name, "ann", w=3)
+        await world.stop("n3")
+        await store(world, "changed", "bob")
+        await world.start_all()
+        await world.stop("n2")
+        completeness = Completeness()
+        keys = await found(world, "ann", asked=RequestOptions(r=3), completeness=completeness)
+        assert (keys, completeness.is_partial) == (["same"], True)
 
     in_world(1, UNREPAIRED, scenario)
 

@@ -4,6 +4,7 @@ import pytest
 
 from dynamo import JSON, Client, Put
 from dynamo.client import indexes
+from dynamo.client.errors import Refused
 from dynamo.errors import BadRequest
 from tests.support.http_client import serving
 from tests.unit.client import scripted
@@ -45,6 +46,12 @@ async def test_invalid_index_entry_is_rejected_before_sending(wrong):
     async with scripted.node(scripted.STORED) as one, Client([one.url]) as client:
         with pytest.raises(BadRequest):
             await client.bucket("b").put("k", b"", indexes=wrong)
+
+
+@pytest.mark.parametrize("r", [9, "most"])
+async def test_query_rejects_invalid_quorum(bucket, r):
+    with pytest.raises(Refused):
+        await bucket.query_page("n_int", 1, r=r, allow_partial=True)
 
 
 async def test_prefix_is_filtered_locally_for_older_node():

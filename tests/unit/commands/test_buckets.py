@@ -56,8 +56,15 @@ async def test_keys_filters_by_prefix_or_index(node):
     node.reports("/buckets/b/index/n_int/-1/5", {"results": [{"2": "k"}]})
     assert (await run(node, "keys", "b", "--prefix", "a")).stdout == "ab\n"
     assert (await run(node, "keys", "b", "--index", "n_int=-1", "--to", "5")).stdout == "k\n"
-    for wrong in ("--index n=1", "--to 5", "--index n_int=1 --prefix a"):
+    for wrong in ("-r 1", "--allow-partial", "--index n=1", "--to 5", "--index n_int=1 --prefix a"):
         assert (await run(node, "keys", "b", *wrong.split())).exit_code == 2
+
+
+async def test_keys_warns_about_partial_results(node):
+    node.reports("/buckets/b/index/n_int/1/1", {"results": [{"1": "k"}], "partial": True})
+    done = await run(node, "keys", "b", "--index", "n_int=1", "--allow-partial", "-r", "all")
+    assert (done.exit_code, done.stdout) == (0, "k\n")
+    assert "partial" in done.stderr
 
 
 async def test_flush_requires_confirmation(node):

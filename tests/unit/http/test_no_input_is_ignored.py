@@ -32,7 +32,7 @@ PROBES = {
     **dict.fromkeys(("vtag", "member", "prefix", "term_regex", "continuation"), "other"),
     # An idle node gives these nothing to act on, so an invalid value shows that they are read.
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
-    **dict.fromkeys(("ttl_jitter", "max_results"), "invalid"),
+    **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial"), "invalid"),
     "sync_on_write": "all",
     "ttl_s": "60",
     "If-Match": '"other"',

@@ -60,6 +60,11 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             "keys": schema_ref("Names"),
             "results": array_schema({"type": "object", "additionalProperties": TEXT}),
             "continuation": TEXT,
+            "partial": described_schema(
+                "Present if the query missed its quorum, so that keys may be missing or outdated."
+                " Requires `allow_partial`.",
+                {"type": "boolean"},
+            ),
         },
         "additionalProperties": False,
     },

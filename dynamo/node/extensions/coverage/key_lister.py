@@ -32,7 +32,7 @@ from dynamo.core.ids import (
     generation_prefix,
     type_prefix,
 )
-from dynamo.core.queries.query import RangeQuery, prefix_query
+from dynamo.core.queries.query import Completeness, RangeQuery, prefix_query
 from dynamo.core.queries.rows import KEYS, visible_term_prefixes
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.support.metrics import Gauge, Metric
@@ -161,12 +161,13 @@ class KeyLister(Part):
         *,
         timeout_s: float,
         wanted: int | None = None,
+        completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """A query's first `wanted` rows, or all, in order and in pages. Needs feature level 3.
 
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
-            QuorumError: too few primaries of some partition answer.
+            QuorumError: too few primaries of some partition answer, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -175,7 +176,7 @@ class KeyLister(Part):
             quorum = replace(quorum, pr=max(quorum.required_acks, quorum.pr))
         coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
         with self.limit_concurrency(logs=False):
-            find = partial(self._search, partitions=None, wanted=wanted)
+            find = partial(self._search, partitions=None, wanted=wanted, completeness=completeness)
             async with aclosing(self._in_current_generation(query, coverage, find)) as pages:
                 async for page in pages:
                     yield page
@@ -213,10 +214,13 @@ class KeyLister(Part):
         coverage: ListingContext,
         partitions: range | None,
         wanted: int | None = None,
+        completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         asked = range(self._view.ring.partitions) if partitions is None else partitions
-        read = partial(self._read_starts, coverage, query.field, query.bucket)
-        return IndexSearch(query, coverage, asked, read).pages(wanted)
+        read = partial(
+            self._read_starts, coverage, query.field, query.bucket, logs=completeness is None
+        )
+        return IndexSearch(query, coverage, asked, read, completeness).pages(wanted)
 
     async def _scanned_keys(
         self, coverage: ListingContext, partitions: range | None
@@ -352,7 +356,13 @@ class KeyLister(Part):
         return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
 
     async def _read_starts(
-        self, coverage: ListingContext, field: bytes, bucket: bytes, name: bytes
+        self,
+        coverage: ListingContext,
+        field: bytes,
+        bucket: bytes,
+        name: bytes,
+        *,
+        logs: bool = True,
     ) -> set[bytes]:
         """Read a key through a quorum, and return its index terms (`visible_term_prefixes`)."""
         key, timeout_s = bucket + name, coverage.remaining_s
@@ -369,6 +379,7 @@ class KeyLister(Part):
                     return set()
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.
-            log.warning("key listing stopped at an unreadable key", extra={"key": repr(key)})
+            if logs:
+                log.warning("key listing stopped at an unreadable key", extra={"key": repr(key)})
             raise
         return visible_term_prefixes(field, state, coverage.conflicts, self._cluster_ms)

@@ -12,6 +12,9 @@ that has lost its index term is not found, since one of the R lacks the row or h
 
 For example, a key's term changes from "red" to "blue", and n2 misses the write. A query for "red"
 gets the row from n2 but not from n1. So the key is read, found to be "blue", and left out.
+
+A query that allows partial results continues without a quorum: step 1 uses the primaries that are
+left, and step 4 omits a key that it cannot read. Both mark the results as partial.
 """
 
 import asyncio
@@ -21,7 +24,7 @@ from typing import Final
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
-from dynamo.core.queries.query import RangeQuery
+from dynamo.core.queries.query import Completeness, RangeQuery
 from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.quorums.requirements import (
     QuorumRequirement,
@@ -29,7 +32,7 @@ from dynamo.core.quorums.requirements import (
     first_unmet_requirement,
     require_in_each_replica_set,
 )
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, StaleEpoch
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, StaleEpoch
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.scans import CATCH_UP_S, ListingContext
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
@@ -54,11 +57,13 @@ class IndexSearch:
         coverage: ListingContext,
         partitions: range,
         read_starts: ReadStarts,
+        completeness: Completeness | None = None,
     ) -> None:
         self._query = query
         self._coverage = coverage
         self._partitions = partitions
         self._read_starts = read_starts
+        self._completeness = completeness
 
     async def pages(self, wanted: int | None) -> AsyncGenerator[list[bytes], None]:
         """Yield the query's first `wanted` rows, or all, in order and in pages.
@@ -141,8 +146,13 @@ class IndexSearch:
         )
         needs = [*require_in_each_replica_set([need], coverage.quorum.n, preference.sets), need]
         if shortfall := first_unmet_requirement(needs, {*usable}):
-            raise coverage.quorum_error(*shortfall)
+            self._mark_partial_or_raise(coverage.quorum_error(*shortfall))
         return choose_primaries(needs, view.sort_lagging_last(usable))
+
+    def _mark_partial_or_raise(self, error: QuorumError) -> None:
+        if self._completeness is None:
+            raise error
+        self._completeness.is_partial = True
 
     def _requests(
         self, chosen: Mapping[int, list[NodeId]], limit: int
@@ -194,6 +204,9 @@ class IndexSearch:
             some = names[at : at + READS_AT_ONCE]
             read = await asyncio.gather(*map(self._read_starts, some), return_exceptions=True)
             for name, shown in zip(some, read, strict=True):
+                if isinstance(shown, QuorumError):
+                    self._mark_partial_or_raise(shown)
+                    continue
                 if isinstance(shown, BaseException):
                     raise shown
                 found += [start + name for start in contested[name] & shown]
