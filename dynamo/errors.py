@@ -20,6 +20,7 @@
         |   |-- QuorumTooLarge   it asks for more replicas than the bucket has
         |   |-- ConditionFailed  the condition of a write does not hold
         |   |-- NotPresent       a member or field to remove is missing
+        |   |-- AttemptRejected, IdempotencyKeyReused
         |   `-- ObjectTooLarge
         |-- AccessRefused        the caller may not ask this, or not now (definite)
         |   |-- InsecureConnection, NotLoggedIn, PermissionDenied
@@ -239,6 +240,17 @@ class NotPresent(BadRequest):
     """
 
     is_from_stand_ins = False
+
+
+class AttemptRejected(BadRequest):
+    """An attempt of a retryable write cannot be applied safely.
+
+    This attempt had no effect, but the outcome of any other attempt remains unknown.
+    """
+
+
+class IdempotencyKeyReused(BadRequest):
+    """The idempotency key was already used for a different request."""
 
 
 class ObjectTooLarge(BadRequest):

@@ -28,6 +28,7 @@ from dynamo.api.pops import PopRunner
 from dynamo.api.pubsub import PubSub
 from dynamo.api.queries import QueryService
 from dynamo.api.readiness import ReadinessCheck
+from dynamo.api.retries import RetryService
 from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
@@ -106,6 +107,7 @@ class Api:
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
         self.keys = keys = MultiKeyRunner(self.admission, node.stopwatch_s, grace_s)
         self.objects = ObjectService(node, self.buckets)
+        self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
         self.datatypes = DatatypeService(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.run_with_request_id

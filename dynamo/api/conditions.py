@@ -10,6 +10,8 @@ from dynamo.core.datatypes.operations import ReplaceObject
 from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
@@ -62,3 +64,12 @@ def make_replace_operation(
         read.notfound_ok,
         read.basic_quorum,
     )
+
+
+def with_attempt(
+    operation: ReplaceObject, attempt: Attempt | None, value: Value, ttl_s: float | None = None
+) -> ReplaceObject:
+    """Make a write of `value` retryable, if it has an attempt and its bucket is consistent."""
+    if attempt is None or not operation.is_ordered:
+        return operation
+    return replace(operation, attempt=attempt.with_fingerprint(value, operation.condition, ttl_s))

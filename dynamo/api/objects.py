@@ -6,6 +6,9 @@ Arguments that all requests have:
     timeout_s    for the whole request
     trace        from `new_trace`, if the client wants a receipt
     session      from `session`, if the client sent a token; the request brings it up to date
+
+A write takes an `attempt` if it is retryable. The caller checks that its bucket supports retries
+(`retries.py`).
 """
 
 import asyncio
@@ -16,7 +19,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.conditions import condition_for_key, make_replace_operation
+from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
 from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_other_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Work
@@ -27,13 +30,16 @@ from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
-from dynamo.core.encoding.codec import decode_siblings, encode_value
+from dynamo.core.encoding.codec import alias_of, decode_siblings, encode_value
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.views import ObjectView, object_view_of
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.retries.cancellations import is_retry
 from dynamo.core.values import Value, value_bytes
-from dynamo.core.versioning.conditions import Condition, find_mismatch, require_match
+from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
 from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
@@ -298,6 +304,7 @@ class ObjectService:
         *,
         return_object: bool = False,
         condition: Condition | None = None,
+        attempt: Attempt | None = None,
     ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers.
 
@@ -321,8 +328,11 @@ class ObjectService:
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
             value = replace(value, expires_at_ms=at_ms)
         compress = properties.compression and self._node.view.level >= Feature.COMPRESSION.level
+        alias = None if attempt is None or properties.consistent else attempt.alias
         if condition is not None or properties.consistent:
-            encoded = encode_value(value, compress=compress, policy=properties.conflicts)
+            encoded = encode_value(
+                value, compress=compress, policy=properties.conflicts, alias=alias
+            )
             read = properties.read_quorum(asked)
             operation = make_replace_operation(
                 key, encoded, context, condition, properties, read, returns_state=return_object
@@ -330,6 +340,7 @@ class ObjectService:
             terms = asked, timeout_s, trace, session
             if not operation.is_ordered:
                 return self._put_if(key, value, context, operation, *terms)
+            operation = with_attempt(operation, attempt, value, asked.ttl_s)
             return self._object_requests.update(
                 key, operation, read, quorum, timeout_s, trace, session
             ).with_result(partial(self._replace_result, at_ms))
@@ -342,6 +353,7 @@ class ObjectService:
             timeout_s=timeout_s,
             return_state=return_object,
             compress=compress,
+            alias=alias,
             trace=trace,
             session=session,
         )
@@ -367,6 +379,8 @@ class ObjectService:
         # Check the condition by a read first if the coordinator cannot check it (low feature
         # level), or if there is a session token: only a read searches for the session's writes.
         if session is not None or not is_at_one_node:
+            if is_retry(alias_of(operation.value)):  # the read may find its earlier attempt
+                condition = ALWAYS
             timeout_s, seems_absent = await self._check_by_read(
                 key, condition, asked, timeout_s, trace, session
             )
@@ -419,6 +433,7 @@ class ObjectService:
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
+        attempt: Attempt | None = None,
     ) -> TouchResult:
         """Let an object expire after the TTL of the request or bucket.
 
@@ -435,8 +450,10 @@ class ObjectService:
         self._node.view.require_feature(Feature.EXPIRY)
         at_ms = expires_at_ms(self._node, properties, asked)
         if properties.consistent:
+            if attempt is not None:
+                attempt = attempt.with_fingerprint(make_touch_marker(None), ALWAYS, asked.ttl_s)
             result = await self._object_requests.update(
-                key, TouchObject(at_ms), *terms[:2], timeout_s, trace, session
+                key, TouchObject(at_ms, attempt), *terms[:2], timeout_s, trace, session
             )
             return TouchResult(result.existed, False, self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
@@ -458,6 +475,7 @@ class ObjectService:
         *,
         condition: Condition | None = None,
         grace_start_s: float = math.inf,
+        attempt: Attempt | None = None,
     ) -> DeleteResult:
         """Delete the versions that `context` covers; without a context, those that a read finds.
 
@@ -468,17 +486,20 @@ class ObjectService:
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
         is_decided = properties.consistent
+        alias = None if attempt is None or properties.consistent else attempt.alias
         if condition is not None and not is_decided:
             is_decided = self.serializes_conditions and not is_context_of_other_key(context, key)
             if session is not None or not is_decided:
+                checked = ALWAYS if is_decided and is_retry(alias) else condition  # as in `_put_if`
                 timeout_s = await self.require_condition(
-                    key, condition, asked, timeout_s, trace, session
+                    key, checked, asked, timeout_s, trace, session
                 )
         if is_decided:
             now_ms, (read, write, conflicts) = self._node.wall_ms(), terms
             tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
-            encoded = encode_value(tombstone, policy=conflicts)
+            encoded = encode_value(tombstone, policy=conflicts, alias=alias)
             operation = make_replace_operation(key, encoded, context, condition, properties, read)
+            operation = with_attempt(operation, attempt, tombstone)
             result = await self._object_requests.update(
                 key, operation, read, write, timeout_s, trace, session
             )
@@ -495,6 +516,7 @@ class ObjectService:
             trace=trace,
             session=session,
             is_typed=bool(properties.datatype),
+            alias=alias,
             grace_start_s=grace_start_s,
         )
 

@@ -35,6 +35,7 @@ from dynamo.core.encoding.codec import (
     encode_siblings,
     encode_value,
     is_tombstone,
+    ledger_of,
     with_stamp_and_version,
     with_write_and_expiry_times,
     write_and_expiry_times,
@@ -43,6 +44,14 @@ from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.retries.ledger import (
+    RecordedResult,
+    check_ledger,
+    find_result,
+    trim_ledger,
+    with_result,
+)
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, find_mismatch
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings, join_contexts
@@ -83,13 +92,14 @@ def state_after_operation(
 
     Raises:
         BadRequest: the key, or the dumped key, is not one plain object.
+        AttemptRejected, IdempotencyKeyReused: as for `find_result`.
         CodecError: a value is malformed.
     """
     key = _KeyInOrder(state, actor, minted_count, update_context)
     if type(operation) is ReplaceObject:
         return key.replace(operation)
     if type(operation) is TouchObject:
-        return key.touch(operation.expires_at_ms)
+        return key.touch(operation)
     if type(operation) is RestoreObject:
         return key.restore(operation)
     live = key.live
@@ -116,23 +126,36 @@ class _KeyInOrder:
         self._now_ms = update_context.now_ms
         self._found = found = _object_in(state, update_context.now_ms)
         self.live = found if found and found.is_alive(update_context.now_ms) else None
+        self._window_ms = update_context.retry_window_ms
+        # The ledger of an outranked value may list writes that never took effect.
+        self._ledger = ledger_of(found.value) if found else b""
 
     def replace(self, operation: ReplaceObject) -> UpdateOutcome:
         """Write a value or a tombstone, if its condition holds."""
-        live = self.live
+        live, attempt = self.live, operation.attempt
+        if attempt and (recorded := self._find_result(attempt)):
+            return self._replay(recorded, operation.value if operation.returns_state else None)
         mismatch = find_mismatch(operation.condition, self._as_resource())
         result = ObjectResult(live is not None, mismatch)
         if mismatch is not None or (live is None and is_tombstone(operation.value)):
-            return self.keep(result.to_result())
+            return self._decline(result, attempt)
+        if attempt:
+            version = self._next_dot(self._state.version_vector())
+            self._record(attempt, RecordedResult(result.existed, None, version))
         after = self._write(operation.value)
         if operation.returns_state and (written := _object_in(after, self._now_ms)):
             result.state = written.as_state()
         return UpdateOutcome(after, [result.to_result()], is_changed=True, is_stamped=True)
 
-    def touch(self, expires_at_ms: int | None) -> UpdateOutcome:
+    def touch(self, operation: TouchObject) -> UpdateOutcome:
         """Change the expiry, and keep the version."""
+        expires_at_ms, attempt = operation.expires_at_ms, operation.attempt
+        if attempt and (recorded := self._find_result(attempt)):
+            return self._replay(recorded)
         if (live := self.live) is None:
-            return self.keep(ObjectResult(False).to_result())
+            return self._decline(ObjectResult(False), attempt)
+        if attempt:
+            self._record(attempt, RecordedResult(True))
         after = self._write(
             with_write_and_expiry_times(live.value, live.modified_at_ms, expires_at_ms),
             live.version,
@@ -156,6 +179,7 @@ class _KeyInOrder:
         )
         if outcome != "restored" or found is None:
             return self.keep(Result(reason=outcome))
+        self._ledger = self._ledger or ledger_of(found.value)
         # The new vector clock includes the dumped one, so that a second restore of the dump knows
         # that the key has already had this value.
         after = self._write(found.value, covered=dumped.version_vector())
@@ -172,10 +196,47 @@ class _KeyInOrder:
             return UpdateOutcome(self._state, [result])
         value = found.value
         if self.live is None and not is_tombstone(value):  # expired; no slow clock may revive it
-            value = encode_value(Value(body=b"", modified_at_ms=self._now_ms, deleted=True))
+            value = self._tombstone()
         elif self._position.can_skip_restamping(deletes=False):
             return UpdateOutcome(self._state, [result])
         return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
+
+    def _find_result(self, attempt: Attempt) -> RecordedResult | None:
+        check_ledger(self._ledger)
+        return find_result(self._ledger, attempt, self._now_ms, self._window_ms)
+
+    def _record(self, attempt: Attempt, result: RecordedResult) -> None:
+        self._ledger = with_result(self._ledger, attempt, result)
+
+    def _replay(self, recorded: RecordedResult, value: Encoded | None = None) -> UpdateOutcome:
+        """Return a recorded result, and show `value` under the version that the write created.
+
+        This is a linearizable read, because only a minority may have stored the entry so far.
+        """
+        result = ObjectResult(recorded.existed, recorded.mismatch)
+        if value is not None and recorded.version.counter:
+            if self.live and self.live.version == recorded.version:
+                value = self.live.value  # it has the original timestamps
+            result.state = _Object(value, recorded.version, 0, None).as_state()
+        return self.keep(result.to_result())
+
+    def _decline(self, result: ObjectResult, attempt: Attempt | None) -> UpdateOutcome:
+        """End a write that changes nothing.
+
+        A retry is still recorded, so that an earlier attempt cannot arrive later and succeed.
+        """
+        if attempt is None or not attempt.may_be_retry:
+            return self.keep(result.to_result())
+        self._record(attempt, RecordedResult(result.existed, result.mismatch))
+        live = self.live
+        after = self._write(live.value, live.version) if live else self._write(self._tombstone())
+        return UpdateOutcome(after, [result.to_result()], is_stamped=True)
+
+    def _tombstone(self) -> bytes:
+        return encode_value(Value(body=b"", modified_at_ms=self._now_ms, deleted=True))
+
+    def _next_dot(self, replaced: Context) -> Dot:
+        return Dot(self._actor, max(replaced.get(self._actor, 0), self._minted_count) + 1)
 
     def _as_resource(self) -> ResourceState:
         # Also accept the key's whole vector clock as a context. The web console writes with that
@@ -195,8 +256,9 @@ class _KeyInOrder:
         The value keeps `version` if one is given. Otherwise its new dot becomes its version.
         """
         actor, replaced = self._actor, join_contexts(self._state.version_vector(), covered or {})
-        dot = Dot(actor, max(replaced.get(actor, 0), self._minted_count) + 1)
-        stamped = with_stamp_and_version(value, self._position.stamp, version or dot)
+        version = version or self._next_dot(replaced)
+        ledger = self._ledger and trim_ledger(self._ledger, self._now_ms - self._window_ms)
+        stamped = with_stamp_and_version(value, self._position.stamp, version, ledger)
         return self._state.write(actor, stamped, replaced, self._minted_count)
 
 

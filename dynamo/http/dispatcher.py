@@ -12,10 +12,18 @@ from functools import partial
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
-from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
+from dynamo.errors import (
+    AttemptRejected,
+    CodecError,
+    DynamoError,
+    NotReady,
+    Overloaded,
+    QuorumError,
+)
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import (
     WRITING,
+    rejected_attempt_reply,
     reply_for_error,
     with_retry_headers,
     without_auth_challenge,
@@ -28,6 +36,7 @@ from dynamo.http.render import http_date
 from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, text_reply
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.router import Router
+from dynamo.http.value_headers import ATTEMPT
 
 log = logging.getLogger(__name__)
 
@@ -153,7 +162,11 @@ class Dispatcher:
         return reply
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
-        reply = self.error_reply(error, request.method)
+        if isinstance(error, AttemptRejected):
+            is_first = request.headers.get(ATTEMPT) == "1"
+            reply = rejected_attempt_reply(error, self._api.cluster_ms(), is_first=is_first)
+        else:
+            reply = self.error_reply(error, request.method)
         error.__traceback__ = None  # the traceback keeps the value and the error's future alive
         is_script = reply.status == 401 and request.headers.get("X-Requested-With")
         return without_auth_challenge(reply) if is_script else reply

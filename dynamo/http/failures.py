@@ -5,6 +5,8 @@
     ConditionFailed       412    or 409 for `X-Riak-If-Not-Modified`
     NotPresent            412
     ObjectTooLarge        413
+    AttemptRejected       409
+    IdempotencyKeyReused  422
     AccessRefused         401, 403, 426 or 429
     LevelTooLow           409    the cluster has to be upgraded first
     NotReady              503    this node has not joined yet
@@ -28,10 +30,12 @@ from typing import Final
 
 from dynamo.errors import (
     AccessRefused,
+    AttemptRejected,
     BadRequest,
     CodecError,
     ConditionFailed,
     DynamoError,
+    IdempotencyKeyReused,
     InsecureConnection,
     LevelTooLow,
     NotLoggedIn,
@@ -101,6 +105,8 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
         return with_stand_in_header(refusal, error.is_from_stand_ins)
     if isinstance(error, NotPresent):
         return with_stand_in_header(text_reply(412, message), error.is_from_stand_ins)
+    if isinstance(error, IdempotencyKeyReused):
+        return text_reply(422, message)
     if isinstance(error, ObjectTooLarge):
         return text_reply(413, message)
     if isinstance(error, QuorumTooLarge):
@@ -123,6 +129,20 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
     if isinstance(error, CodecError):
         return with_retry_headers(method, text_reply(503, message), error)
     return with_retry_headers(method, text_reply(500, f"Error:\n{message}"), error)
+
+
+def rejected_attempt_reply(error: AttemptRejected, now_ms: int, *, is_first: bool) -> HttpReply:
+    """The response to a rejected attempt. Only a first attempt's outcome is definite."""
+    remedy = (
+        "send the write with a new idempotency key, based on the time in X-Dynamo-Time"
+        if is_first
+        else "an earlier attempt may have taken effect; read the key before writing it again"
+    )
+    head = f"{PLAIN}X-Dynamo-Time: {now_ms}\r\n"
+    head += f"X-Dynamo-Acks: 0\r\nX-Dynamo-Definite: {str(is_first).lower()}\r\n"
+    if error.receipt:
+        head += receipt_line(error.receipt)
+    return text_reply(409, f"attempt rejected: {error}\n{remedy}\n")._replace(head=head)
 
 
 def _access_refused(error: AccessRefused) -> HttpReply:

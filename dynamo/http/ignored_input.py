@@ -19,7 +19,10 @@ from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.parameters import parse_n_val, parse_query, query_entries
 from dynamo.http.request import VARYING, Headers, HttpRequest
+from dynamo.http.value_headers import ATTEMPT
 from dynamo.http.warning_texts import NAME_CHARS_MAX, ignored_parameter, printable_name
+
+UNSUPPORTED_RETRY: Final = "only writes of a single key under /keys/ can be retried"
 
 _WARNED_NAMES_MAX: Final = 8
 _CACHED_CHARS_MAX: Final = 128
@@ -38,7 +41,7 @@ _SELECTORS: Final = ("vtag", "member", "prefix")
 _RIAK_ONLY: Final = {"asis": "false", "sync_on_write": "backend"}
 """Parameters that are validated for Riak's clients, with the only value that applies here."""
 
-_CHECKED_HEADERS: Final = ("if-", "x-dynamo-", "x-riak-", "range", "link")
+_CHECKED_HEADERS: Final = ("if-", "x-dynamo-", "x-riak-", "range", "link", "idempotency-key")
 """The prefixes of checked headers. Browsers and proxies add many others, such as `X-Request-Id`."""
 
 _CLIENT_ID: Final = "x-riak-clientid"  # Riak's clients always send it, and Riak ignores it too
@@ -101,6 +104,8 @@ class InputChecker:
                 f"this endpoint does not support {unsupported[0].title()}: conditions apply only to"
                 " a PUT, POST or DELETE of a single key under /keys/",
             )
+        if self._writes and ATTEMPT.lower() in unused and headers[ATTEMPT] != "1":
+            return Findings((), UNSUPPORTED_RETRY)
         used = {name: headers[name] for name in names if _family_of(name) in self._headers}
         date = "" if "if-match" in used else used.get("if-unmodified-since", "")
         if self._restricts_write("if-unmodified-since", date) and parse_http_date_s(date) is None:

@@ -12,7 +12,7 @@ T = TypeVar("T")
 Headers = Mapping[str, str]
 
 VARYING: Final = frozenset(
-    {b"content-length", b"x-riak-vclock", b"x-dynamo-session", b"x-request-id"}
+    {b"content-length", b"x-riak-vclock", b"x-dynamo-session", b"x-request-id", b"idempotency-key"}
 )
 """The headers that differ from one request of a client to the next."""
 

@@ -7,12 +7,12 @@ from typing import Final, NamedTuple
 from dynamo.api.api import Api
 from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
-from dynamo.errors import BadRequest, NotReady
+from dynamo.errors import AttemptRejected, BadRequest, NotReady
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import openapi_document_bytes
 from dynamo.http.failures import WRITING
-from dynamo.http.ignored_input import InputChecker, checker_for
+from dynamo.http.ignored_input import UNSUPPORTED_RETRY, InputChecker, checker_for
 from dynamo.http.paths import PathNames, PathTable, split_query
 from dynamo.http.reply import (
     NOT_IMPLEMENTED,
@@ -120,7 +120,7 @@ class Router:
 
 
 async def _reject(reason: str, _request: HttpRequest, _target: PathNames, _query: str) -> HttpReply:
-    raise BadRequest(reason)
+    raise AttemptRejected(reason) if reason == UNSUPPORTED_RETRY else BadRequest(reason)
 
 
 async def _handle_after_check(

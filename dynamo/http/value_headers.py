@@ -20,6 +20,9 @@ Headers = Mapping[str, str]
 """Names without regard to case; `items()` may have a name more than once."""
 
 VCLOCK = "X-Riak-Vclock"
+IDEMPOTENCY_KEY = "Idempotency-Key"
+ATTEMPT = "X-Dynamo-Attempt"
+UUID_7_PATTERN = "H{8}-H{4}-7H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]")
 REQUEST_ID = "X-Request-Id"
 SESSION = "X-Dynamo-Session"
 IF_NOT_MODIFIED = "X-Riak-If-Not-Modified"

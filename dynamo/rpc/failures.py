@@ -8,6 +8,7 @@ import enum
 
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import (
+    AttemptRejected,
     BadRequest,
     BallotTooLow,
     ChunksMissing,
@@ -17,6 +18,7 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     HintsFull,
+    IdempotencyKeyReused,
     NoDiskSpace,
     NotReady,
     OutOfSpace,
@@ -53,6 +55,8 @@ class FailureCode(enum.IntEnum):
     OUT_OF_SPACE = 14
     CHUNKS_MISSING = 15
     OUTRANKED = 16
+    ATTEMPT_REJECTED = 17
+    KEY_REUSED = 18
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -74,6 +78,8 @@ _CODES: dict[type, FailureCode] = {
     HintsFull: FailureCode.HINTS_FULL,
     OutOfSpace: FailureCode.OUT_OF_SPACE,
     BallotTooLow: FailureCode.OUTRANKED,
+    AttemptRejected: FailureCode.ATTEMPT_REJECTED,
+    IdempotencyKeyReused: FailureCode.KEY_REUSED,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -91,6 +97,8 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.NO_ROOM: NoDiskSpace,
     FailureCode.HINTS_FULL: HintsFull,
     FailureCode.OUTRANKED: BallotTooLow,
+    FailureCode.ATTEMPT_REJECTED: AttemptRejected,
+    FailureCode.KEY_REUSED: IdempotencyKeyReused,
 }
 
 

@@ -24,6 +24,7 @@ from dynamo.core.datatypes.versions import (
     unpack_content,
 )
 from dynamo.core.ids import Actor
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Conflicts
 from dynamo.core.versioning.conditions import Condition, Mismatch
 
@@ -355,16 +356,17 @@ class ReadObject(ObjectOperation, frozen=True):
     """Reads the object."""
 
 
-class ReplaceObject(ObjectOperation, frozen=True):
+class ReplaceObject(ObjectOperation, frozen=True, omit_defaults=True):
     """Replaces the object by an encoded value or tombstone, if a condition holds.
 
     Attributes:
-        is_ordered: the bucket is consistent (linearizable); the last four fields are then ignored.
+        is_ordered: the bucket is consistent, so `conflicts` to `basic_quorum` are ignored.
         returns_state: the result has the key's new state.
         conflicts: the bucket's policy.
         context: the dots that the client has seen; None if it has sent no context.
         notfound_ok: `ReadQuorum.notfound_ok` for the read before the write.
         basic_quorum: `ReadQuorum.basic_quorum` for the read before the write.
+        attempt: identifies a retryable write to a consistent bucket (feature level 8).
     """
 
     value: bytes
@@ -375,12 +377,14 @@ class ReplaceObject(ObjectOperation, frozen=True):
     context: dict[Actor, int] | None
     notfound_ok: bool
     basic_quorum: bool
+    attempt: Attempt | None = None
 
 
-class TouchObject(ObjectOperation, frozen=True):
+class TouchObject(ObjectOperation, frozen=True, omit_defaults=True):
     """Changes when the object expires, by the cluster's time; None if never."""
 
     expires_at_ms: Annotated[int, Meta(ge=0, le=2**53)] | None
+    attempt: Attempt | None = None
 
 
 class RestoreObject(ObjectOperation, frozen=True):

@@ -33,6 +33,7 @@ class UpdateContext(NamedTuple):
         generation: the generation of the key's bucket, which each FLUSHDB changes
             (`core/objects/generations.py`).
         compresses: the feature level and the bucket's properties allow a compressed value.
+        retry_window_ms: how long a ledger keeps its entries (`core/retries/ledger.py`).
     """
 
     now_ms: int
@@ -47,3 +48,4 @@ class UpdateContext(NamedTuple):
     workspace: ChunkWorkspace | None = None
     generation: int = 0
     compresses: bool = False
+    retry_window_ms: int = 0

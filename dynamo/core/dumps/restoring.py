@@ -63,6 +63,7 @@ from dynamo.core.encoding.codec import (
     split_single_value,
     with_value_of_new_actor,
     with_write_and_expiry_times,
+    without_alias,
     without_stamp,
     write_and_expiry_times,
 )
@@ -331,7 +332,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     )
     stored = dict(dumped.dots())
     values = tuple(
-        without_stamp(
+        _reissued(
             with_write_and_expiry_times(stored[dot], value.modified_at_ms, value.expires_at_ms)
         )
         for dot, value in by_dot
@@ -343,7 +344,12 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
 def give_plain_value_new_dot(encoded: bytes) -> bytes:
     """Give a new dot to the one plain value of a dumped state, whose key the cluster lacks."""
     seen, value = split_single_value(encoded)
-    return with_value_of_new_actor(seen, _new_actor(encoded, seen), without_stamp(value))
+    return with_value_of_new_actor(seen, _new_actor(encoded, seen), _reissued(value))
+
+
+def _reissued(value: bytes) -> bytes:
+    """A dumped value without the fields by which the key's later history could hide it."""
+    return without_stamp(without_alias(value))
 
 
 def _new_actor(dumped: bytes, replaced: bytes) -> Actor:

@@ -17,11 +17,13 @@ from dynamo.core.dumps.counts import (
 )
 from dynamo.core.dumps.restoring import Outcome, give_plain_value_new_dot, restore_key
 from dynamo.core.encoding.codec import (
+    alias_of,
     consistent_version_of,
     decode_siblings,
     decode_value,
     encode_siblings,
     has_expiry_or_datatype,
+    ledger_of,
     single_value_header,
     split_single_value,
     stamps_in,
@@ -30,6 +32,7 @@ from dynamo.core.encoding.codec import (
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import TAG_START, check_encoded_key
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.retries.ledger import check_ledger
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Encoded
 from dynamo.core.versioning.stamps import is_plausible_stamp
@@ -139,6 +142,8 @@ def _check_simple_state(encoded: bytes, level: int) -> int | None:
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = single
     if counter > _COUNTER_MAX or deleted:
         return None
+    if level < Feature.RETRYABLE_WRITES.level:
+        _check_retry_fields(split_single_value(encoded)[1], level)
     if deleted is None:  # compressed
         _check_compression([value := split_single_value(encoded)[1]], level)
         decode_value(value)
@@ -183,6 +188,8 @@ def _check_state(encoded: bytes, level: int) -> None:
                 "consistent buckets require feature level 6 (`dynamo cluster upgrade`)"
             )
         _check_compression(live, level)
+        for stored in live:
+            _check_retry_fields(stored, level)
     if not (values := decoded_siblings_of(state)):
         raise CodecError("key has no value")
     check_join_cost(values)
@@ -202,6 +209,12 @@ def _check_compression(values: Sequence[Encoded], level: int) -> None:
     """
     if level < Feature.COMPRESSION.level and any(uncompressed_bytes(v) > len(v) for v in values):
         raise CodecError("compressed values require feature level 5 (`dynamo cluster upgrade`)")
+
+
+def _check_retry_fields(value: Encoded, level: int) -> None:
+    check_ledger(ledger := ledger_of(value))
+    if level < Feature.RETRYABLE_WRITES.level and (ledger or alias_of(value)):
+        raise CodecError("retryable writes require feature level 8 (`dynamo cluster upgrade`)")
 
 
 def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:

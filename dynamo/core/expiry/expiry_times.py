@@ -21,6 +21,7 @@ from typing import Final
 from dynamo.core.encoding.codec import decode_value, has_expiry_or_datatype, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.retries.cancellations import uncancelled_siblings
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings
 from dynamo.core.versioning.stamps import winning_stamps
@@ -34,16 +35,16 @@ _INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
 def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
     """The values and tombstones of a state, with the expiries that its touches set.
 
-    Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
-    out. A value that has lost a conflict to a newer one is deleted or expires no later than the
-    winner (`objects/conflicts.py`).
+    Among concurrent touches, the latest expiry wins. Cancelled attempts, and values that a higher
+    stamp outranks, are left out. A value that has lost a conflict to a newer one is deleted or
+    expires no later than the winner (`objects/conflicts.py`).
 
     Raises:
         CodecError: a stored value is malformed.
     """
     values: list[tuple[Dot, Value]] = []
     touched: dict[Dot, int] = {}
-    for dot, encoded in _not_outranked(state.dots()):
+    for dot, encoded in _not_outranked(uncancelled_siblings(state)):
         value = decode_value(encoded)
         if not value.is_touch:
             values.append((dot, value))

@@ -14,6 +14,7 @@ from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_value,
     latest_stored_expiry_ms,
+    ledger_of,
     single_value_death_ms,
     stamp_of,
     stamps_in,
@@ -94,7 +95,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     type's tombstone covers the dots of all entries, present or removed, so a concurrent update
     revives none. It also keeps the siblings' ordering stamps, and their record of the writes that
     deletes have cancelled (`datatypes/merging/deletes.py`). The tombstone of a consistent object
-    keeps its stamp.
+    keeps its stamp and its ledger.
 
     With `wins` (delete-wins, feature level 4), the tombstone also cancels concurrent versions of a
     data type, unless they recreated the key later. Without that, an older string that the tombstone
@@ -122,7 +123,9 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
     tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
     ordered = [
-        (stamp_of(one), its) for _, one in state.dots() if (its := consistent_version_of(one))
+        (stamp_of(one), its, ledger_of(one))
+        for _, one in state.dots()
+        if (its := consistent_version_of(one))
     ]
     return (
         with_stamp_and_version(encode_value(tombstone), *max(ordered))

@@ -12,10 +12,11 @@ then, it counts y. Otherwise the first primary gets both, and counts the older o
 
 from collections.abc import Callable
 
-from dynamo.core.encoding.codec import decode_value, is_tombstone
+from dynamo.core.encoding.codec import alias_of, decode_value, is_tombstone
 from dynamo.core.ids import Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.retries.cancellations import earlier_attempts, uncancelled_siblings
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Siblings
 
@@ -33,7 +34,8 @@ def values_hidden_by_write(
     unseen = held.supersede(context)
     if not (context and len(unseen)):
         return []
-    unseen_dots, now_ms = dict(unseen.dots()), cluster_ms()
+    unseen_dots = dict(unseen.dots()).keys() - earlier_attempts(unseen, alias_of(value))
+    now_ms = cluster_ms()
     return [
         shown
         for dot, shown in visible_values(held, Conflicts.LATEST)
@@ -54,7 +56,11 @@ def values_hidden_by_merge(held: Siblings, merged: Siblings, now_ms: int) -> lis
 def _hidden_values(state: Siblings, now_ms: int) -> dict[Dot, Value]:
     shown = dict(visible_values(state, Conflicts.LATEST))
     is_key_deleted = all(value.deleted for value in shown.values())
-    others = {dot: decode_value(encoded) for dot, encoded in state.dots() if dot not in shown}
+    others = {
+        dot: decode_value(encoded)
+        for dot, encoded in uncancelled_siblings(state)
+        if dot not in shown
+    }
     return {
         dot: value
         for dot, value in others.items()

@@ -10,6 +10,7 @@ from msgspec import Struct
 from dynamo.core.ids import Actor, Dot, NodeId
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest
+from dynamo.core.retries.attempts import looks_like_cancellation
 from dynamo.core.versioning.actors import make_actor_for_node, make_actor_for_region
 from dynamo.core.versioning.siblings import Context
 
@@ -23,7 +24,8 @@ class NamedDot(Struct, frozen=True, kw_only=True):
     Attributes:
         name: The actor's name, which is unique within the clock. Examples are `n1`, `n1#6ac1` if n1
             has several actors in the clock, `west#6ac1` for an actor in the region west, and
-            `#6ac1` if the origin is unknown.
+            `#6ac1` if the origin is unknown. An entry named `retry#...` cancels the earlier
+            attempts of a retried write.
         node: The member that owns the actor, if known.
         actor: The actor's ID in hexadecimal. A node uses a new ID each time it starts, and when it
             writes a key of which it has no replica.
@@ -82,7 +84,9 @@ class ActorNames:
         """The dot with the name of its actor, which must be one of this key's actors."""
         actor, node = dot.actor, self._nodes.get(dot.actor)
         name = node or self._origins.region_of(actor)
-        if node is None or self._actors_by_node[node] > 1:
+        if not name and looks_like_cancellation(dot):
+            name = f"retry#{actor.hex()}"
+        elif node is None or self._actors_by_node[node] > 1:
             name += (
                 "#" + (actor[:2] if self._actor_counts_by_prefix[actor[:2]] == 1 else actor).hex()
             )

@@ -63,6 +63,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
     "Content-Range": ("The byte range that the response contains.", TEXT),
     "Accept-Ranges": ("Indicates that range requests are supported.", TEXT),
     "Retry-After": ("The number of seconds to wait before retrying.", WHOLE),
+    "X-Dynamo-Time": ("The cluster time in Unix milliseconds, if an attempt was rejected.", WHOLE),
     "X-Dynamo-Acks": ("The number of nodes known to have stored the failed write.", WHOLE),
     "X-Dynamo-Definite": (
         "Whether the failed write is guaranteed to have had no effect.",
@@ -180,16 +181,19 @@ RESPONSES: Final[Mapping[str, Json]] = {
         ("X-Dynamo-Acks", "X-Dynamo-Definite"),
     ),
     "NotUnmodified": response_object(
-        "`X-Riak-If-Not-Modified` does not match the current context, or the request"
-        " requires `dynamo cluster upgrade`.",
+        "`X-Riak-If-Not-Modified` does not match the current context, an attempt of a retryable"
+        " write was rejected, or the request requires `dynamo cluster upgrade`.",
         {**TEXT_BODY, **PAGE_BODY},
-        ("X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
+        ("X-Dynamo-Time", "X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
     "ConditionFailed": response_object(
         "A precondition failed, or a write to a consistent bucket specified neither the"
         " current context nor the current ETag.",
         {**TEXT_BODY, **PAGE_BODY},
         (PRIMARIES, *OF_OBJECT),
+    ),
+    "KeyReused": response_object(
+        "The idempotency key was used for a different request.", TEXT_BODY
     ),
     "TooLarge": response_object(
         "The request body, or the object including its metadata, is too large.", TEXT_BODY

@@ -10,6 +10,7 @@ from typing import Final
 from dynamo.api.readiness import FrontEnd
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
+from dynamo.core.retries.attempts import ATTEMPTS_MAX
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref
 from dynamo.http.openapi.schemas.properties import TTL_JITTER, TTL_S
@@ -19,7 +20,14 @@ from dynamo.http.resources.admin import (
     HINTS_WAIT_S_DEFAULT,
     HINTS_WAIT_S_MAX,
 )
-from dynamo.http.value_headers import IF_NOT_MODIFIED, REQUEST_ID, SESSION, VCLOCK
+from dynamo.http.value_headers import (
+    ATTEMPT,
+    IDEMPOTENCY_KEY,
+    IF_NOT_MODIFIED,
+    REQUEST_ID,
+    SESSION,
+    VCLOCK,
+)
 
 _QUORUM: Final[Json] = {
     "oneOf": [
@@ -248,6 +256,17 @@ _HEADERS: Final = (
         {"type": "string", "examples": ["checkout-4711"]},
     ),
     _header_parameter(
+        IDEMPOTENCY_KEY,
+        "A version 7 UUID that identifies this write, so that it can be retried safely.",
+        TEXT,
+    ),
+    _header_parameter(
+        ATTEMPT,
+        "The attempt number, which starts at 1 and increases after each unknown outcome. It"
+        " requires `Idempotency-Key`, and is optional in consistent buckets.",
+        {"type": "integer", "minimum": 1, "maximum": ATTEMPTS_MAX},
+    ),
+    _header_parameter(
         "If-None-Match",
         "Proceed only if the current ETag is not listed. With `*`, proceed only if the"
         " key does not exist.",
@@ -316,6 +335,7 @@ PRECONDITIONS: Final = (*CONDITIONS, IF_NOT_MODIFIED)
 READING: Final = ("r", "pr", "node_confirms", "basic_quorum", "notfound_ok")
 WRITING: Final = ("w", "dw", "pw", "node_confirms", "sync_on_write", "asis")
 ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace", SESSION, REQUEST_ID, EPOCH)
+RETRYING: Final = (IDEMPOTENCY_KEY, ATTEMPT)
 EXPIRING: Final = ("ttl_s", "ttl_jitter")
 DESCRIBING: Final = (
     "Content-Encoding",

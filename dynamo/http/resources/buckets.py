@@ -8,6 +8,8 @@ some keys, the response has `"primaries":0`.
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 
+from msgspec.structs import asdict
+
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
@@ -83,6 +85,7 @@ class BucketHandlers:
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._buckets = api.buckets
+        self._retries = api.retries
         self._bodies = bodies
         self.buffered_lists = ListingBuffer()
 
@@ -96,6 +99,14 @@ class BucketHandlers:
             return NOT_ACCEPTABLE
         shown = self._properties(target)
         return NO_PATH if shown is None else json_reply(shown)
+
+    async def read_retry_support(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
+        """GET of a bucket's support for retryable writes."""
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
+            return NOT_ACCEPTABLE
+        return json_reply(asdict(self._retries.support(Bucket(target.bucket_type, target.bucket))))
 
     def _properties(self, target: PathNames) -> dict[str, object] | None:
         if not self._buckets.is_type_active(Bucket(target.bucket_type, target.bucket)):

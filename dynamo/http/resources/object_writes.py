@@ -44,6 +44,7 @@ from dynamo.http.resources.object_view import (
     single_value_header_lines,
     with_datatype_rendered,
 )
+from dynamo.http.resources.retries import attempt_of
 from dynamo.http.value_headers import (
     IF_NOT_MODIFIED,
     VCLOCK,
@@ -111,6 +112,7 @@ class ObjectWriteHandlers:
             properties.write_quorum(wanted.asked)
         if not storing.is_acceptable:
             return as_awaitable(NOT_ACCEPTABLE)
+        attempt = attempt_of(api, request, target)
 
         def put(body: bytes | HttpReply, timeout_s: float) -> Awaitable[HttpReply]:
             if isinstance(body, HttpReply):
@@ -128,6 +130,7 @@ class ObjectWriteHandlers:
                 wanted.session,
                 return_object=wanted.return_body,
                 condition=condition,
+                attempt=attempt,
             )
             answer = partial(self._answer, request, at, at is not target)
             if isinstance(work, KeyRequest):  # inlines `render_when_done` for the usual put
@@ -146,7 +149,9 @@ class ObjectWriteHandlers:
             return put(body, timeout_s)
 
         async def later(timeout_s: float) -> HttpReply:
-            if condition is not None:  # checked first, so the client need not send a refused body
+            # Check first, so that the client need not send a body that will be rejected. A
+            # retryable write could fail this check because of its own earlier attempt.
+            if condition is not None and attempt is None:
                 key = Key(target.bucket_type, target.bucket, target.key)
                 timeout_s = await api.objects.require_condition(
                     key, condition, wanted.asked, timeout_s, trace, wanted.session
@@ -199,7 +204,10 @@ class ObjectWriteHandlers:
         if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
             return text_reply(400, _TOUCH_WITH_CONTEXT)
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
-        touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
+        attempt = attempt_of(api, request, target, is_touch=True)
+        touched = await api.objects.touch(
+            key, wanted.asked, timeout_s, trace, wanted.session, attempt
+        )
         reply = HttpReply(204, ttl_header_line(touched.left_ms)) if touched else NOT_FOUND
         return with_stand_in_header(reply, touched.is_from_stand_ins)
 
@@ -218,7 +226,14 @@ class ObjectWriteHandlers:
         condition = _condition_for(request) if request.derived[_has_conditions] else None
         key = Key(target.bucket_type, target.bucket, target.key)
         deleted = await api.objects.delete(
-            key, context, wanted.asked, timeout_s, trace, wanted.session, condition=condition
+            key,
+            context,
+            wanted.asked,
+            timeout_s,
+            trace,
+            wanted.session,
+            condition=condition,
+            attempt=attempt_of(api, request, target),
         )
         if condition is not None and not api.objects.serializes_conditions:
             request.warnings += (UNSERIALIZED_CONDITION,)

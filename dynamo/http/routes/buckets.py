@@ -93,6 +93,20 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "GET",
+        f"{bucket}/retries",
+        lambda on: on.buckets.read_retry_support,
+        f"read{style}RetrySupport",
+        "Check whether writes to a bucket can be retried. This requires no grant.",
+        {
+            **WITH_FORMS,
+            "200": json_response("The bucket's support for retries.", "RetrySupport"),
+            "404": response_ref("UnknownType"),
+        },
+        needs=(),
+        tag=BUCKETS,
+    )
+    yield HttpRoute(
+        "GET",
         f"{bucket}/count",
         lambda on: on.buckets.count,
         f"count{style}Keys",

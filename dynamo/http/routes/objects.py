@@ -31,6 +31,7 @@ from dynamo.http.openapi.parameters import (
     EXPIRING,
     PRECONDITIONS,
     READING,
+    RETRYING,
     WRITING,
 )
 from dynamo.http.openapi.parts import Json
@@ -71,13 +72,15 @@ _DELETED: Final[Answers] = {
     "404": response_ref("NotFound"),
     "409": response_ref("NotUnmodified"),
     "412": response_ref("ConditionFailed"),
+    "422": response_ref("KeyReused"),
 }
 
 _TOUCHED: Final[Answers] = {
     **WHEN_WRITING,
     "204": response_object("The expiry was updated.", None, (TTL, PRIMARIES, *OF_OBJECT)),
     "404": response_ref("NotFound"),
-    "409": response_ref("LevelTooLow"),
+    "409": response_ref("NotUnmodified"),
+    "422": response_ref("KeyReused"),
 }
 
 _READING: Final = (
@@ -93,6 +96,7 @@ _STORING: Final = (
     VCLOCK,
     *PRECONDITIONS,
     *DESCRIBING,
+    *RETRYING,
 )
 _VALUE: Final[Json] = {
     "description": (
@@ -161,7 +165,7 @@ def routes() -> Iterator[HttpRoute]:
                 f"touch{style}Object",
                 "Change an object's expiry. This never undoes a concurrent write or delete.",
                 _TOUCHED,
-                (*EXPIRING, *READING, *WRITING, *ANY_OBJECT),
+                (*EXPIRING, *READING, *WRITING, *ANY_OBJECT, *RETRYING),
                 needs=(Permission.PUT,),
                 tag=OBJECTS,
             )
@@ -225,7 +229,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         "Delete an object. If the request includes a context, only the values that the"
         " context covers are deleted.",
         _DELETED,
-        (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS),
+        (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS, *RETRYING),
         needs=(Permission.DELETE,),
         tag=OBJECTS,
     )
@@ -259,4 +263,5 @@ def _write_responses(style: str, path: str) -> Answers:
             follow,
         ),
         "300": _SEVERAL,
+        "422": response_ref("KeyReused"),
     }

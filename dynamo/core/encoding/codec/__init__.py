@@ -15,8 +15,11 @@ clock can be read without the values (Dynamo §4.4, §4.7):
                the width of the content type's length records the conflict policy of the write:
                str 32 for siblings, str 16 for the latest value, the shortest form for none. These
                are the same text to every msgpack decoder, so the policy needs no feature level
+               a retryable write (level 8) has its alias directly before `deleted`:
+               C4 09 | actor (8 bytes) | attempt number (u8)
     order      stands in the place of that state in an object of a consistent bucket (level 6):
                C4 24 | stamp (36 bytes) | C1 | version: actor (8 bytes), counter (u64)
+               a ledger may follow (`core/retries/ledger.py`, level 8)
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.
@@ -40,6 +43,7 @@ from dynamo.core.encoding.codec.contexts import (
     encode_context,
     encoded_context_of,
 )
+from dynamo.core.encoding.codec.heads import alias_of
 from dynamo.core.encoding.codec.inspection import (
     UNDECIDED,
     index_entries,
@@ -66,6 +70,7 @@ from dynamo.core.encoding.codec.stamps import (
     STAMPED,
     are_all_stamped,
     consistent_version_of,
+    ledger_of,
     stamp_of,
     stamps_in,
     with_stamp_and_version,
@@ -81,6 +86,7 @@ from dynamo.core.encoding.codec.values import (
     stored_content_bytes,
     uncompressed_bytes,
     with_write_and_expiry_times,
+    without_alias,
     write_and_expiry_times,
 )
 
@@ -93,6 +99,7 @@ __all__ = [
     "UNDECIDED",
     "VIEWED_BYTES_MIN",
     "BoundContext",
+    "alias_of",
     "are_all_stamped",
     "bind_context_to_key",
     "clock_of",
@@ -113,6 +120,7 @@ __all__ = [
     "is_single_plain_value",
     "is_tombstone",
     "latest_stored_expiry_ms",
+    "ledger_of",
     "siblings_bytes",
     "single_value_death_ms",
     "single_value_header",
@@ -126,6 +134,7 @@ __all__ = [
     "with_stamp_and_version",
     "with_value_of_new_actor",
     "with_write_and_expiry_times",
+    "without_alias",
     "without_stamp",
     "write_and_expiry_times",
 ]

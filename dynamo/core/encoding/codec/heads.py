@@ -1,13 +1,17 @@
 """The head of an encoded value: its metadata, as a msgpack array."""
 
+import struct
 from collections.abc import Callable
 from typing import Annotated, Final
 
 import msgpack
 import msgspec
 
+from dynamo.core.encoding.codec.lengths import U32_BYTES, length_at
 from dynamo.core.encoding.packed_items import count_msgpack_items
+from dynamo.core.ids import ACTOR_BYTES, Dot
 from dynamo.core.values import VALUE_ENTRIES_MAX, Link
+from dynamo.core.versioning.siblings import Encoded
 from dynamo.errors import CodecError
 
 _TIME_MS_MAX = 2**53  # 285,000 years
@@ -25,6 +29,12 @@ _HEAD_TYPES = [
 ]
 _SHORT_FIELDS = 7
 LONG_HEAD = 0x99  # msgpack's tag for a head of 9 fields, which has an expiry and a state length
+# A head with an alias (`core/retries/cancellations.py`) has one more field, before the last one.
+ALIASED_HEADS: Final = (0x98, 0x9A)
+LONG_HEADS: Final = (LONG_HEAD, 0x9A)
+_ALIAS: Final = struct.Struct(f">2s{ACTOR_BYTES}sB")
+_ALIAS_START: Final = b"\xc4\x09"  # msgpack's tag for 9 bytes
+_ALIAS_OFFSET: Final = -_ALIAS.size - 1
 # One Packer for all values: creating one costs more than packing a head.
 pack_head = msgpack.Packer(unicode_errors=TEXT_ERRORS).pack
 # Most value heads are valid UTF-8 and have no metadata, links or indexes. msgspec decodes and
@@ -45,6 +55,8 @@ def decode_head(data: bytes) -> Head:
     try:
         if data[0] == LONG_HEAD:
             return _decode_plain_long(data)
+        if data[0] in ALIASED_HEADS:
+            return decode_head(head_without_alias(data))
         content_type, encoding, _, _, _, time_ms, deleted = _decode_plain_short(data)
     except (msgspec.DecodeError, UnicodeDecodeError, IndexError):
         return decode_any_head(data)
@@ -52,7 +64,9 @@ def decode_head(data: bytes) -> Head:
 
 
 def decode_any_head(data: bytes) -> Head:
-    """Decode and validate a head of any form."""
+    """Decode and validate a head of any form. Its alias is left out."""
+    if data and data[0] in ALIASED_HEADS:
+        data = head_without_alias(data)
     if (
         len(data) > _METADATA_ITEMS_MAX
         and count_msgpack_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
@@ -86,6 +100,28 @@ def decode_any_head(data: bytes) -> Head:
     ):
         raise CodecError("malformed metadata, link or index entry")
     return head
+
+
+def head_with_alias(head: bytes, alias: Dot) -> bytes:
+    """Add an alias to a packed head that has none."""
+    return b"%c%b%b%c" % (head[0] + 1, head[1:-1], _ALIAS.pack(_ALIAS_START, *alias), head[-1])
+
+
+def head_without_alias(head: bytes) -> bytes:
+    """The inverse of `head_with_alias`. Raises `CodecError` if the alias is malformed."""
+    if not (head[1:].startswith(_ALIAS_START, _ALIAS_OFFSET) and head[-2]):
+        raise CodecError("invalid fields in value header: malformed alias")
+    return b"%c%b%c" % (head[0] - 1, head[1:_ALIAS_OFFSET], head[-1])
+
+
+def alias_of(value: Encoded) -> Dot | None:
+    """The alias of an encoded value, if it was written with one. Never raises."""
+    try:
+        if value[U32_BYTES] not in ALIASED_HEADS:
+            return None
+        return Dot(*_ALIAS.unpack_from(value, U32_BYTES + length_at(value)[0] + _ALIAS_OFFSET)[1:])
+    except (struct.error, IndexError):
+        return None
 
 
 def _is_pair(entry: object) -> bool:

@@ -6,7 +6,8 @@ from typing import Annotated, Final
 import msgspec
 
 from dynamo.core.encoding.codec.heads import (
-    LONG_HEAD,
+    ALIASED_HEADS,
+    LONG_HEADS,
     MSGPACK_TRUE,
     STR_16,
     TEXT_ERRORS,
@@ -68,8 +69,8 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
             size, head = lengths_at(encoded, at)
             if not 0 < head <= size - U32_BYTES:
                 return None
-            may_beat |= encoded[at + 9] == STR_16
-            if encoded[at + 8] == LONG_HEAD:
+            may_beat |= encoded[at + 9] == STR_16 or encoded[at + 8] in ALIASED_HEADS
+            if encoded[at + 8] in LONG_HEADS:
                 kind, _, _, _, _, _, at_ms, state_bytes, deleted = decode_head(
                     encoded[at + 8 : at + 8 + head]
                 )
@@ -90,7 +91,7 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
     if at != end:
         return None
     # Siblings can end each other's lives: one may record a delete that cancels the others, or may
-    # hide them as the newest write. Hiding matters only if some sibling expires or is deleted.
+    # hide them as the newest write or attempt. That matters only if one expires or is deleted.
     # Usually none of a busy key's concurrent writes does, so they need no decoding.
     may_beat &= lasting_count < count
     if (may_end or may_beat) and count > 1 and (lasting_count or latest_ms):
@@ -110,7 +111,7 @@ def is_single_plain_value(encoded: bytes) -> bool:
         if at + size - U32_BYTES != len(encoded):
             return False
         end = at + head
-        if encoded[at] != LONG_HEAD:
+        if encoded[at] not in LONG_HEADS:
             return encoded[end - 1] != MSGPACK_TRUE and _UNDERSCORE not in encoded[at:end]
     except (struct.error, IndexError):
         return False

@@ -83,19 +83,21 @@ def without_stamp(value: bytes) -> bytes:
     *fields, state_bytes, deleted = decode_head(value[U32_BYTES:state])
     if not state_bytes or value[state] != STAMPED:
         return value
-    stamp_bytes = ORDER_BYTES if consistent_version_of(value) else 2 + value[state + 1]
+    stamp_bytes = state_bytes if consistent_version_of(value) else 2 + value[state + 1]
     head: bytes = pack_head((*fields, state_bytes - stamp_bytes, deleted))
     return b"".join((pack_length(len(head)), head, value[state + stamp_bytes :]))
 
 
-def with_stamp_and_version(value: Encoded, stamp: bytes, version: Dot) -> bytes:
-    """Add an ordering stamp and a version to a valid encoded value, for a consistent bucket."""
+def with_stamp_and_version(
+    value: Encoded, stamp: bytes, version: Dot, ledger: bytes = b""
+) -> bytes:
+    """Set the ordering stamp, version and ledger of a valid value, for a consistent bucket."""
     head_end = U32_BYTES + length_at(value)[0]
     *fields, state_bytes, deleted = decode_head(bytes(value[U32_BYTES:head_end]))
-    head: bytes = pack_head((*fields, ORDER_BYTES, deleted))
+    head: bytes = pack_head((*fields, ORDER_BYTES + len(ledger), deleted))
     order = _ORDER.pack(_ORDER_START, stamp, _VERSION_START, *version)
     return b"".join(
-        (pack_length(len(head)), head, order, memoryview(value)[head_end + state_bytes :])
+        (pack_length(len(head)), head, order, ledger, memoryview(value)[head_end + state_bytes :])
     )
 
 
@@ -110,11 +112,20 @@ def consistent_version_of(value: Encoded) -> Dot | None:
     return version_in(bytes(value[state : state + ORDER_BYTES]))
 
 
+def ledger_of(value: Encoded) -> bytes:
+    """The ledger (`core/retries/ledger.py`) of a valid encoded value, or b"" if it has none."""
+    start = U32_BYTES + length_at(value)[0]
+    state_bytes = decode_head(bytes(value[U32_BYTES:start]))[-2]
+    if state_bytes <= ORDER_BYTES or not version_in(bytes(value[start : start + ORDER_BYTES])):
+        return b""
+    return bytes(value[start + ORDER_BYTES : start + state_bytes])
+
+
 def version_in(state: bytes) -> Dot | None:
     """The version in a consistent object's order field, or None for any other state."""
-    if len(state) != ORDER_BYTES:
+    if len(state) < ORDER_BYTES or state[0] != STAMPED:
         return None
-    start, _, version_start, actor, counter = _ORDER.unpack(state)
+    start, _, version_start, actor, counter = _ORDER.unpack_from(state)
     return (
         Dot(actor, counter) if start == _ORDER_START and version_start == _VERSION_START else None
     )

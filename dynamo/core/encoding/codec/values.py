@@ -4,12 +4,15 @@ import struct
 from dataclasses import replace
 
 from dynamo.core.encoding.codec.heads import (
-    LONG_HEAD,
+    LONG_HEADS,
     MSGPACK_NIL,
     MSGPACK_TRUE,
     STR_8,
     STR_16,
+    alias_of,
     decode_head,
+    head_with_alias,
+    head_without_alias,
     pack_head,
 )
 from dynamo.core.encoding.codec.lengths import U32_BYTES, length_at, pack_length
@@ -21,6 +24,7 @@ from dynamo.core.encoding.compression import (
     compress_body,
     decompress_body,
 )
+from dynamo.core.ids import Dot
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value, make_value
 from dynamo.core.versioning.siblings import (
@@ -32,10 +36,17 @@ from dynamo.errors import BadRequest, CodecError
 _LATEST_FORM, _SIBLINGS_FORM = b"\xda\0", b"\xdb\0\0\0"  # str 16 and 32, without the last byte
 
 
-def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | None = None) -> bytes:
+def encode_value(
+    value: Value,
+    *,
+    compress: bool = False,
+    policy: Conflicts | None = None,
+    alias: Dot | None = None,
+) -> bytes:
     """Encode a value. `compress` (feature level 5) compresses its body if that saves enough.
 
-    If `policy` is given, that conflict policy is recorded instead of `value.policy`.
+    If `policy` is given, that conflict policy is recorded instead of `value.policy`. An `alias`
+    (feature level 8) lets a retry cancel the value.
 
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
@@ -67,6 +78,8 @@ def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | No
     packed: bytes = pack_head(head)
     if (policy := value.policy if policy is None else policy) is not None:
         packed = _with_policy(packed, policy)
+    if alias is not None:
+        packed = head_with_alias(packed, alias)
     return b"".join((pack_length(len(packed)), packed, state, body))
 
 
@@ -105,7 +118,18 @@ def with_write_and_expiry_times(
     head: bytes = pack_head((*described, modified_at_ms, *more, deleted))
     if (policy := _policy_of(value)) is not None:
         head = _with_policy(head, policy)
+    if (alias := alias_of(value)) is not None:
+        head = head_with_alias(head, alias)
     return b"".join((pack_length(len(head)), head, value[head_end:]))
+
+
+def without_alias(value: bytes) -> bytes:
+    """A valid encoded value without its alias, so that no clock can cancel it."""
+    if alias_of(value) is None:
+        return value
+    head_end = U32_BYTES + length_at(value)[0]
+    head = head_without_alias(value[U32_BYTES:head_end])
+    return b"".join((pack_length(len(head)), head, memoryview(value)[head_end:]))
 
 
 def uncompressed_bytes(value: Encoded) -> int:
@@ -125,7 +149,7 @@ def siblings_bytes(state: Siblings) -> int:
 
 def has_expiry_or_datatype(value: Encoded) -> bool:
     """Whether an encoded value expires, is a touch, or has the state of a data type."""
-    return len(value) > U32_BYTES and value[U32_BYTES] == LONG_HEAD
+    return len(value) > U32_BYTES and value[U32_BYTES] in LONG_HEADS
 
 
 def is_tombstone(value: Encoded) -> bool:
@@ -174,7 +198,7 @@ def decode_value(data: Encoded) -> Value:
             f"invalid body offset {body_start} in an encoded value of {len(data)} bytes"
         )
     body, state = data[body_start:], data[head_end:body_start]
-    if state_bytes == ORDER_BYTES and version_in(state):
+    if state_bytes >= ORDER_BYTES and version_in(state):
         state = b""
     if deleted is None:
         body, deleted = decompress_body(body), False

@@ -123,6 +123,17 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         ),
         abridged=described_schema("True if details were omitted to shorten the header.", FLAG),
     ),
+    "RetrySupport": object_schema(
+        "What a client needs to know before the first attempt of a retryable write.",
+        {
+            "supported": described_schema("Whether the bucket honours idempotency keys.", FLAG),
+            "consistent": described_schema("Whether the bucket is consistent.", FLAG),
+            "time_ms": described_schema("The cluster time, in Unix milliseconds.", WHOLE),
+            "window_ms": described_schema(
+                "How far the time in an idempotency key may be from the cluster time.", WHOLE
+            ),
+        },
+    ),
     "PreferenceList": object_schema(
         "The nodes that currently serve a key.",
         {

@@ -19,13 +19,14 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_clock, encode_siblings
 from dynamo.core.encoding.session_tokens import SessionState
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Dot, Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value, visible_values
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.grace import primaries_needed
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
+from dynamo.core.retries.cancellations import is_retry, reject_datatype_retry
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import DynamoError, NotReady, QuorumError
@@ -248,6 +249,7 @@ class DataTypeCoordinator(Coordinator):
         session: SessionState | None = None,
         is_typed: bool = False,
         grace_start_s: float = math.inf,
+        alias: Dot | None = None,
     ) -> DeleteResult:
         """Store a tombstone for the versions in `context`; without one, for all that a read finds.
 
@@ -257,6 +259,7 @@ class DataTypeCoordinator(Coordinator):
 
         A read that misses most primaries does not show that the key is absent. In a bucket without
         siblings, the tombstone is then stored anyway, and supersedes older values by its timestamp.
+        A retry, which `alias` identifies, always stores a tombstone to cancel its earlier attempts.
 
         A data type is deleted by an update if the delete must record more than a tombstone can: the
         counter values that it has seen, its priority over concurrent updates, or its ordering
@@ -296,7 +299,7 @@ class DataTypeCoordinator(Coordinator):
             reading.decides_change = True
             state, has_primaries = await _as_step(reading, began_s), reading.primaries > 0
             may_exist = conflicts is not Conflicts.SIBLINGS and self._missed_majority(reading)
-            if not (wins or may_exist or has_non_tombstone_value(state)):
+            if not (wins or may_exist or is_retry(alias) or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
             context = state.context()
             existed = has_non_tombstone_value(state) and not is_dead(
@@ -312,6 +315,8 @@ class DataTypeCoordinator(Coordinator):
             is_from_stand_ins = request.is_at_stand_ins_only or not has_primaries
             return DeleteResult(existed, is_from_stand_ins, may_exist and not existed)
 
+        if wins or is_typed:
+            reject_datatype_retry(alias)
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:
             updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
@@ -333,7 +338,9 @@ class DataTypeCoordinator(Coordinator):
         tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)
         if seen:
             tombstone = encode_version(DatatypeVersion(seen), tombstone.modified_at_ms)
-        putting = self.put(key, tombstone, context, write, conflicts, is_blind=is_blind, **terms())
+        putting = self.put(
+            key, tombstone, context, write, conflicts, is_blind=is_blind, alias=alias, **terms()
+        )
         return await _as_step(putting, began_s).with_result(result_of)
 
     def _missed_majority(self, reading: AnyKeyRequest) -> bool:

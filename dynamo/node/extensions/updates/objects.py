@@ -11,12 +11,17 @@ from dynamo.core.datatypes.join import content_of, decoded_siblings_of, holds_da
 from dynamo.core.datatypes.operations import Delete, ObjectResult, ReadResult, ReplaceObject, Update
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
-from dynamo.core.encoding.codec import decode_value, encode_siblings, is_tombstone
+from dynamo.core.encoding.codec import alias_of, decode_value, encode_siblings, is_tombstone
 from dynamo.core.ids import Actor
 from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.hidden_writes import values_hidden_by_write
 from dynamo.core.objects.views import object_view_of
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.retries.cancellations import (
+    is_retry,
+    reject_datatype_retry,
+    require_only_earlier_attempts,
+)
 from dynamo.core.versioning.conditions import find_mismatch
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import BadRequest
@@ -103,6 +108,10 @@ class ObjectUpdater:
             before, conflicts, lambda: update_context.now_ms, not request.primaries, joined
         )
         mismatch = find_mismatch(operation.condition, view.as_resource_state())
+        alias = alias_of(operation.value)
+        if mismatch is not None and is_retry(alias):
+            require_only_earlier_attempts(before, dict(view.values), alias)
+            mismatch = None
         result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
         if mismatch is not None:
             return UpdateOutcome(before, [result.to_result()])
@@ -111,6 +120,7 @@ class ObjectUpdater:
         if (
             deletes
             and context is None
+            and not is_retry(alias)
             and not (update_context.deletes_win or has_non_tombstone_value(before))
         ):
             return UpdateOutcome(before, [result.to_result()])
@@ -131,6 +141,7 @@ class ObjectUpdater:
         if deletes and (
             update_context.deletes_win or update_context.is_ordered or holds_datatype(before)
         ):
+            reject_datatype_retry(alias)
             update = Update((Delete(),), dict(replaced) if spares_siblings else None)
             deleted = state_after_update(
                 before, actor, minted_count, update, update_context, self._bytes_max

@@ -34,6 +34,7 @@ from dynamo.core.quorums.quorum import (
     are_strict_majority_quorums,
     majority,
 )
+from dynamo.core.retries.ledger import retry_window_ms
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
@@ -120,6 +121,7 @@ class Updater:
     ) -> None:
         self._clock_s = ctx.clock_s
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
+        self._retry_window_ms = retry_window_ms(ctx.cluster.stragglers_s_max)
         self._siblings_bytes_max = ctx.config.siblings_bytes_max
         self._view = view
         self._time = time
@@ -263,6 +265,7 @@ class Updater:
             workspace=workspace,
             generation=generation,
             compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
+            retry_window_ms=self._retry_window_ms,
         )
         if workspace is not None:
             minted_count = self._dot_counter_base(

@@ -1,0 +1,65 @@
+"""Decides whether the writes to a bucket can be retried (`core/retries/`)."""
+
+from msgspec import Struct
+
+from dynamo.api.buckets import BucketService
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.features import Feature
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.retries.ledger import retry_window_ms
+from dynamo.errors import NotReady
+from dynamo.node.node import Node
+
+
+class RetrySupport(Struct, frozen=True):
+    """What a client needs to know before the first attempt of a write."""
+
+    supported: bool
+    consistent: bool
+    time_ms: int
+    window_ms: int
+
+
+class RetryService:
+    """Reports which buckets honour idempotency keys. Its methods raise `UnknownBucketType`."""
+
+    def __init__(self, node: Node, buckets: BucketService) -> None:
+        self._node = node
+        self._properties = buckets.properties
+
+    def support(self, bucket: Bucket) -> RetrySupport:
+        """Describe a bucket's support for retries."""
+        return RetrySupport(
+            supported=not self.why_unsupported(bucket),
+            consistent=self._properties(*bucket).consistent,
+            time_ms=self._node.cluster_ms(),
+            window_ms=retry_window_ms(self._node.cluster.stragglers_s_max),
+        )
+
+    def require_known_level(self) -> None:
+        """Raise `NotReady` if other nodes may already offer retries, but this one cannot yet.
+
+        If this node ignored the key of a first attempt, another node would apply the retry too.
+        All nodes prepare for a level before any node uses it (`node/membership/upgrade.py`).
+        """
+        node, level = self._node, Feature.RETRYABLE_WRITES.level
+        if node.view.level < level <= node.upgrade.own_release().at:
+            raise NotReady(
+                "the feature level is being raised; try again, and run `dynamo cluster upgrade` if"
+                " this persists"
+            )
+
+    def why_unsupported(self, bucket: Bucket) -> str:
+        """The reason why a bucket's writes cannot be retried, or an empty string if they can."""
+        view, properties = self._node.view, self._properties(*bucket)
+        if view.level < (level := Feature.RETRYABLE_WRITES.level):
+            return f"retries require feature level {level} (run `dynamo cluster upgrade`)"
+        if properties.consistent:
+            return ""
+        # Deletes in the following buckets are data type updates, which cannot be cancelled.
+        if properties.datatype or bucket.bucket_type == REDIS_TYPE:
+            return "writes to data types and Redis databases cannot be retried"
+        share = view.regions.region_config.share_of(encode_key(Key(*bucket, b"any")))
+        if share is not None and share.deletes_win:
+            return "writes to a bucket that is shared with `--deletes win` cannot be retried"
+        return ""

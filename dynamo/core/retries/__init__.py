@@ -1,0 +1,1 @@
+"""Retryable writes: a ledger in consistent buckets, and cancelled attempts in ordinary ones."""

@@ -1,0 +1,62 @@
+"""Validates the headers of a retryable write."""
+
+import re
+from typing import Final
+
+from dynamo.api.api import Api
+from dynamo.core.ids import Bucket
+from dynamo.core.retries.attempts import ATTEMPTS_MAX, Attempt
+from dynamo.errors import AttemptRejected, BadRequest
+from dynamo.http.paths import PathNames
+from dynamo.http.request import Headers, HttpRequest
+from dynamo.http.value_headers import ATTEMPT, IDEMPOTENCY_KEY, UUID_7_PATTERN
+
+_match_key: Final = re.compile(f'("?)({UUID_7_PATTERN})\\1').fullmatch
+_NUMBERS: Final = {str(number): number for number in range(1, ATTEMPTS_MAX + 1)}
+
+
+def attempt_of(
+    api: Api, request: HttpRequest, target: PathNames, *, is_touch: bool = False
+) -> Attempt | None:
+    """The attempt that a write's headers describe. If they cannot be honoured, adds a warning.
+
+    Raises:
+        BadRequest: a header is malformed.
+        AttemptRejected: the request is a retry, and its idempotency key cannot be honoured.
+        NotReady: the cluster is switching to a feature level that supports retries.
+    """
+    headers = request.headers
+    if IDEMPOTENCY_KEY not in headers and ATTEMPT not in headers:
+        return None
+    number = request.derived[_attempt_number]
+    if match := _match_key(headers.get(IDEMPOTENCY_KEY, "")):
+        if not (reason := _why_unsupported(api, target, number, is_touch=is_touch)):
+            return Attempt(bytes.fromhex(match[2].replace("-", "")), number)
+        api.retries.require_known_level()
+    else:
+        reason = f"{IDEMPOTENCY_KEY} must be a version 7 UUID"
+        if number:  # otherwise only warn, since some HTTP libraries add their own keys to any write
+            raise BadRequest(reason)
+    if number > 1:
+        raise AttemptRejected(reason)
+    request.warnings += (f"not-retryable: {reason}",)
+    return None
+
+
+def _attempt_number(headers: Headers) -> int:
+    if (text := headers.get(ATTEMPT)) is None:
+        return 0
+    if text not in _NUMBERS:
+        raise BadRequest(f"{ATTEMPT} must be an integer from 1 to {ATTEMPTS_MAX}, got {text!a:.40}")
+    return _NUMBERS[text]
+
+
+def _why_unsupported(api: Api, target: PathNames, number: int, *, is_touch: bool) -> str:
+    bucket = Bucket(target.bucket_type, target.bucket)
+    if not target.key:
+        return "a write with a generated key cannot be retried"
+    if (is_touch or not number) and not api.buckets.properties(*bucket).consistent:
+        if is_touch:
+            return "a touch can be retried only in a consistent bucket"
+        return f"{ATTEMPT} is required unless the bucket is consistent"
+    return api.retries.why_unsupported(bucket)

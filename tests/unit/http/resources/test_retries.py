@@ -1,0 +1,173 @@
+"""Retryable writes over HTTP."""
+
+import json
+from uuid import UUID
+
+import pytest
+
+from tests.support.http_client import PLAIN
+
+ONE, MANY, LATEST = (f"/types/{name}/buckets/b/keys/k" for name in ("one", "many", "default"))
+CREATE = {"If-None-Match": "*"}
+SESSION = {"X-Dynamo-Session": "new"}
+
+
+@pytest.fixture
+async def send(node, client):
+    """Sends an attempt of the write that `lane` and `ahead_ms` identify."""
+    for name, enabled in (b"one", "consistent"), (b"many", "allow_mult"):
+        await node.bucket_types.create(name, {enabled: True, "n_val": 1})
+        await node.bucket_types.activate(name)
+    now_ms = node.cluster_ms()
+
+    async def send(method, path, number, body=b"", headers=(), *, lane=1, ahead_ms=0):
+        key = UUID(int=(now_ms + ahead_ms) << 80 | 7 << 76 | 2 << 62 | lane)
+        headers = {**PLAIN, "Idempotency-Key": str(key), **dict(headers)}
+        if number is not None:
+            headers["X-Dynamo-Attempt"] = str(number)
+        return await client.ask(method, path, headers, body)
+
+    return send
+
+
+def outcome(response):
+    return response.status, response.headers.get("x-dynamo-definite")
+
+
+@pytest.mark.parametrize(("path", "consistent"), [(ONE, True), (LATEST, False)])
+async def test_bucket_reports_retry_support(node, client, send, path, consistent):
+    before_ms = node.cluster_ms()
+    found = json.loads((await client.get(path.replace("keys/k", "retries"))).body)
+    assert before_ms <= found.pop("time_ms") <= node.cluster_ms()
+    assert found == {"supported": True, "consistent": consistent, "window_ms": 30_000}
+
+
+@pytest.mark.parametrize("number", [None, 1, 2])
+async def test_replay_returns_original_version_after_other_writes(client, send, number):
+    path, body = f"{ONE}?returnbody=true", b"compressible" * 100
+    first = await send("PUT", path, 1, body)
+    await client.put(ONE, b"other", If_Match="*")
+    await client.ask("POST", f"{ONE}/touch?ttl_s=500")
+    await client.ask("DELETE", ONE)
+    again = await send("PUT", path, number, body)
+    assert (again.status, again.body, again.headers["etag"]) == (200, body, first.headers["etag"])
+    assert (await client.get(ONE)).status == 404
+
+
+@pytest.mark.parametrize("number", [None, 2])
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "status"),
+    [
+        ("PUT", ONE, {"If-Match": "*"}, 412),
+        ("DELETE", ONE, {}, 404),
+        ("POST", f"{ONE}/touch?ttl_s=500", {}, 404),
+    ],
+)
+async def test_late_attempt_cannot_succeed_after_retry_failed(
+    client, send, method, path, headers, status, number
+):
+    assert (await send(method, path, number, b"", headers)).status == status
+    await client.put(ONE, b"later")
+    assert (await send(method, path, 1, b"", headers)).status == status
+    assert (await client.get(ONE)).body == b"later"
+
+
+async def test_replayed_touch_does_not_affect_later_value(client, send):
+    await client.put(ONE)
+    for number in 1, 2:
+        assert (await send("POST", f"{ONE}/touch?ttl_s=500", number)).status == 204
+        assert ("x-dynamo-ttl" in (await client.get(ONE)).headers) == (number == 1)
+        await client.put(ONE, If_Match="*")
+
+
+async def test_key_reused_for_different_request_returns_422(send):
+    await send("PUT", ONE, 1)
+    for different in [
+        ("PUT", ONE, 2, b"body"),
+        ("PUT", f"{ONE}?ttl_s=500", 2),
+        ("PUT", ONE, 2, b"", {"X-Riak-Meta-A": "b"}),
+        ("PUT", ONE, 2, b"", {"If-Match": "*"}),
+        ("DELETE", ONE, 2, b"", CREATE),
+    ]:
+        assert (await send(*different)).status == 422
+
+
+@pytest.mark.parametrize("ahead_ms", [-(10**7), 10**7])
+async def test_key_outside_window_is_rejected_with_cluster_time(node, client, send, ahead_ms):
+    before_ms = node.cluster_ms()
+    for number, definite in (1, "true"), (2, "false"), (None, "false"):
+        rejected = await send("PUT", ONE, number, ahead_ms=ahead_ms)
+        assert outcome(rejected) == (409, definite)
+        assert before_ms <= int(rejected.headers["x-dynamo-time"]) <= node.cluster_ms()
+    assert (await client.get(ONE)).status == 404
+
+
+async def test_malformed_headers_return_400(client, send):
+    for number in 0, 256, "x", "1, 2", "9" * 5000:
+        assert (await send("PUT", ONE, number)).status == 400
+    for key in "", "x", UUID(int=1, version=4):
+        assert (await send("PUT", ONE, 1, b"", {"Idempotency-Key": str(key)})).status == 400
+    assert (await client.put(ONE, X_Dynamo_Attempt="2")).status == 400
+
+
+async def test_unusable_key_warns_and_its_retry_is_rejected(client, send):
+    warned = [await send("PUT", MANY, None), await client.put(ONE, Idempotency_Key="x")]
+    for path in ONE.removesuffix("/k"), f"{MANY}/touch?ttl_s=500":
+        warned.append(await send("POST", path, 1))
+        assert outcome(await send("POST", path, 2)) == (409, "false")
+    for response in warned:
+        assert response.status < 300
+        assert response.headers["x-dynamo-warning"].startswith("not-retryable")
+
+
+@pytest.mark.parametrize("path", [ONE, MANY, LATEST])
+@pytest.mark.parametrize("headers", [{}, SESSION])
+async def test_conditional_retry_succeeds_over_its_own_attempt(client, send, path, headers):
+    body = bytes(1_000_000)  # arrives after the headers, which enables the early condition check
+    for number in 1, 2:
+        assert (await send("PUT", path, number, body, CREATE | headers)).status == 204
+    found = await client.get(path)
+    assert found.body == body
+    unchanged = {"If-Match": found.headers["etag"], **headers}
+    for number in 1, 2:
+        assert (await send("DELETE", path, number, b"", unchanged, lane=2)).status in (204, 404)
+    assert (await client.get(path)).status == 404
+
+
+async def test_conditional_retry_is_inconclusive_unless_only_its_attempt_is_shown(client, send):
+    assert outcome(await send("PUT", MANY, 2, b"", {"If-Match": "*"})) == (409, "false")
+    await send("PUT", MANY, 1, b"", CREATE)
+    await send("PUT", MANY, 1, b"other", lane=2)
+    assert outcome(await send("PUT", MANY, 2, b"", CREATE)) == (409, "false")
+
+
+async def test_retry_hides_only_its_own_attempts(client, send):
+    await client.put(MANY, b"other")
+    for number in 1, 2, 3:
+        await send("PUT", f"{MANY}?ttl_s=500", number, b"mine")
+    shown = (await client.get(MANY, Accept="multipart/mixed")).body
+    assert (shown.count(b"\nother"), shown.count(b"\nmine")) == (1, 1)
+
+
+@pytest.mark.parametrize("path", [MANY, LATEST])
+@pytest.mark.parametrize(
+    ("method", "headers"), [("PUT", {}), ("DELETE", {}), ("DELETE", {"If-None-Match": '"x"'})]
+)
+async def test_cancelled_attempt_is_rejected(client, send, path, method, headers):
+    await send(method, path, 3, b"", headers)
+    context = (await client.get(path)).headers["x-riak-vclock"]
+    await client.put(path, b"later", X_Riak_Vclock=context)
+    for number in 1, 2:
+        assert (await send(method, path, number, b"", headers)).status == 409
+    assert (await client.get(path)).body == b"later"
+
+
+async def test_retry_of_data_type_write_is_rejected(client, send):
+    path = "/buckets/b/counters/k"
+    json_type = {"Content-Type": "application/json"}
+    await client.ask("PUT", "/buckets/b/props", json_type, b'{"props": {"allow_mult": true}}')
+    assert "idempotency-key" in (await send("POST", path, 1, b"1")).headers["x-dynamo-warning"]
+    assert outcome(await send("POST", path, 2, b"1")) == (409, "false")
+    for headers in {}, {"If-Match": "*"}:
+        assert outcome(await send("DELETE", LATEST, 2, b"", headers)) == (409, "false")
+    assert (await client.get(path)).body == b"1"
