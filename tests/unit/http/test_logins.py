@@ -66,6 +66,8 @@ def test_only_routes_without_data_are_public():
     assert {route.path for route in ROUTES if route.needs == ()} == {
         "/admin/me",
         "/admin/placement",
+        "/buckets/{bucket}/retries",
+        "/types/{bucket_type}/buckets/{bucket}/retries",
     }
 
 

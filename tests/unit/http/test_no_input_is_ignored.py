@@ -49,6 +49,8 @@ PROBES = {
     "X-Riak-Index-Year_int": "2007",
     "X-Dynamo-Session": "new",
     "X-Dynamo-Epoch": "invalid",
+    "Idempotency-Key": "invalid",
+    "X-Dynamo-Attempt": "1",
 }
 """For each input, a value that must not go unnoticed."""
 

@@ -115,4 +115,6 @@ def test_failure_codes_are_stable() -> None:
         ("OUT_OF_SPACE", 14),
         ("CHUNKS_MISSING", 15),
         ("OUTRANKED", 16),
+        ("ATTEMPT_REJECTED", 17),
+        ("KEY_REUSED", 18),
     ]
