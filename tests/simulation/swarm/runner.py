@@ -20,7 +20,8 @@ of the worlds of regions, outages, guards, order and conditions, from seed 1000 
 
 Without --regions, one seed in sixteen from 1000 on checks availability from the first moment of a
 single fault (`onset/`). With `--only onset`, every seed does. One in 32 checks that stalls shorter
-than the grace period cause no wrong results (`grace/`, or `--only grace`).
+than the grace period cause no wrong results (`grace/`, or `--only grace`). Another one in 32
+checks the guarantees of retried writes (`retries/`, or `--only retries`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -61,8 +62,11 @@ from tests.simulation.swarm.ordering.plans import draw as draw_ordering
 from tests.simulation.swarm.outages import trial as of_outages
 from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.regions import trial as of_regions
+from tests.simulation.swarm.retries import trial as of_retries
+from tests.simulation.swarm.retries.plans import draw as draw_retries
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
+RETRIES = "retries"
 
 
 def run(
@@ -107,6 +111,11 @@ def has_grace(seed: int, *, regions: bool = False) -> bool:
     return not regions and seed >= NAMED_SEEDS and seed % 32 == 12
 
 
+def has_retries(seed: int, *, regions: bool = False) -> bool:
+    """Whether a seed checks the guarantees of retried writes."""
+    return not regions and seed >= NAMED_SEEDS and seed % 32 == 2
+
+
 def _on_its_disks(seed: int, plan: Plan) -> Plan:
     has_slow_disks = seed >= NAMED_SEEDS and seed % 16 in (4, 10)
     return with_slow_disks(plan) if has_slow_disks else plan
@@ -125,6 +134,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_onset.follow(seed, draw_onset(seed), keep_all=keep_all)
     if only == GRACE or (not only and has_grace(seed, regions=regions)):
         return of_grace.follow(seed, draw_grace(seed), keep_all=keep_all)
+    if only == RETRIES or (not only and has_retries(seed, regions=regions)):
+        return of_retries.follow(seed, draw_retries(seed), keep_all=keep_all)
     if only:
         return of_cluster.follow(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
@@ -215,7 +226,7 @@ def main() -> None:
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
         "--only",
-        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, *FEATURES],
+        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, RETRIES, *FEATURES],
         help="the clients of this feature alone",
     )
     asked = parser.parse_args()

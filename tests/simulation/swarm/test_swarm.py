@@ -30,6 +30,7 @@ from tests.simulation.swarm.runner import (
     has_guards,
     has_onset,
     has_outages,
+    has_retries,
     run,
 )
 
@@ -96,7 +97,7 @@ def next_with_a_chance(after: int, wanted: set[str]) -> int:
     kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
     kinds |= {"sliding"} if "sliding increments" in wanted else set()
     for seed in range(after + 1, after + 1000):
-        if has_outages(seed) or has_guards(seed) or has_onset(seed) or has_grace(seed):
+        if any(has(seed) for has in (has_outages, has_guards, has_onset, has_grace, has_retries)):
             continue
         plan = draw(seed)
         if not kinds or kinds.intersection((*plan.troubles.kinds, *plan.commands.styles)):
