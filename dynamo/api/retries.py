@@ -5,7 +5,7 @@ from msgspec import Struct
 from dynamo.api.buckets import BucketService
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
-from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.ids import Bucket
 from dynamo.core.retries.ledger import retry_window_ms
 from dynamo.errors import NotReady
 from dynamo.node.node import Node
@@ -59,7 +59,4 @@ class RetryService:
         # Deletes in the following buckets are data type updates, which cannot be cancelled.
         if properties.datatype or bucket.bucket_type == REDIS_TYPE:
             return "writes to data types and Redis databases cannot be retried"
-        share = view.regions.region_config.share_of(encode_key(Key(*bucket, b"any")))
-        if share is not None and share.deletes_win:
-            return "writes to a bucket that is shared with `--deletes win` cannot be retried"
         return ""

@@ -356,7 +356,7 @@ class ReadObject(ObjectOperation, frozen=True):
     """Reads the object."""
 
 
-class ReplaceObject(ObjectOperation, frozen=True, omit_defaults=True):
+class ReplaceObject(ObjectOperation, frozen=True):
     """Replaces the object by an encoded value or tombstone, if a condition holds.
 
     Attributes:
@@ -366,7 +366,8 @@ class ReplaceObject(ObjectOperation, frozen=True, omit_defaults=True):
         context: the dots that the client has seen; None if it has sent no context.
         notfound_ok: `ReadQuorum.notfound_ok` for the read before the write.
         basic_quorum: `ReadQuorum.basic_quorum` for the read before the write.
-        attempt: identifies a retryable write to a consistent bucket (feature level 8).
+        attempt: identifies a retryable write to a consistent bucket. It is None below feature
+            level 8, where older releases ignore the extra field.
     """
 
     value: bytes
@@ -380,7 +381,7 @@ class ReplaceObject(ObjectOperation, frozen=True, omit_defaults=True):
     attempt: Attempt | None = None
 
 
-class TouchObject(ObjectOperation, frozen=True, omit_defaults=True):
+class TouchObject(ObjectOperation, frozen=True):
     """Changes when the object expires, by the cluster's time; None if never."""
 
     expires_at_ms: Annotated[int, Meta(ge=0, le=2**53)] | None

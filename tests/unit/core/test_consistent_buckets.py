@@ -5,8 +5,9 @@ import pytest
 from dynamo.core.consistent_buckets import state_after_operation
 from dynamo.core.datatypes.operations import ReadObject, ReplaceObject, RestoreObject, TouchObject
 from dynamo.core.datatypes.update_context import UpdateContext
-from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value
+from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value, stamps_in
 from dynamo.core.ids import Actor
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.conditions import ALWAYS
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -71,3 +72,14 @@ def test_operations_reject_key_with_possible_siblings(state):
 )
 def test_read_preserves_single_visible_value(state, body):
     assert [decode_value(one).body for _, one in applied(state, ReadObject()).dots()] == [body]
+
+
+def test_replay_in_a_new_term_outranks_failed_writes():
+    attempt = Attempt((9 << 80).to_bytes(16), 2)
+    delete = ReplaceObject(TOMBSTONE, ALWAYS, True, False, LATEST, None, True, False, attempt)
+    recorded = applied(EMPTY, delete)
+    term = next_paxos_term(next_paxos_term(b"", 1), 2)
+    stamp = stamp_after(STAMP, ballot_of_ordered_update(b"ours", 1, term), 1)
+    context = UpdateContext(9, 9, 0, 6, stamping=OrderPosition(stamp, STAMP, is_agreed=False))
+    replayed = state_after_operation(recorded, B, 0, delete, context).state
+    assert stamps_in(encode_siblings(replayed)) == [stamp]

@@ -5,7 +5,13 @@ from uuid import UUID
 
 import pytest
 
-from tests.support.http_client import PLAIN
+from dynamo.core.cluster.levels import ReleaseInfo
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.retries.ledger import LANES_MAX
+from dynamo.core.users.permissions import Permission
+from tests.support.http_client import PLAIN, serving_client
+from tests.unit.http.authenticated import ADMIN, front_end
+from tests.unit.http.nodes import STARTED_AT_MS, running
 
 ONE, MANY, LATEST = (f"/types/{name}/buckets/b/keys/k" for name in ("one", "many", "default"))
 CREATE = {"If-None-Match": "*"}
@@ -171,3 +177,55 @@ async def test_retry_of_data_type_write_is_rejected(client, send):
     for headers in {}, {"If-Match": "*"}:
         assert outcome(await send("DELETE", LATEST, 2, b"", headers)) == (409, "false")
     assert (await client.get(path)).body == b"1"
+
+
+@pytest.mark.parametrize("path", [ONE, MANY])
+async def test_nothing_is_retried_below_level_8(node, client, send, monkeypatch, path):
+    node.view.level = 7
+    assert not json.loads((await client.get(path.replace("keys/k", "retries"))).body)["supported"]
+    # This node has prepared for level 8, so other nodes may have switched to it.
+    assert outcome(await send("PUT", path, 1)) == (503, "true")
+    monkeypatch.setattr(node.upgrade, "own_release", lambda: ReleaseInfo("0.8.0", 8, 7))
+    assert "not-retryable" in (await send("PUT", path, 1)).headers["x-dynamo-warning"]
+    assert outcome(await send("PUT", path, 2)) == (409, "false")
+
+
+def numbered(number):
+    key = UUID(int=STARTED_AT_MS << 80 | 7 << 76 | 2 << 62)
+    return {**PLAIN, "Idempotency-Key": str(key), "X-Dynamo-Attempt": str(number)}
+
+
+async def test_retry_of_largest_value_fits_within_sibling_limit():
+    limits = {"object_bytes_max": 2**20, "siblings_bytes_max": 2**20}
+    async with running(**limits) as node, serving_client(node) as client:
+        path, body = "/types/multi/buckets/b/keys/k", bytes(2**20 - 100)
+        for number in 1, 2:
+            assert (await client.ask("PUT", path, numbered(number), body)).status == 204
+
+
+async def test_replay_requires_the_grants_of_the_request():
+    async with front_end() as front:
+        path, properties = "/admin/bucket-types/one", b'{"consistent": true}'
+        await front.client.ask(
+            "PUT", path, {**ADMIN, "Content-Type": "application/json"}, properties
+        )
+        await front.status("POST", f"{path}/activate", ADMIN)
+        writer, stranger = await front.user((Permission.PUT, "one", "b")), await front.user()
+        assert await front.status("GET", "/types/one/buckets/b/retries", writer) == 200
+        assert await front.status("PUT", ONE, writer | numbered(1)) == 204
+        assert await front.status("PUT", ONE, stranger | numbered(2)) == 403
+        assert await front.status("PUT", f"{ONE}?returnbody=true", writer | numbered(2)) == 403
+        assert await front.status("PUT", ONE, writer | numbered(2)) == 204
+
+
+async def test_ledger_of_a_hot_key_is_bounded(node, send):
+    sizes = []
+    for lane in range(LANES_MAX + 2):
+        assert (await send("DELETE", ONE, 2, lane=lane, ahead_ms=lane)).status == 404
+        sizes.append(len(node.stores.objects.newest_state(encode_key(Key(b"one", b"b", b"k")))))
+    assert sizes[-4] < sizes[-3] == sizes[-1]
+
+
+@pytest.mark.parametrize("bucket", ["/types/counters/buckets/b", "/types/redis/buckets/0"])
+async def test_data_type_buckets_do_not_support_retries(client, bucket):
+    assert not json.loads((await client.get(f"{bucket}/retries")).body)["supported"]
