@@ -135,9 +135,9 @@ class ClusterControl:
         """Return the HTTP URLs of the given nodes (default: all)."""
         return [self.url(node.name) for node in self._named(*nodes or self.nodes)]
 
-    def client(self, *nodes: str) -> Client:
+    def client(self, *nodes: str, retry_writes: bool = False) -> Client:
         """Create a client that connects only to the given nodes (default: all)."""
-        return Client(self.urls(*nodes), **NO_LOGIN)
+        return Client(self.urls(*nodes), retry_writes=retry_writes, **NO_LOGIN)
 
     def _address(self, client: str, name: str) -> str:
         node, *more = self._named(name)

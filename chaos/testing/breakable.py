@@ -150,13 +150,17 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         """Return a node's Redis URL."""
         return self._send("redis-url", node).wait()
 
-    def client(self, *nodes: str) -> Client:
+    def client(self, *nodes: str, retry_writes: bool = False) -> Client:
         """Create an asyncio client that connects only to the given nodes (default: all)."""
-        return Client(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
+        return Client(
+            self._send("urls", *nodes).wait().split(), retry_writes=retry_writes, **NO_LOGIN
+        )
 
-    def sync_client(self, *nodes: str) -> SyncClient:
+    def sync_client(self, *nodes: str, retry_writes: bool = False) -> SyncClient:
         """Create a blocking client that connects only to the given nodes (default: all)."""
-        return SyncClient(self._send("urls", *nodes).wait().split(), **NO_LOGIN)
+        return SyncClient(
+            self._send("urls", *nodes).wait().split(), retry_writes=retry_writes, **NO_LOGIN
+        )
 
     def fault(self, words: faults.Fault | str) -> ActiveFault:
         """Inject the fault described by a string, such as "split n1,n2 n3,n4,n5"."""

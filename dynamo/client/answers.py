@@ -87,7 +87,7 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
     """The error for an answer with a status of 500 or more; None for others."""
     if answer.status < 500:
         return None
-    text = _body_text(answer)
+    text = body_text(answer)
     is_trusted = answer.status not in GATEWAY_STATUSES and not answer.may_be_resent
     definite = read or (
         is_trusted and answer.headers.get("x-dynamo-definite", "").lower() == "true"
@@ -216,17 +216,17 @@ def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
             404, "no such bucket type is active, or the endpoint does not support this path"
         )
     if answer.status == 404 and answer.body.startswith(b"Unknown bucket type: "):
-        raise Refused(404, f"{_body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
+        raise Refused(404, f"{body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
-        raise Denied(answer.status, f"{_body_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
+        raise Denied(answer.status, f"{body_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
     if answer.status == 412:
         raise ConditionFailed
     if answer.status == 429:
         wait = answer.headers.get("retry-after", "")
-        raise RateLimited(_body_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
+        raise RateLimited(body_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
     if 400 <= answer.status < 500:
-        raise Refused(answer.status, _body_text(answer))
-    raise BadAnswer(f"unexpected status {answer.status}: {_body_text(answer)}", definite=read)
+        raise Refused(answer.status, body_text(answer))
+    raise BadAnswer(f"unexpected status {answer.status}: {body_text(answer)}", definite=read)
 
 
 def parse_json_object(answer: HttpAnswer, *, read: bool = True) -> JsonObject:
@@ -241,10 +241,10 @@ def parse_json_object(answer: HttpAnswer, *, read: bool = True) -> JsonObject:
         parsed = json.loads(answer.body)
     except (ValueError, RecursionError) as error:
         raise BadAnswer(
-            f"response is not valid JSON: {_body_text(answer)}", definite=read
+            f"response is not valid JSON: {body_text(answer)}", definite=read
         ) from error
     if not isinstance(parsed, dict):
-        raise BadAnswer(f"response is not a JSON object: {_body_text(answer)}", definite=read)
+        raise BadAnswer(f"response is not a JSON object: {body_text(answer)}", definite=read)
     return parsed
 
 
@@ -267,5 +267,6 @@ def is_unknown_path(answer: HttpAnswer) -> bool:
     return answer.status == 404 and answer.headers.get("content-type") == "text/html"
 
 
-def _body_text(answer: HttpAnswer) -> str:
+def body_text(answer: HttpAnswer) -> str:
+    """The start of the body, for an error message."""
     return answer.body.decode("utf-8", "replace").strip()[:_TEXT_MAX]

@@ -69,6 +69,7 @@ class Client:
         timeout_s: float = 10.0,
         rest_s: float = 2.0,
         hedge_s: float | None = HEDGE_S,
+        retry_writes: bool = False,
         direct: bool = True,
         all_members: bool = False,
         user: str | None = None,
@@ -87,6 +88,9 @@ class Client:
             hedge_s: The minimum wait before a read is also sent to another endpoint, and before an
                 endpoint is avoided as slow. The wait grows with the other endpoints' response
                 times. None disables both behaviours. Writes are never hedged.
+            retry_writes: Also retry puts and deletes in ordinary buckets when their outcome is
+                unknown. A retry can restore a value that another client has just replaced or
+                deleted. Writes to consistent buckets are always retried, and take effect once.
             direct: Prefer endpoints that are primaries for the request's key. If False, use the
                 endpoints in round-robin order.
             all_members: Also send requests, including credentials, to primaries that are not in
@@ -112,7 +116,13 @@ class Client:
         for url in known.urls:
             credentials.require_safe_to_send_to(url)
         connect = partial(
-            Transport, known, credentials, direct=direct, all_members=all_members, hedge_s=hedge_s
+            Transport,
+            known,
+            credentials,
+            direct=direct,
+            all_members=all_members,
+            hedge_s=hedge_s,
+            retry_writes=retry_writes,
         )
         connections = self._connections_type(connect)
         self._client_parts = SharedClientState(

@@ -17,6 +17,8 @@ from dynamo.errors import BadRequest
 VCLOCK = "x-riak-vclock"
 DELETED = "x-riak-deleted"
 EPOCH = "x-dynamo-epoch"
+IDEMPOTENCY_KEY = "idempotency-key"
+ATTEMPT = "x-dynamo-attempt"
 RECEIPT = "x-dynamo-replicas"
 REQUEST_ID = "x-request-id"
 SESSION = "x-dynamo-session"

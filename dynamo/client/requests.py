@@ -5,10 +5,40 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dynamo.client.paths import Option
-from dynamo.errors import BadRequest
+from dynamo.core.ids import Bucket
+from dynamo.core.retries.attempts import ATTEMPTS_MAX
+from dynamo.errors import BadRequest, DynamoError
 
 SMALL_BYTES_MAX = 64 * 1024
 """The largest request or response body whose transfer time is considered negligible."""
+
+
+@dataclass(slots=True)
+class RetryState:
+    """The progress of a write that has an idempotency key.
+
+    Attributes:
+        number: the attempt number. Only an unknown outcome increases it, because in an ordinary
+            bucket a number above 1 enlarges the key's vector clock.
+        unknown: the latest error that left the outcome unknown.
+        ttl_options: the remaining TTL that the first attempt sent.
+    """
+
+    key: str
+    is_consistent: bool
+    number: int = 1
+    unknown: DynamoError | None = None
+    ttl_options: Sequence[Option] = ()
+
+    @property
+    def has_attempts_left(self) -> bool:
+        """Whether nodes accept the attempt number."""
+        return self.number <= ATTEMPTS_MAX
+
+    def record_unknown_outcome(self, error: DynamoError) -> None:
+        """Make the next attempt a retry."""
+        self.number += 1
+        self.unknown = error
 
 
 @dataclass(slots=True, kw_only=True)
@@ -21,6 +51,8 @@ class ClientRequest:
         encoded_key: the key of the object that it is for; None for other requests.
         expires_at_s: when the written value expires, by `time.monotonic`. Each attempt sends the
             time that is left then.
+        retry_bucket: the bucket, if this kind of write can have an idempotency key.
+        retry: set once the write has an idempotency key.
     """
 
     method: str
@@ -33,8 +65,10 @@ class ClientRequest:
     is_idempotent: bool = False
     encoded_key: bytes | None = None
     expires_at_s: float | None = None
+    retry_bucket: Bucket | None = None
+    retry: RetryState | None = None
 
-    def for_key(self, encoded_key: bytes, options: Sequence[Option]) -> "ClientRequest":
+    def for_key(self, encoded_key: bytes | None, options: Sequence[Option]) -> "ClientRequest":
         """A copy with a key and further options; much faster than `dataclasses.replace`."""
         return ClientRequest(
             method=self.method,
@@ -46,7 +80,15 @@ class ClientRequest:
             is_idempotent=self.is_idempotent,
             encoded_key=encoded_key,
             expires_at_s=self.expires_at_s,
+            retry_bucket=self.retry_bucket,
+            retry=self.retry,
         )
+
+    def with_retry(self, retry: RetryState) -> "ClientRequest":
+        """A copy with an idempotency key."""
+        request = self.for_key(self.encoded_key, ())
+        request.retry = retry
+        return request
 
     @property
     def is_read(self) -> bool:
@@ -56,7 +98,20 @@ class ClientRequest:
     @property
     def may_be_repeated(self) -> bool:
         """Whether sending it twice is safe."""
+        if self.retry is not None:
+            return self.retry.has_attempts_left
         return self.is_read or self.is_idempotent
+
+    @property
+    def may_be_abandoned(self) -> bool:
+        """Whether to retry as soon as the endpoint misses a ping.
+
+        In an ordinary bucket, the retry of a conditional write cannot settle the outcome if another
+        client has written meanwhile, so it is better to wait out a brief stall.
+        """
+        if self.retry is None or self.retry.is_consistent:
+            return self.may_be_repeated
+        return "if-match" not in self.headers and "if-none-match" not in self.headers
 
     @property
     def is_small(self) -> bool:

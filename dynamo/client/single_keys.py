@@ -149,7 +149,12 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         """
         full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
-        request = ClientRequest(method="POST", path=f"{key_path(full_key)}/delete", headers=headers)
+        request = ClientRequest(
+            method="POST",
+            path=f"{key_path(full_key)}/delete",
+            headers=headers,
+            retry_bucket=self._requests.bucket,
+        )
         answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
         if is_unknown_path(answer):  # the node runs release 0.6 or earlier
             request = replace(request, method="DELETE", path=key_path(full_key))
@@ -172,7 +177,10 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         """
         full_key = self._requests.key(key)
         request = ClientRequest(
-            method="POST", path=f"{key_path(full_key)}/touch", is_idempotent=True
+            method="POST",
+            path=f"{key_path(full_key)}/touch",
+            is_idempotent=True,
+            retry_bucket=self._requests.bucket,
         )
         answer = await self._requests.send_request(full_key, request, options, UpdateOptions)
         return did_key_exist(require_route(answer, "touch"))
@@ -195,6 +203,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             headers={**_ACCEPT, **conditions, **headers_for_put(value, None)},
             body=value.body,
             expires_at_s=expires_at_s,
+            retry_bucket=self._requests.bucket,
         )
         if VCLOCK in conditions and self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))

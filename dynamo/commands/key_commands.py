@@ -78,6 +78,7 @@ def get(
 @options.w
 @options.pw
 @options.strict
+@options.retry_writes
 @options.trace
 def put(
     target: KeyTarget,
@@ -155,6 +156,7 @@ def touch(
 @options.pr
 @options.pw
 @options.strict
+@options.retry_writes
 @options.trace
 def delete(
     target: KeyTarget,

@@ -143,6 +143,12 @@ pw = click.option(
     metavar="QUORUM",
     help="Number of primaries that must store the write. Defaults to the bucket's setting.",
 )
+retry_writes = click.option(
+    "--retry-writes",
+    is_flag=True,
+    help="Retry if the outcome is unknown, which can undo another client's concurrent write or"
+    " delete. Writes to consistent buckets are always retried, and take effect once.",
+)
 trace = click.option(
     "--trace",
     is_flag=True,
@@ -181,8 +187,8 @@ def timeout_option(default_s: float) -> Callable[[Command], Command]:
 def key_target_options(command: Command) -> Command:
     """Decorator that adds BUCKET, KEY, and the options for nodes, bucket type and timeout.
 
-    The command receives them as one `KeyTarget`. The options `strict`, `pr` and `pw` go into the
-    `KeyTarget` too, if the command has them.
+    The command receives them as one `KeyTarget`. The options `strict`, `pr`, `pw` and
+    `retry_writes` go into the `KeyTarget` too, if the command has them.
     """
 
     @with_node_options
@@ -200,6 +206,7 @@ def key_target_options(command: Command) -> Command:
         strict: bool = False,
         pr: Quorum | None = None,
         pw: Quorum | None = None,
+        retry_writes: bool = False,
         **others: object,
     ) -> None:
         where = KeyTarget(
@@ -211,6 +218,7 @@ def key_target_options(command: Command) -> Command:
             sloppy=False if strict else None,
             pr=pr,
             pw=pw,
+            retry_writes=retry_writes,
         )
         command(where, **others)
 

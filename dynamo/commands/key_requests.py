@@ -53,11 +53,16 @@ class KeyTarget:
     sloppy: bool | None = None
     pr: Quorum | None = None
     pw: Quorum | None = None
+    retry_writes: bool = False
 
     def new_client(self) -> Client:
         """A new client, to be used with `async with`."""
         return Client(
-            self.urls, timeout_s=self.timeout_s, direct=False, **given_credential_options()
+            self.urls,
+            timeout_s=self.timeout_s,
+            direct=False,
+            retry_writes=self.retry_writes,
+            **given_credential_options(),
         )
 
     def bucket_of(self, client: Client, trace: Console | None = None) -> BucketClient:

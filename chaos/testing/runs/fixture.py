@@ -72,17 +72,21 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     def redis_url(self, node: str) -> str:
         """Return a node's Redis URL."""
 
-    def client(self, *nodes: str) -> Client:
+    def client(self, *nodes: str, retry_writes: bool = False) -> Client:
         """Create an asyncio client that connects only to the given nodes (default: all)."""
         return Client(
-            [self.url(node) for node in self._parse_nodes(*nodes)], **self._client_options
+            [self.url(node) for node in self._parse_nodes(*nodes)],
+            retry_writes=retry_writes,
+            **self._client_options,
         )
 
-    def sync_client(self, *nodes: str) -> SyncClient:
+    def sync_client(self, *nodes: str, retry_writes: bool = False) -> SyncClient:
         """Create a blocking client that connects only to the given nodes (default: all)."""
         self.require_blocking("a blocking client")
         return SyncClient(
-            [self.url(node) for node in self._parse_nodes(*nodes)], **self._client_options
+            [self.url(node) for node in self._parse_nodes(*nodes)],
+            retry_writes=retry_writes,
+            **self._client_options,
         )
 
     @abstractmethod

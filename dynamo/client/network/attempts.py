@@ -93,9 +93,11 @@ class RequestAttempts(Generic[_T]):
             )
             self.has_response |= _is_from_node(error)
             self.failures.append((url, error))
-            self._plan_redial()
             if not error.definite:
                 self._demote(url)
+                if self.request.retry is not None:
+                    self.request.retry.record_unknown_outcome(error)
+            self._plan_redial()
             return error
         self.endpoints.record_outcome(url, _now_s(), answered=True)
         self.has_response = True
@@ -139,8 +141,8 @@ class RequestAttempts(Generic[_T]):
         is_last_hope = not self.untried and not self.has_response
         if is_last_hope and not self.flights:
             return await self._send_to_last(self._new_attempt(url, left_s, left_s), patience_s)
-        if not self.request.may_be_repeated:
-            return await self._send_at_most_once(urls, patience_s)
+        if self.request.retry is not None or not self.request.may_be_repeated:
+            return await self._send_write(urls, patience_s)
         # Leave half of the time for other endpoints, since this one may respond to pings but hang
         # on requests.
         limit_s = left_s if is_last_hope else left_s / 2
@@ -157,7 +159,7 @@ class RequestAttempts(Generic[_T]):
 
         Healthy endpoints can miss a ping under load, which must not tie a read to a frozen node.
         """
-        if not self.failures or self.redialled or not self.request.may_be_repeated:
+        if not self.failures or self.redialled or not self.request.may_be_abandoned:
             return await self._send(attempt)
 
         def has_alternative() -> bool:
@@ -169,15 +171,23 @@ class RequestAttempts(Generic[_T]):
             return await self._send(attempt)
         raise NoAnswer(f"no response from {attempt.url}", definite=self.request.is_read)
 
-    async def _send_at_most_once(self, urls: Sequence[str], patience_s: float) -> _T:
-        """Send a write to `urls[0]`, unless it fails a ping before a connection is available."""
-        url = urls[0]
+    async def _send_write(self, urls: Sequence[str], patience_s: float) -> _T:
+        """Send a write to `urls[0]`, unless it fails a ping before a connection is available.
+
+        A write with an idempotency key can also be abandoned later, and leaves time for its retry.
+        """
+        url, request = urls[0], self.request
         if await self.pinger.is_alive(urls, patience_s):
-            attempt = self._new_attempt(url, patience_s, self.deadline_s - _now_s())
-            watch = self.pinger.while_alive(urls, patience_s, lambda: attempt.is_unsent)
+            limit_s = self.deadline_s - _now_s()
+            if request.retry is not None and self.untried and request.is_small:
+                limit_s /= 2
+            attempt = self._new_attempt(url, patience_s, limit_s)
+            watch = self.pinger.while_alive(
+                urls, patience_s, lambda: attempt.is_unsent or request.may_be_abandoned
+            )
             with suppress(TimeoutError), watch:
                 return await self._send(attempt)
-            if not attempt.is_unsent:  # it got a connection just as it was being cancelled
+            if not attempt.is_unsent:  # it may even have connected while it was being cancelled
                 raise NoAnswer(f"no response from {url}", definite=False)
         raise Unreachable(f"{url} did not respond to a ping, so nothing was sent to it")
 

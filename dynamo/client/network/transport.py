@@ -3,7 +3,7 @@
 import asyncio
 import io
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import NoReturn
@@ -13,7 +13,7 @@ from yarl import URL
 
 from dynamo.client.answers import HttpAnswer, error_of_5xx_answer, expect_status, parse_json_object
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
-from dynamo.client.headers import EPOCH, RECEIPT
+from dynamo.client.headers import ATTEMPT, EPOCH, IDEMPOTENCY_KEY, RECEIPT
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
@@ -22,6 +22,7 @@ from dynamo.client.network.routing import ClientRouter
 from dynamo.client.network.time_limit import TimeLimit
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeout_s
+from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
@@ -66,6 +67,7 @@ class Transport:
         direct: bool,
         all_members: bool,
         hedge_s: float | None,
+        retry_writes: bool = False,
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
@@ -97,11 +99,13 @@ class Transport:
             on_usable=self._failover.health.forget_other_endpoints,
         )
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
+        self._retrier = WriteRetrier(self._send, retry_writes=retry_writes)
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:  # closes all, also if the task is cancelled meanwhile
             for part in (self._session, self._retries, self._pings, self._failover, self._router):
                 stack.push_async_callback(part.close)
+            stack.push_async_callback(self._retrier.close)
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         """The first answer with a status below 500 from any endpoint.
@@ -112,13 +116,18 @@ class Transport:
                 informative of the failures.
         """
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
+        if (bucket := request.retry_bucket) is not None and self._retrier.may_retry(bucket):
+            return await self._retrier.write(bucket, request, deadline_s)
+        return await self._send(request, deadline_s)
+
+    def _send(self, request: ClientRequest, deadline_s: float) -> Awaitable[HttpAnswer]:
         if request.encoded_key is None or not self._is_direct:
-            return await self._failover.send_with_failover(
+            return self._failover.send_with_failover(
                 request, deadline_s, partial(self._send_and_read, request)
             )
         primaries = self._router.primary_urls(request.encoded_key)
         ask = partial(self._send_routed, request)
-        return await self._failover.send_with_failover(request, deadline_s, ask, primaries)
+        return self._failover.send_with_failover(request, deadline_s, ask, primaries)
 
     async def _send_and_read(
         self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None = None
@@ -197,6 +206,8 @@ class Transport:
         if session.closed:
             raise Unreachable("the client was closed before the request was sent")
         headers = request.headers if epoch is None else {**request.headers, EPOCH: str(epoch)}
+        if (retry := request.retry) is not None:
+            headers = {**headers, IDEMPOTENCY_KEY: retry.key, ATTEMPT: str(retry.number)}
         body: bytes | io.BytesIO | None = request.body
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:
             body = io.BytesIO(body)
@@ -226,13 +237,19 @@ def _url_of(request: ClientRequest, attempt: EndpointAttempt) -> URL:
     )
 
 
-def _time_left(request: ClientRequest) -> list[Option]:
+def _time_left(request: ClientRequest) -> Sequence[Option]:
     """The TTL options that make a value expire at `request.expires_at_s`, if sent now."""
     if request.expires_at_s is None:
         return []
+    retry = request.retry
+    if retry is not None and retry.is_consistent and retry.number > 1 and retry.ttl_options:
+        return retry.ttl_options  # with another TTL, it would count as a different request
     # A TTL of 0 would mean "never expires".
     left_s = max(request.expires_at_s - time.monotonic(), TTL_S_MIN)
-    return [("ttl_s", f"{left_s:.3f}"), ("ttl_jitter", 0)]
+    options: list[Option] = [("ttl_s", f"{left_s:.3f}"), ("ttl_jitter", 0)]
+    if retry is not None:
+        retry.ttl_options = options
+    return options
 
 
 class _ConnectionEnded(aiohttp.ClientError):

@@ -1,0 +1,1 @@
+"""Retries writes whose outcome is unknown, with idempotency keys (docs/http/retries.md)."""
