@@ -7,6 +7,7 @@ from dataclasses import replace
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import ObjectService
 from dynamo.client.requests import ClientRequest
+from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core import consistent_buckets
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import UpdateOutcome
@@ -39,6 +40,11 @@ def forwarder_tries_again():
         return forward_to
 
     return replaced(WriteForwarder, "forward_to_node", wrong)
+
+
+def without_idempotency_keys():
+    """Not a bug: the client behaves as it does below feature level 8."""
+    return replaced(WriteRetrier, "may_retry", lambda _: lambda *_: False)
 
 
 def client_tries_again():

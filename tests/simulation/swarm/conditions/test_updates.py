@@ -9,7 +9,7 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.world import WorldOptions
 from dynamo import JSON, Client, DynamoError
-from tests.planted.condition_bugs import client_tries_again
+from tests.planted.condition_bugs import client_tries_again, without_idempotency_keys
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 
@@ -93,8 +93,17 @@ def append_amid_kills(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_updates_apply_at_most_once_while_nodes_are_killed(seed):
+def test_updates_apply_exactly_once_while_nodes_are_killed(seed):
     entries, done, unknown = append_amid_kills(seed)
+    assert sorted(entries) == sorted(done)
+    assert not unknown
+    assert len(done) > 50
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_updates_without_idempotency_keys_apply_at_most_once(seed):
+    with without_idempotency_keys():
+        entries, done, unknown = append_amid_kills(seed)
     assert len(entries) == len({*entries})
     assert done <= {*entries} <= done | unknown
     assert unknown, "no kill has met a write"
@@ -102,6 +111,6 @@ def test_updates_apply_at_most_once_while_nodes_are_killed(seed):
 
 
 def test_write_repeated_on_failover_is_detected():
-    with client_tries_again():
+    with without_idempotency_keys(), client_tries_again():
         found = (append_amid_kills(seed)[0] for seed in range(10))
         assert any(len(entries) > len({*entries}) for entries in found)
