@@ -42,7 +42,9 @@ from dynamo.core.datatypes.operations import (
     Delete,
     GetAndDelete,
     GroupUpdate,
+    KeepEmpty,
     Refusal,
+    Remove,
     Result,
     Script,
     Update,
@@ -397,10 +399,16 @@ def _results(
         if not draft.update_context.is_ordered:
             raise BadRequest("only ordered commands can be grouped into one update")
         bytes_max = min(bytes_max, GROUP_ANSWER_BYTES_MAX)
+    # A removal that is retried after its key was deleted or has expired must not recreate the key.
+    is_late_removal = (
+        draft.content is None and bool(update.context) and Remove in map(type, update.operations)
+    )
     bulk = apply_in_bulk(draft, update) if may_need_bulk_apply(draft, update) else None
     for operation in update.operations:
         if bulk is not None and (applied := next(bulk)) is not None:
             result = applied
+        elif is_late_removal and type(operation) is KeepEmpty and not operation.path:
+            result = Result()
         elif type(operation) is not Script:
             result = draft.apply(operation)
         elif run_script is not None and draft.update_context.encoding >= 3:

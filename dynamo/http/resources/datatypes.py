@@ -13,7 +13,7 @@ from dynamo.api.datatypes import DatatypeView
 from dynamo.api.objects import Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.datatypes.as_objects import as_json_value, to_json
-from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind, Shown
+from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, Shown
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
@@ -127,6 +127,8 @@ class DatatypeHandlers:
             request.warnings += (FOREIGN_CONTEXT,)
         found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
         if wanted.return_body:
+            if found.content is None and update.context:  # a removal from a missing key succeeds
+                found = found._replace(content=Content(kind, ContentNode(), 0, None))
             reply = self._json_reply(made, kind, found, wanted)
         else:
             reply = HttpReply(204, CHANGED.head + ttl_header_line(found.left_ms))

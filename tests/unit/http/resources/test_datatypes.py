@@ -228,3 +228,20 @@ def test_long_field_name_counts_toward_size_limit_for_each_nested_update():
     assert len(below_a_long_name(100).operations) == 100
     with pytest.raises(BadRequest, match="paths"):
         below_a_long_name(1000)
+
+
+@pytest.mark.parametrize(
+    ("kind", "addition", "empty"),
+    [("set", {"add": "a_counter"}, []), ("map", {"update": {"a_counter": 1}}, {})],
+)
+async def test_retried_removal_does_not_recreate_a_deleted_key(kind, addition, empty):
+    async with typed() as keys:
+        await keys.post(kind, addition)
+        removal = {"remove": "a_counter", "context": (await keys.read(kind))["context"]}
+        await keys.post(kind, removal)
+        assert (await keys.read(kind))["value"] == empty
+        await keys.client.ask("DELETE", f"/types/{kind}/buckets/b/keys/k")
+        assert (await keys.post(kind, removal)).status == 204
+        response = await keys.post(kind, removal, "returnbody=true&ttl_s=60")
+        assert json.loads(response.body)["value"] == empty
+        assert (await keys.get(kind)).status == 404
