@@ -147,13 +147,14 @@ def context_of_hidden_values(state: Siblings, conflicts: Conflicts, now_ms: int)
     return context_covering_dots(state, hidden)
 
 
-def context_of_completed_deletes(state: Siblings) -> Context:
+def context_of_completed_deletes(state: Siblings, *, may_be_counter: bool = False) -> Context:
     """The context for a put that has none, in a bucket with siblings.
 
     If `state` holds only tombstones, the put creates the key anew and replaces them, so its result
     is the same as after their collection. The key's clock still covers the deleted values. A
     tombstone beside a value is a conflict, and stays. So does one that may hide or cancel a
-    concurrent write, because replacing it would resurrect that write.
+    concurrent write, because replacing it would resurrect that write. If the key `may_be_counter`,
+    that includes a tombstone with a clock, which removes the deleted increments from such a write.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -163,6 +164,8 @@ def context_of_completed_deletes(state: Siblings) -> Context:
             return {}
         value = decode_value(encoded)
         if value.is_touch or not value.is_kept_as_sibling or cancelled_creations_of(value):
+            return {}
+        if may_be_counter and value.datatype_state:
             return {}
     return state.version_vector()
 

@@ -245,3 +245,14 @@ async def test_retried_removal_does_not_recreate_a_deleted_key(kind, addition, e
         response = await keys.post(kind, removal, "returnbody=true&ttl_s=60")
         assert json.loads(response.body)["value"] == empty
         assert (await keys.get(kind)).status == 404
+
+
+async def test_put_keeps_the_tombstone_of_an_untyped_counter():
+    async with running() as node, serving_client(node) as client:
+        await client.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
+        await client.ask("POST", "/buckets/b/counters/k", body=b"5")
+        path = "/buckets/b/keys/k"
+        context = (await client.get(path)).headers["x-riak-vclock"]
+        await client.ask("DELETE", path, {"X-Riak-Vclock": context})
+        await client.put(path)
+        assert b"X-Riak-Deleted" in (await client.get(path, Accept="multipart/mixed")).body
