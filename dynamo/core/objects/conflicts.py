@@ -40,6 +40,7 @@ one value. So the daily scan drops the values that a deleted or expired one hide
 """
 
 import enum
+import struct
 
 from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.datatypes.versions import cancelled_creations_of
@@ -63,6 +64,7 @@ from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
+from dynamo.errors import CodecError
 
 
 def state_after_write(
@@ -155,14 +157,14 @@ def context_of_completed_deletes(state: Siblings, *, may_be_counter: bool = Fals
     tombstone beside a value is a conflict, and stays. So does one that may hide or cancel a
     concurrent write, because replacing it would resurrect that write. If the key `may_be_counter`,
     that includes a tombstone with a clock, which removes the deleted increments from such a write.
-
-    Raises:
-        CodecError: a stored value is malformed.
     """
     for _, encoded in state.dots():
-        if not is_tombstone(encoded):
+        try:
+            if not is_tombstone(encoded):
+                return {}
+            value = decode_value(encoded)
+        except (CodecError, IndexError, struct.error):  # a damaged sibling must not block the put
             return {}
-        value = decode_value(encoded)
         if value.is_touch or not value.is_kept_as_sibling or cancelled_creations_of(value):
             return {}
         if may_be_counter and value.datatype_state:
