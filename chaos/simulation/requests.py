@@ -38,6 +38,7 @@ _GZIP: Final = 16 + zlib.MAX_WBITS
 _REPLICAS: Final = 3
 _WRITE_BY_POST: Final = re.compile(r"(.*/buckets/[^/]+/keys/[^/]+)(/delete)?")
 """The paths at which POST means PUT or DELETE. The timeline shows those more familiar names."""
+_RETRY_LOOKUP = re.compile(r"(/types/[^/]+)?/buckets/[^/]+/retries")
 
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
@@ -216,7 +217,7 @@ class _HttpTap(RequestTap):
         method = self._requests.get_method().decode()
         self._is_head_request = method == "HEAD"
         path, _, query = url.decode("latin-1").partition("?")
-        if not path.startswith(DATA_PATHS):
+        if not path.startswith(DATA_PATHS) or _RETRY_LOOKUP.fullmatch(path):
             self._waiting.append(None)
             return
         if method == "POST" and (write := _WRITE_BY_POST.fullmatch(path)):

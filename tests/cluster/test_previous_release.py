@@ -1,12 +1,14 @@
 """A rolling upgrade from the previous release, on five nodes so that writes are forwarded."""
 
 import asyncio
+import itertools
 import subprocess
 from functools import partial
 
 import pytest
 
-from dynamo.client.client import Client
+from dynamo import JSON, Client, DynamoError
+from dynamo.client.retryable.support import UNSUPPORTED_S
 from tests.cluster.witnesses import Witnesses
 from tests.support.processes import eventually, free_base_port
 from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade
@@ -78,4 +80,81 @@ async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(o
         await wait_until_all_forward(nodes)
     await clients.read_all(urls)
     assert (clients.failures, clients.wrong) == ([], [])
+    assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]
+
+
+class RetryingWriters:
+    """Appends unique numbers to consistent lists, and puts each under its own key with siblings."""
+
+    LISTS = "abcdef"
+
+    def __init__(self, client):
+        self.lists = client.bucket("b", bucket_type="consistent", codec=JSON)
+        self.singles = client.bucket("b", bucket_type="siblings", codec=JSON)
+        self.numbers = itertools.count()
+        self.acknowledged, self.unknown = set(), set()
+        self.is_stopped = False
+
+    async def write(self, name):
+        while not self.is_stopped:
+            number = next(self.numbers)
+            try:
+                if number % 2:
+                    await self.lists.update(name, lambda old, new=number: [*(old or []), new])
+                else:
+                    await self.singles.put(str(number), number)
+                self.acknowledged.add(number)
+            except DynamoError as error:
+                self.unknown.update([] if error.definite else [number])
+                await asyncio.sleep(0.05)
+
+    async def go_on(self):
+        goal = len(self.acknowledged) + 50
+
+        async def is_reached():
+            return len(self.acknowledged) >= goal
+
+        await eventually(is_reached, within_s=60, what="more writes succeed")
+
+    async def stored_numbers(self):
+        lists = await self.lists.get_many(list(self.LISTS))
+        keys = map(str, range(0, next(self.numbers), 2))
+        singles = await self.singles.get_many(keys, r=3, pr=3, timeout_s=60)
+        return [n for one in lists for n in one.value] + [n for one in singles for n in one.values]
+
+
+@pytest.mark.thorough
+async def test_retrying_clients_apply_nothing_twice_during_upgrade_with_kills(old, nodes):
+    async def kill_and_upgrade(node):
+        await writers.go_on()
+        node.process.kill()
+        await node.ends()
+        await node.start(NEW)
+        await wait_until_all_forward(nodes)
+
+    await asyncio.gather(*(node.start(old) for node in nodes))
+    await wait_until_all_forward(nodes)
+    async with Client([node.url for node in nodes], retry_writes=True, direct=False) as client:
+        await client.ensure_bucket_type("consistent", {"consistent": True})
+        await client.ensure_bucket_type("siblings", {"allow_mult": True})
+        writers = RetryingWriters(client)
+        async with asyncio.TaskGroup() as tasks:
+            for name in writers.LISTS:
+                tasks.create_task(writers.write(name))
+            for node in nodes:
+                await kill_and_upgrade(node)
+            assert await upgrade(nodes[1]) == (0, "")
+            await asyncio.sleep(UNSUPPORTED_S + 1)
+            unknown_before = set(writers.unknown)
+            for node in nodes[:2]:
+                await kill_and_upgrade(node)
+            writers.is_stopped = True
+        for node in nodes:
+            async with Client([node.url], timeout_s=70) as one:
+                assert await one.wait_for_hints(60)
+        stored = await writers.stored_numbers()
+    assert len(stored) == len(set(stored))
+    assert writers.acknowledged <= set(stored) <= writers.acknowledged | writers.unknown
+    assert unknown_before, "no kill interrupted a write"
+    assert writers.unknown == unknown_before
     assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]

@@ -13,7 +13,7 @@ from dynamo.client.network.endpoint_log import describe_failure
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import EndpointHealth
 from dynamo.client.network.latencies import Flight
-from dynamo.client.network.pings import Pinger, patience_within
+from dynamo.client.network.pings import PATIENCE_S, Pinger, patience_within
 from dynamo.client.requests import SMALL_BYTES_MAX, ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
@@ -30,6 +30,8 @@ class RequestAttempts(Generic[_T]):
         is_timed: whether response times are recorded.
         flights: the timed attempts in flight by endpoint, oldest first.
         failures: the endpoint and the error of each failed attempt, oldest first.
+        excused: the endpoints that promptly reported a missed quorum. That is a fact about the key,
+            and demoting them would move all other keys to the other side of a partition.
         has_response: whether any node has responded, even with an error.
         redialled: the endpoint that gets a second attempt, on a new connection.
     """
@@ -44,6 +46,7 @@ class RequestAttempts(Generic[_T]):
     pinger: Pinger
     flights: dict[str, Flight] = field(default_factory=dict)
     failures: list[tuple[str, DynamoError]] = field(default_factory=list)
+    excused: tuple[str, ...] = ()
     has_response: bool = False
     redialled: str | None = None
 
@@ -77,6 +80,7 @@ class RequestAttempts(Generic[_T]):
 
     async def send_to(self, url: str) -> _T | DynamoError:
         """Make one attempt, and return its response or its error."""
+        started_s = _now_s()
         try:
             response = await self._send_if_alive(url)
         except asyncio.CancelledError:
@@ -93,6 +97,9 @@ class RequestAttempts(Generic[_T]):
             )
             self.has_response |= _is_from_node(error)
             self.failures.append((url, error))
+            is_refusal = type(error) is QuorumError and error.definite
+            if is_refusal and _now_s() - started_s < min(self.health.hedge_s, PATIENCE_S):
+                self.excused += (url,)
             if not error.definite:
                 self._demote(url)
                 if self.request.retry is not None:
@@ -103,7 +110,10 @@ class RequestAttempts(Generic[_T]):
         self.has_response = True
         # A definite error counts against an endpoint only now that another one has done better.
         for failed, _ in self.failures:
-            if failed != url:
+            if failed in self.excused:
+                self.health.reads.record_partition()
+                self.health.writes.record_partition()
+            elif failed != url:
                 self._demote(failed)
         if isinstance(response, HttpAnswer) and any(not e.definite for _, e in self.failures):
             return cast("_T", replace(response, may_be_resent=True))

@@ -179,16 +179,19 @@ class Failover:
         for url in overtaken:
             if url in attempts.flights and url not in self._probes:
                 attempts.flights[url].is_suspect = True
-                self._watch_probe(url, running.pop(url))
+                self._watch_probe(url, running.pop(url), attempts)
         for url in self.health.demotions.take_due_probes():
             if url not in self._probes and not self._endpoints.has_failed(url):
-                duplicate = replace(attempts, untried=[], flights={}, failures=[])
-                self._watch_probe(url, asyncio.create_task(duplicate.send_to(url)))
+                duplicate = replace(attempts, untried=[], flights={}, failures=[], excused=())
+                self._watch_probe(url, asyncio.create_task(duplicate.send_to(url)), duplicate)
 
-    def _watch_probe(self, url: str, probe: asyncio.Task[object]) -> None:
+    def _watch_probe(
+        self, url: str, probe: asyncio.Task[object], attempts: RequestAttempts[_T]
+    ) -> None:
         def finish(_: object) -> None:
             del self._probes[url]
-            if not probe.cancelled() and isinstance(probe.result(), DynamoError):
+            has_failed = not probe.cancelled() and isinstance(probe.result(), DynamoError)
+            if has_failed and url not in attempts.excused:
                 self.health.demotions.demote(url)
 
         self._probes[url] = probe

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from statistics import median_low
 
+_PARTITION_S = 30.0
+_PARTITION_LATE_S_MIN = 0.5
 _LATE_FACTOR = 3
 """A response is late after this multiple of the other endpoints' typical response time."""
 
@@ -74,6 +76,11 @@ class LatencyTracker:
         self._late_s_min = late_s_min
         self._now_s = now_s
         self._histories: defaultdict[str, _History] = defaultdict(_History)
+        self._partitioned_until_s = -math.inf
+
+    def record_partition(self) -> None:
+        """Be more patient for a while, because another endpoint may have different data."""
+        self._partitioned_until_s = self._now_s() + _PARTITION_S
 
     @property
     def has_flights(self) -> bool:
@@ -112,6 +119,8 @@ class LatencyTracker:
         waited_s = now_s - flight.sent_at_s
         if waited_s < self._late_s_min:
             return self._late_s_min - waited_s
+        if now_s < self._partitioned_until_s and waited_s < _PARTITION_LATE_S_MIN:
+            return _PARTITION_LATE_S_MIN - waited_s
         others_s = [
             history.typical_s(now_s)
             for url, history in self._histories.items()

@@ -13,7 +13,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from dynamo.client.network.detours import Detours
 from dynamo.client.network.endpoints import EndpointSelector, normalize_origin
+from dynamo.client.requests import ClientRequest
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.errors import ConfigError, DynamoError
 
@@ -58,6 +60,7 @@ class ClientRouter:
         self._unknown_endpoints: set[str] = set()  # endpoints whose node is not known
         self._fetches: dict[str, asyncio.Task[None]] = {}
         self._renews_at_s = 0.0
+        self._detours = Detours(self._now_s)
 
     @property
     def epoch(self) -> int:
@@ -76,7 +79,16 @@ class ClientRouter:
         if self._table is None:
             return []
         urls = map(self._urls.get, self._table.replicas_of(encoded_key))
-        return [url for url in urls if url is not None]
+        primaries = [url for url in urls if url is not None]
+        if (detour := self._detours.url_of(encoded_key)) and detour in self._urls.values():
+            return [detour, *primaries]
+        return primaries
+
+    def record_detour(self, request: ClientRequest, url: str) -> None:
+        """Record that a request has succeeded at an endpoint that was not its first choice."""
+        is_consistent = request.retry is not None and request.retry.is_consistent
+        if request.encoded_key and not request.is_read and not is_consistent:
+            self._detours.record(request.encoded_key, url)
 
     def record_answer(self, url: str, epoch: str) -> None:
         """Fetch the placement if an answer's epoch header ("" if absent) is newer than ours."""

@@ -126,7 +126,7 @@ class Transport:
                 request, deadline_s, partial(self._send_and_read, request)
             )
         primaries = self._router.primary_urls(request.encoded_key)
-        ask = partial(self._send_routed, request)
+        ask = partial(self._send_routed, request, primaries[0] if primaries else None)
         return self._failover.send_with_failover(request, deadline_s, ask, primaries)
 
     async def _send_and_read(
@@ -141,8 +141,13 @@ class Transport:
         except _NETWORK_ERRORS as error:
             _raise_translated(error, request, attempt)
 
-    async def _send_routed(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
-        answer = await self._send_and_read(request, attempt, self._router.epoch)
+    async def _send_routed(
+        self, request: ClientRequest, first_choice: str | None, attempt: EndpointAttempt
+    ) -> HttpAnswer:
+        epoch = self._router.epoch
+        answer = await self._send_and_read(request, attempt, epoch)
+        if attempt.url != first_choice and epoch and answer.status <= 300:
+            self._router.record_detour(request, attempt.url)
         self._router.record_answer(attempt.url, answer.headers.get(EPOCH, ""))
         return answer
 

@@ -1,0 +1,160 @@
+"""Idempotency keys and retries, against scripted nodes."""
+
+import asyncio
+import json
+import os
+import random
+from contextlib import asynccontextmanager
+from uuid import UUID
+
+import pytest
+
+from dynamo import Client, ConditionFailed, DynamoError, SyncClient
+from dynamo.client.retryable import support
+from dynamo.client.retryable.keys import IdempotencyKeys
+from tests.unit.client.scripted import MISSING, STORED, hangs_up, node, says
+
+TIME_MS = 1_000_000_000_000
+UNKNOWN = says(503, b"request timed out")
+DEFINITE = says(503, b"not ready", X_Dynamo_Definite="true")
+OLD_NODE = says(404, b"<html>", Content_Type="text/html")
+REJECTED = says(409, b"attempt rejected", X_Dynamo_Time=str(TIME_MS // 2))
+
+
+def reports(**changes):
+    report = {"supported": True, "consistent": True, "time_ms": TIME_MS} | changes
+    return says(200, json.dumps(report).encode())
+
+
+@asynccontextmanager
+async def scripted(*script, **options):
+    async with node(*script) as server, Client(server.url, **options) as client:
+        yield server, client.bucket("b", bucket_type="t")
+
+
+def sent(server, header="Idempotency-Key"):
+    return [one.headers.get(header) for one in server.requests if one.method == "POST"]
+
+
+def time_ms(key):
+    return UUID(key).int >> 80
+
+
+@pytest.mark.parametrize("consistent", [True, False])
+async def test_only_unknown_outcomes_increase_the_attempt_number(consistent):
+    script = reports(consistent=consistent), hangs_up, DEFINITE, UNKNOWN, STORED
+    async with scripted(*script, retry_writes=not consistent) as (server, bucket):
+        await bucket.put("k", b"v")
+    assert sent(server, "X-Dynamo-Attempt") == ["1", "2", "2", "3"]
+    assert len(set(sent(server))) == 1
+
+
+@pytest.mark.parametrize(
+    "lookup",
+    [
+        OLD_NODE,
+        DEFINITE,
+        says(200, b"\xff"),
+        reports(supported=False),
+        reports(consistent=False),
+        reports(time_ms=-1),
+    ],
+)
+async def test_write_is_sent_once_without_confirmed_support(lookup):
+    async with scripted(lookup, hangs_up, STORED) as (server, bucket):
+        with pytest.raises(DynamoError) as caught:
+            await bucket.put("k", b"v")
+    assert not caught.value.definite
+    assert sent(server) == [None]
+
+
+async def test_client_notices_an_upgrade(monkeypatch):
+    monkeypatch.setattr(support, "UNSUPPORTED_S", 0)
+    async with scripted(OLD_NODE, STORED, reports(), STORED) as (server, bucket):
+        await bucket.put("k", b"v")
+        await bucket.put("k", b"v")
+    assert [*map(bool, sent(server))] == [False, True]
+
+
+@pytest.mark.parametrize(
+    "last",
+    [
+        *map(says, (400, 401, 403, 422, 429)),
+        REJECTED,
+        OLD_NODE,
+        says(404, b"not found", X_Dynamo_Primaries="0"),
+    ],
+)
+async def test_rejected_retry_leaves_the_outcome_unknown(last):
+    async with scripted(reports(), hangs_up, last) as (server, bucket):
+        with pytest.raises(DynamoError) as caught:
+            await bucket.delete("k")
+    assert not caught.value.definite
+    assert len(sent(server)) == 2
+
+
+async def test_outcome_stays_unknown_if_retries_fail_until_the_deadline():
+    async with scripted(reports(), STORED, UNKNOWN, DEFINITE) as (_, bucket):
+        await bucket.put("k", b"v")
+        with pytest.raises(DynamoError) as caught:
+            await bucket.put("k", b"v", timeout_s=0.5)
+    assert not caught.value.definite
+
+
+async def test_failed_condition_and_missing_key_settle_the_outcome():
+    async with scripted(reports(), hangs_up, says(412), hangs_up, MISSING) as (_, bucket):
+        with pytest.raises(ConditionFailed) as caught:
+            await bucket.put("k", b"v")
+        assert caught.value.definite
+        assert not await bucket.delete("k")
+
+
+async def test_keys_follow_the_cluster_time_when_it_jumps_back():
+    async with scripted(reports(), REJECTED, STORED) as (server, bucket):
+        await bucket.put("k", b"v")
+        await bucket.put("k", b"v")
+    expected = [TIME_MS, TIME_MS // 2, TIME_MS // 2]
+    assert [*map(time_ms, sent(server))] == pytest.approx(expected, abs=60_000)
+    assert sent(server, "X-Dynamo-Attempt") == ["1"] * 3
+
+
+async def test_retry_of_update_repeats_the_kept_ttl():
+    found = says(200, b"v", X_Riak_Vclock="AQI=", X_Dynamo_TTL="600")
+    async with scripted(found, reports(), UNKNOWN, STORED) as (server, bucket):
+        await bucket.update("k", lambda _: b"w", keep_ttl=True)
+    first, second = (one.query["ttl_s"] for one in server.requests[2:])
+    assert first == second
+
+
+async def test_concurrent_writes_share_one_lookup_and_reuse_idle_lanes():
+    async with scripted(reports(), STORED) as (server, bucket):
+        for _ in range(2):
+            await asyncio.gather(*(bucket.put("k", b"v") for _ in range(4)))
+    assert len(server.requests) == 9
+    assert len(set(sent(server))) == 8
+    assert len({UUID(key).bytes[8:] for key in sent(server)}) == 4
+
+
+async def test_forked_process_with_the_same_seed_uses_its_own_lane(monkeypatch):
+    def write_in_parent_and_child(url):
+        with SyncClient(url, retry_writes=True) as client:
+            state = random.getstate()
+            client.bucket("b").put("k", b"v")
+            with monkeypatch.context() as forked:
+                forked.setattr(os, "getpid", lambda: 0)
+                random.setstate(state)
+                client.bucket("b").put("k", b"v")
+                client.close()
+
+    async with node(*[reports(consistent=False), STORED] * 2) as server:
+        await asyncio.to_thread(write_in_parent_and_child, server.url)
+    assert len({UUID(key).bytes[8:] for key in sent(server)}) == 2
+
+
+def test_keys_of_a_lane_increase_while_the_clock_stands_still():
+    keys, made = IdempotencyKeys(lambda: 0.0, bytes), []
+    for _ in range(5000):
+        keys.release(lane := keys.acquire())
+        made.append(UUID(lane.key))
+    assert made == sorted(set(made))
+    assert {key.version for key in made} == {7}
