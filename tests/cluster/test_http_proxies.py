@@ -138,7 +138,7 @@ async def test_proxy_preserves_keys_values_and_headers(cluster, tmp_path, proxy)
 async def test_only_reads_are_retried_after_lost_response(cluster, tmp_path, proxy):
     relay = LossyRelay()
     async with relay.serving(cluster) as urls, client_through(proxy, tmp_path, urls) as client:
-        bucket = client.bucket(proxy, bucket_type="exact")
+        bucket = client.bucket(proxy)
         for write in (
             partial(bucket.put, "lost", b"1", if_none_match=True),
             partial(bucket.put, "lost", b"2", if_match="*"),
@@ -152,6 +152,16 @@ async def test_only_reads_are_retried_after_lost_response(cluster, tmp_path, pro
         await until_success(partial(bucket.get, "lost"))
         relay.lose_response_to(b"/keys/lost")
         assert not await bucket.get("lost")
+        assert relay.requests == 2
+
+
+@in_shared_loop
+@pytest.mark.parametrize("proxy", PROXIES)
+async def test_consistent_write_succeeds_after_lost_response(cluster, tmp_path, proxy):
+    relay = LossyRelay()
+    async with relay.serving(cluster) as urls, client_through(proxy, tmp_path, urls) as client:
+        relay.lose_response_to(b"/keys/lost")
+        await client.bucket(proxy, bucket_type="exact").put("lost", b"1", if_none_match=True)
         assert relay.requests == 2
 
 

@@ -12,8 +12,8 @@ from dynamo.client.errors import Lost, NoAnswer, Unavailable, Unreachable
 from dynamo.client.network.endpoint_log import describe_failure
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import EndpointHealth
-from dynamo.client.network.latencies import Flight
-from dynamo.client.network.pings import PATIENCE_S, Pinger, patience_within
+from dynamo.client.network.latencies import PARTITION_LATE_S_MIN, Flight
+from dynamo.client.network.pings import Pinger, patience_within
 from dynamo.client.requests import SMALL_BYTES_MAX, ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
@@ -98,7 +98,7 @@ class RequestAttempts(Generic[_T]):
             self.has_response |= _is_from_node(error)
             self.failures.append((url, error))
             is_refusal = type(error) is QuorumError and error.definite
-            if is_refusal and _now_s() - started_s < min(self.health.hedge_s, PATIENCE_S):
+            if is_refusal and _now_s() - started_s < PARTITION_LATE_S_MIN:
                 self.excused += (url,)
             if not error.definite:
                 self._demote(url)
@@ -111,8 +111,7 @@ class RequestAttempts(Generic[_T]):
         # A definite error counts against an endpoint only now that another one has done better.
         for failed, _ in self.failures:
             if failed in self.excused:
-                self.health.reads.record_partition()
-                self.health.writes.record_partition()
+                self.health.record_partition()
             elif failed != url:
                 self._demote(failed)
         if isinstance(response, HttpAnswer) and any(not e.definite for _, e in self.failures):

@@ -13,6 +13,7 @@ from dynamo.client.requests import ClientRequest
 HEDGE_S = 0.1
 """The default for the shortest wait after which a response is late."""
 
+_PARTITION_S = 30.0
 _TICK_S_MIN = 0.005
 _HEDGE_BURST = 10.0
 _HEDGES_PER_READ = 0.05
@@ -32,9 +33,11 @@ class EndpointHealth:
         self._endpoints = endpoints
         self._clock = StallFreeClock(self.tick_s, self._has_flights)
         self._hedge_budget = _HEDGE_BURST
-        self.reads = LatencyTracker(self.hedge_s, self._clock.now_s)
-        self.writes = LatencyTracker(self.hedge_s, self._clock.now_s)
-        self.demotions = Demotions(endpoints.rest_s, asyncio.get_running_loop().time, endpoints.log)
+        self._now_s = asyncio.get_running_loop().time
+        self._partitioned_until_s = -math.inf
+        self.reads = LatencyTracker(self.hedge_s, self._clock.now_s, self._is_partitioned)
+        self.writes = LatencyTracker(self.hedge_s, self._clock.now_s, self._is_partitioned)
+        self.demotions = Demotions(endpoints.rest_s, self._now_s, endpoints.log)
 
     def close(self) -> None:
         """Stop the clock."""
@@ -64,6 +67,10 @@ class EndpointHealth:
         elif is_probe or pace is Pace.PERSISTENTLY_LATE:
             self.demotions.demote(flight.url)
 
+    def record_partition(self) -> None:
+        """Record that one node has reached a quorum that another one could not."""
+        self._partitioned_until_s = self._now_s() + _PARTITION_S
+
     def record_read(self) -> None:
         """Add one read's share to the hedge budget."""
         self._hedge_budget = min(self._hedge_budget + _HEDGES_PER_READ, _HEDGE_BURST)
@@ -88,6 +95,9 @@ class EndpointHealth:
     def _penalties(self, url: str) -> tuple[bool, bool]:
         is_overdue = self.reads.is_overdue(url) or self.writes.is_overdue(url)
         return self.demotions.is_demoted(url), is_overdue
+
+    def _is_partitioned(self) -> bool:
+        return self._now_s() < self._partitioned_until_s
 
     def _has_flights(self) -> bool:
         return self.reads.has_flights or self.writes.has_flights

@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from statistics import median_low
 
-_PARTITION_S = 30.0
-_PARTITION_LATE_S_MIN = 0.5
+PARTITION_LATE_S_MIN = 0.5
+"""The shortest wait in a partition, where another endpoint may have different data."""
+
 _LATE_FACTOR = 3
 """A response is late after this multiple of the other endpoints' typical response time."""
 
@@ -72,15 +73,13 @@ class _History:
 class LatencyTracker:
     """The response times of all endpoints for one kind of request, either reads or writes."""
 
-    def __init__(self, late_s_min: float, now_s: Callable[[], float]) -> None:
+    def __init__(
+        self, late_s_min: float, now_s: Callable[[], float], is_partitioned: Callable[[], bool]
+    ) -> None:
+        self._is_partitioned = is_partitioned
         self._late_s_min = late_s_min
         self._now_s = now_s
         self._histories: defaultdict[str, _History] = defaultdict(_History)
-        self._partitioned_until_s = -math.inf
-
-    def record_partition(self) -> None:
-        """Be more patient for a while, because another endpoint may have different data."""
-        self._partitioned_until_s = self._now_s() + _PARTITION_S
 
     @property
     def has_flights(self) -> bool:
@@ -119,8 +118,8 @@ class LatencyTracker:
         waited_s = now_s - flight.sent_at_s
         if waited_s < self._late_s_min:
             return self._late_s_min - waited_s
-        if now_s < self._partitioned_until_s and waited_s < _PARTITION_LATE_S_MIN:
-            return _PARTITION_LATE_S_MIN - waited_s
+        if waited_s < PARTITION_LATE_S_MIN and self._is_partitioned():
+            return PARTITION_LATE_S_MIN - waited_s
         others_s = [
             history.typical_s(now_s)
             for url, history in self._histories.items()

@@ -8,11 +8,13 @@ from contextlib import asynccontextmanager
 from uuid import UUID
 
 import pytest
+from click.testing import CliRunner
 
 from dynamo import Client, ConditionFailed, DynamoError, SyncClient
 from dynamo.client.retryable import support
 from dynamo.client.retryable.keys import IdempotencyKeys
-from tests.unit.client.scripted import MISSING, STORED, hangs_up, node, says
+from dynamo.commands import key_commands
+from tests.unit.client.scripted import MISSING, STORED, hangs_up, node, says, shows
 
 TIME_MS = 1_000_000_000_000
 UNKNOWN = says(503, b"request timed out")
@@ -158,3 +160,19 @@ def test_keys_of_a_lane_increase_while_the_clock_stands_still():
         made.append(UUID(lane.key))
     assert made == sorted(set(made))
     assert {key.version for key in made} == {7}
+
+
+@pytest.mark.parametrize("arguments", [["put", "b", "k", "v"], ["delete", "b", "k"]])
+async def test_commands_retry_with_the_flag(arguments):
+    async def answer(request):
+        if request.method == "GET":
+            is_lookup = request.path.endswith("/retries")
+            return await (reports(consistent=False) if is_lookup else shows())(request)
+        return await (STORED if len(sent(server)) > 1 else hangs_up)(request)
+
+    async with node(answer) as server:
+        command = getattr(key_commands, arguments[0])
+        options = [*arguments[1:], "--retry-writes", "--node", server.url]
+        result = await asyncio.to_thread(CliRunner().invoke, command, options)
+    assert result.exit_code == 0, result.output
+    assert sent(server, "X-Dynamo-Attempt") == ["1", "2"]

@@ -14,7 +14,7 @@ from dynamo.client.errors import NoAnswer
 from dynamo.client.headers import PRIMARIES
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
-from dynamo.client.requests import ClientRequest
+from dynamo.client.requests import ClientRequest, RetryState
 from dynamo.errors import BadRequest, DynamoError, QuorumError
 from tests.unit.client import scripted
 
@@ -320,5 +320,28 @@ def test_read_cancelled_after_close_starts_no_ping():
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(cluster.send(READ), 0.05)
         assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("is_consistent", "headers", "endpoints"),
+    [(True, {"if-match": "*"}, 2), (False, {}, 2), (False, {"if-match": "*"}, 1)],
+)
+def test_only_ordinary_conditional_write_waits_out_a_pause(is_consistent, headers, endpoints):
+    async def scenario(cluster):
+        asked = []
+
+        async def ask(attempt):
+            asked.append(attempt.url)
+            if len(asked) == 1:
+                cluster.nodes[cluster.urls.index(attempt.url)] = PAUSED
+                await asyncio.sleep(2)
+            return FOUND
+
+        request = replace(WRITE, headers=headers, retry=RetryState("key", is_consistent))
+        deadline_s = asyncio.get_running_loop().time() + 10
+        await cluster.failover.send_with_failover(request, deadline_s, ask)
+        assert len(asked) == request.retry.number == endpoints
 
     run(scenario)
