@@ -343,5 +343,6 @@ def test_only_ordinary_conditional_write_waits_out_a_pause(is_consistent, header
         deadline_s = asyncio.get_running_loop().time() + 10
         await cluster.failover.send_with_failover(request, deadline_s, ask)
         assert len(asked) == request.retry.number == endpoints
+        await asyncio.sleep(0.01)  # lets the cancelled watcher finish
 
     run(scenario)
