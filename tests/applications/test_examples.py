@@ -51,6 +51,15 @@ def test_fixed_shop_example_passes():
     assert output.count("every single fault") == output.count(f"{seeds} seeds passed") == 3, output
 
 
+@pytest.mark.timeout(1800)
+def test_complete_shop_passes_the_fault_search_and_recovers_from_crashes():
+    selection = sized("not (declined or one_owner or every_change)", thorough="")
+    arguments = ["docs/examples/fastapi_shop", "-k", selection, f"--dynamo-seeds={SEEDS}"]
+    output = search_example(ROOT, *arguments, faults="lose-replies")
+    assert re.search(rf"^{sized(7, thorough=10)} passed", output, re.M), output
+    assert output.count("every single fault") == sized(1, thorough=4), output
+
+
 def test_manual_example_fails_and_its_fix_passes(tmp_path):
     test, fix, *_ = re.findall(r"```python\n(.*?)```", MANUAL, re.S)
     (tmp_path / "test_cart.py").write_text(test)

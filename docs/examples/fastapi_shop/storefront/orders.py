@@ -1,0 +1,89 @@
+"""Orders, with one secondary index for their customer and another for crash recovery."""
+
+from collections import Counter
+from typing import Literal
+
+from pydantic import BaseModel
+
+from dynamo import BulkError, Client, ConditionFailed, Found
+
+Status = Literal["pending", "paid", "sold out", "declined", "abandoned"]
+
+
+class Order(BaseModel):
+    """The items that were in a customer's cart at checkout, and the outcome."""
+
+    id: str
+    customer: str
+    status: Status = "pending"
+    items: dict[str, str]
+    placed_at_s: float
+
+    @property
+    def quantities(self) -> Counter[str]:
+        """The number of units of each product."""
+        return Counter(self.items.values())
+
+
+class OrderPage(BaseModel):
+    """One page of orders. If it is partial, some orders may be missing because of an outage."""
+
+    orders: list[Order]
+    partial: bool
+    continuation: str | None
+
+
+class Orders:
+    """All orders, by ID. They also serve as the log of the checkout saga."""
+
+    def __init__(self, client: Client) -> None:
+        self._orders = client.bucket("orders", bucket_type="shop-consistent", codec=Order)
+
+    async def get(self, order_id: str) -> Order | None:
+        """Read an order."""
+        return (await self._orders.get(order_id)).value
+
+    async def create(self, order: Order) -> bool:
+        """Store an unfinished order, or return False if its ID is taken."""
+        indexes = {"customer_bin": order.customer, "saga_bin": "unfinished"}
+        try:
+            await self._orders.put(order.id, order, indexes=indexes, if_none_match=True)
+        except ConditionFailed:
+            return False
+        return True
+
+    async def decide(self, order_id: str, status: Status) -> Order:
+        """Set an order's outcome unless it already has one, and return the stored order."""
+
+        def set_status(order: Order | None) -> Order | None:
+            if order is None or order.status != "pending":
+                return None
+            order.status = status
+            return order
+
+        order = await self._orders.update(order_id, set_status) or await self.get(order_id)
+        assert order is not None, "orders are never deleted"
+        return order
+
+    async def mark_finished(self, order: Order) -> None:
+        """Remove an order from the index of unfinished orders."""
+        await self._orders.update(order.id, lambda stored: stored, indexes={"saga_bin": []})
+
+    async def list_unfinished(self) -> set[str]:
+        """Return the IDs of orders whose checkout is in progress or was interrupted."""
+        return {order_id async for order_id in self._orders.query("saga_bin", "unfinished")}
+
+    async def list_for(self, customer: str, continuation: str | None = None) -> OrderPage:
+        """Return a page of a customer's orders, or as many of them as can be reached."""
+        page = await self._orders.query_page(
+            "customer_bin", customer, continuation=continuation, allow_partial=True
+        )
+        try:
+            results = await self._orders.get_many(page.keys)
+        except BulkError as error:
+            results = [result for result in error.results if isinstance(result, Found)]
+        return OrderPage(
+            orders=[found.value for found in results if found.value],
+            partial=page.is_partial or len(results) < len(page.keys),
+            continuation=page.continuation,
+        )

@@ -1,0 +1,169 @@
+"""The shop on a simulated cluster. Tests that call `under_faults` run a fault search.
+
+pytest docs/examples/fastapi_shop
+"""
+
+import asyncio
+from contextlib import suppress
+
+import httpx
+import pytest
+
+from dynamo import DynamoError
+from storefront.accounts import SESSION_TTL_S
+from storefront.inventory import INITIAL_STOCK, PRICES_CENTS, Stock
+from storefront.main import create_app
+from storefront.shop import Shop
+
+
+@pytest.fixture
+async def east(dynamo_simulation):
+    """A server that uses two of the five nodes."""
+    shop = Shop([dynamo_simulation.url(node) for node in ("n1", "n2")])
+    async with shop.client:
+        await shop.create_bucket_types()
+        yield shop
+
+
+@pytest.fixture
+async def west(dynamo_simulation, east):
+    """A server that uses the other three."""
+    shop = Shop([dynamo_simulation.url(node) for node in ("n3", "n4", "n5")])
+    async with shop.client:
+        yield shop
+
+
+@pytest.fixture
+async def browser(east):
+    """A browser in which Ann has logged in."""
+    transport = httpx.ASGITransport(create_app(east))
+    async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as browser:
+        await browser.post("/users/ann")
+        await browser.post("/login/ann")
+        yield browser
+
+
+async def attempt(request):
+    """Return a request's result, or None if the shop would respond with 503."""
+    with suppress(DynamoError):
+        return await request
+
+
+async def assert_books_balance(shop):
+    """Ann has either bought and paid for her tea in order o1, or still has it in her cart."""
+    order = await shop.orders.get("o1")
+    sold = 1 if order and order.status == "paid" else 0
+    assert await shop.inventory.get("tea") == Stock(available=INITIAL_STOCK - sold)
+    assert await shop.payments.charged_cents("o1") == sold * PRICES_CENTS["tea"]
+    assert len((await shop.carts.get("ann")).items) == 1 - sold
+    assert not await shop.orders.list_unfinished()
+
+
+async def test_double_click_buys_once(dynamo_simulation, east, browser):
+    """Repeating a checkout returns the same order."""
+    await browser.post("/cart/tea")
+    await asyncio.gather(browser.put("/orders/o1?card=visa"), browser.put("/orders/o1?card=visa"))
+    order = (await browser.put("/orders/o1?card=visa")).json()
+    assert order["status"] == "paid"
+    assert (await browser.get("/orders")).json()["orders"] == [order]
+    await assert_books_balance(east)
+
+
+async def test_session_has_a_ttl_and_ends_at_logout(dynamo_simulation, east, browser):
+    """A copy of the cookie is useless afterwards."""
+    token = browser.cookies["session"]
+    stored = await east.client.bucket("sessions", bucket_type="shop-sessions").get(token)
+    assert stored.ttl_s == pytest.approx(SESSION_TTL_S, abs=5)
+    await browser.post("/logout")
+    assert (await browser.get("/cart", headers={"Cookie": f"session={token}"})).status_code == 401
+
+
+async def test_partition_leaves_carts_writable_and_orders_partial(dynamo_simulation, west, browser):
+    """A server lists only the orders that have a majority of their replicas on its side."""
+    for number in range(8):
+        await browser.post("/cart/tea")
+        await browser.put(f"/orders/o{number}?card=visa")
+    async with dynamo_simulation.split("n1,n2", "n3,n4,n5"):
+        jam = (await browser.post("/cart/jam")).json()
+        rice = await west.carts.add("ann", "rice")
+        page = (await browser.get("/orders")).json()
+    assert page["partial"]
+    assert 0 < len(page["orders"]) < 8
+    await dynamo_simulation.recover()
+    assert (await browser.get("/cart")).json() == {**jam, rice: "rice"}
+
+
+async def test_last_unit_is_sold_once(dynamo_simulation, east, west):
+    """Ann and Bob check out at the same moment."""
+    await east.inventory.reserve("tea", "wholesale", INITIAL_STOCK - 1)
+    await east.carts.add("ann", "tea")
+    await west.carts.add("bob", "tea")
+    orders = await asyncio.gather(
+        east.checkout.place_order("o1", "ann", "visa"),
+        west.checkout.place_order("o2", "bob", "visa"),
+    )
+    assert {order.status for order in orders} == {"paid", "sold out"}
+
+
+async def test_recovery_can_overtake_a_slow_checkout(dynamo_simulation, east, west):
+    """The original request accepts the decision that recovery has made."""
+    await east.carts.add("ann", "tea")
+    checkout = asyncio.create_task(east.checkout.place_order("o1", "ann", "slow"))
+    await asyncio.sleep(5)
+    await west.checkout.recover()  # too early to give up on the order
+    assert await west.payments.charged_cents("o1") == PRICES_CENTS["tea"]
+    await west.checkout.recover(older_than_s=0)
+    assert (await checkout).status == "abandoned"
+    await assert_books_balance(west)
+
+
+async def test_late_steps_of_a_cancelled_order_are_undone(dynamo_simulation, east):
+    """A reservation and a payment arrive after their order has finished."""
+    await east.carts.add("ann", "tea")
+    await east.checkout.place_order("o1", "ann", "declined")
+    await east.inventory.reserve("tea", "o1", 1)
+    await east.payments.charge("o1", "visa", PRICES_CENTS["tea"])
+    await east.checkout.recover(older_than_s=0)
+    await assert_books_balance(east)
+
+
+async def test_username_has_one_owner(dynamo_simulation, east, west):
+    """Two people ask for the same name. They are never both accepted, or both turned away."""
+    results = await dynamo_simulation.under_faults(
+        attempt(east.accounts.sign_up("alex")), attempt(west.accounts.sign_up("alex"))
+    )
+    assert results.count(True) <= 1
+    assert results.count(False) <= 1
+
+
+async def test_cart_keeps_every_change(dynamo_simulation, east, west):
+    """Ann edits her cart through both servers."""
+    milk = await east.carts.add("ann", "milk")
+
+    async def replace_milk():
+        await west.carts.remove("ann", [milk])
+        return await west.carts.add("ann", "jam")
+
+    tea, jam = await dynamo_simulation.under_faults(
+        attempt(east.carts.add("ann", "tea")), attempt(replace_milk())
+    )
+    items = (await east.carts.get("ann")).items
+    if tea:
+        assert tea in items
+    if jam:
+        assert jam in items
+        assert milk not in items
+
+
+@pytest.mark.dynamo_faults(kill_caller=True)
+@pytest.mark.parametrize("card", ["visa", "declined"])
+async def test_checkout_recovers_from_a_crash(dynamo_simulation, east, west, card):
+    """The search kills one server at each of its requests, and the other server cleans up."""
+    await east.carts.add("ann", "tea")
+    order = await dynamo_simulation.under_faults(
+        attempt(east.checkout.place_order("o1", "ann", card))
+    )
+    await west.checkout.recover(older_than_s=0)
+    await assert_books_balance(west)
+    if order:
+        assert await west.orders.get("o1") == order
