@@ -114,10 +114,10 @@ async def test_failed_condition_and_missing_key_settle_the_outcome():
 async def test_keys_follow_the_cluster_time_when_it_jumps_back():
     async with scripted(reports(), REJECTED, STORED) as (server, bucket):
         await bucket.put("k", b"v")
-        await bucket.put("k", b"v")
-    expected = [TIME_MS, TIME_MS // 2, TIME_MS // 2]
+        await asyncio.gather(bucket.put("k", b"v"), bucket.put("k", b"v"))
+    expected = [TIME_MS, *[TIME_MS // 2] * 3]
     assert [*map(time_ms, sent(server))] == pytest.approx(expected, abs=60_000)
-    assert sent(server, "X-Dynamo-Attempt") == ["1"] * 3
+    assert sent(server, "X-Dynamo-Attempt") == ["1"] * 4
 
 
 async def test_retry_of_update_repeats_the_kept_ttl():
