@@ -6,9 +6,20 @@ export DYNAMO_LOGIN_FILE=/etc/dynamo-dump/dump.login DYNAMO_CA_FILE=/etc/dynamo-
 dumps=/var/backups/dynamo
 metrics=/var/lib/prometheus/node-exporter
 
-# If the dump or its verification fails, the script stops here and deletes nothing.
-/opt/dynamo/bin/dynamo dump --verify "$dumps/$(date +%F-%H%M%S).dump"
-find "$dumps" \( -name '*.dump' -o -name '*.dump.partial' \) -mtime +14 -delete
+# Remove the partial files of killed runs. A running dump keeps modifying its file.
+find "$dumps" -name '*.dump.partial' -mmin +60 -delete
+
+# A failure never deletes a verified dump. Only the latest dump that failed verification is kept.
+dump="$dumps/$(date +%F-%H%M%S).dump"
+/opt/dynamo/bin/dynamo dump --verify "$dump" || {
+  status=$?
+  rm -fv "$dump.partial"
+  if [ -e "$dump" ]; then
+    mv -v "$dump" "$dumps/failed-verification.dump"
+  fi
+  exit "$status"
+}
+find "$dumps" -name '*.dump' -mtime +14 -delete
 
 # The node exporter's textfile collector publishes this for the DynamoDumpOverdue alert.
 umask 022

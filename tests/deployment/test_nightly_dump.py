@@ -24,3 +24,18 @@ def test_old_dumps_are_pruned_only_after_successful_dump(command, succeeds, tmp_
     published = "".join(path.read_text() for path in tmp_path.rglob("*.prom"))
     names = [family.name for family in text_string_to_metric_families(published)]
     assert names == (["dynamo_dump_last_success_timestamp_seconds"] if succeeds else [])
+
+
+@pytest.mark.parametrize(("suffix", "kept"), [(".partial", []), ("", ["failed-verification.dump"])])
+def test_failed_dumps_do_not_accumulate(suffix, kept, tmp_path):
+    script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", "fail")
+    script = f'fail() {{ touch "$3{suffix}"; return 1; }}\n' + script.replace("=/var/", "=./")
+    (dumps := tmp_path / "backups/dynamo").mkdir(parents=True)
+    (dumps / "running.dump.partial").touch()
+    (killed := dumps / "killed.dump.partial").touch()
+    os.utime(killed, (0, 0))
+
+    result = subprocess.run(["sh", "-c", script], cwd=tmp_path, timeout=60, check=False)
+
+    assert result.returncode == 1
+    assert sorted(path.name for path in dumps.iterdir()) == [*kept, "running.dump.partial"]
