@@ -71,7 +71,7 @@ class DumpService:
             # If this region does not serve the bucket now, its dump would be incomplete.
             if prefixes_overlap(prefix, wanted):
                 self._view.regions.check_bucket_is_served(prefix)
-        if not (entries := bucket_entries_of(self._view.properties, selection)):
+        if not (entries := bucket_entries_of(self._view.properties, selection, self._view.level)):
             raise UnknownBucketType(selection.bucket_type)
         header = DumpHeader(
             origin=self._origin,
@@ -107,12 +107,14 @@ class DumpService:
             nodes=len(self._view.placement.staying_members),
             n_val=self._n_val,
             keep_properties=asked.keep_properties,
+            is_own=header.origin == self._origin,
         )
         if conflicts:
             return RestoreNotes([], conflicts)
         for entry in header.buckets:
             if not entry.bucket:
-                if entry.name in missing:
+                is_new = node.properties.properties_even_if_inactive(entry.name) is None
+                if is_new and entry.name in missing:
                     await node.bucket_types.create(entry.bucket_type, missing.pop(entry.name))
                 await node.bucket_types.activate(entry.bucket_type)
         for bucket, given in missing.items():

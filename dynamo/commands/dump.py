@@ -15,7 +15,7 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.commands.dump_checks import ConsistentKeyChecker
+from dynamo.commands.dump_checks import ConsistentKeyChecker, print_omitted_keys
 from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
@@ -57,26 +57,36 @@ class _DumpProgress:
     frames: FrameWriter = field(default_factory=FrameWriter)
     cursor: DumpCursor = field(default_factory=DumpCursor)
     keys: int = 0
+    omitted_keys: int = 0
     may_lack: bool = False
     has_stale_end: bool = False  # truncate first: an earlier run may have left trailing bytes
 
     def count(self, page: DumpPage) -> None:
         self.cursor = page.cursor
         self.keys += len(page.keys)
-        self.may_lack |= page.may_lack
+        self.omitted_keys += len(page.omitted or ())
+        self.may_lack |= page.may_lack and not page.omitted
+        if self.verifier and self.header:
+            self.consistent_keys = self.consistent_keys or ConsistentKeyChecker(self.header)
+            self.consistent_keys.check_page(page)
 
-    def verify(self, page: DumpPage | None) -> None:
-        if self.verifier is None or self.header is None or page is None:
+    def append(self, page: DumpPage | None, out: BinaryIO) -> None:
+        """Write a page, leaving out the keys that fail verification."""
+        if page is None:
             return
-        try:
-            self.verifier.verify_page(page)
-        except CodecError as error:
-            raise click.ClickException(
-                f"dump verification failed: {error}. Keep your earlier dumps. Overwrite or delete"
-                " the key and start a new dump, or select other keys with --type or --bucket."
-            ) from error
-        self.consistent_keys = self.consistent_keys or ConsistentKeyChecker(self.header)
-        self.consistent_keys.check_page(page)
+        self.may_lack |= page.may_lack
+        if self.verifier:
+            try:
+                page, errors = self.verifier.omit_invalid_keys(page)
+            except CodecError as error:
+                raise click.ClickException(
+                    f"dump verification failed: {error}. Keep your earlier dumps, and select other"
+                    " keys with --type or --bucket."
+                ) from error
+            print_omitted_keys(page, errors)
+        out.write(self.frames.encode_frame(page))
+        out.flush()
+        self.count(page)
 
 
 @click.command(
@@ -148,11 +158,21 @@ def dump(
     ProgressLine.print_message(
         f"dumped {pluralize(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT
     )
+    problems = []
+    if written.omitted_keys:
+        problems.append(
+            f"the dump omits {pluralize(written.omitted_keys, 'key')}, listed above. Keep your"
+            " earlier dumps. Overwrite or delete each listed key, and start a new dump."
+        )
     if written.consistent_keys and written.consistent_keys.problem:
+        problems.append(
+            f"{written.consistent_keys.problem}. The dump includes this key, but can only be"
+            " restored with --keep-properties, into a cluster in which that bucket type is not"
+            " consistent."
+        )
+    if problems:
         raise click.ClickException(
-            f"dump verification failed: {written.consistent_keys.problem}. The dump is complete,"
-            " but can only be restored with --keep-properties, into a cluster in which that bucket"
-            " type is not consistent."
+            "\n".join(f"dump verification failed: {problem}" for problem in problems)
         )
 
 
@@ -188,11 +208,12 @@ def _resume_partial_file(out: BinaryIO, written: _DumpProgress) -> None:
     with suppress(CodecError):
         reader = FrameReader(out.read)
         written.header = reader.header
-        try:
-            for page in reader.read_pages():
-                written.verify(page)
-                written.count(page)
-        finally:
+        written.frames, end = FrameWriter(reader.checksum), reader.offset
+        for page in reader.read_pages():
+            if written.verifier:
+                written.verifier.verify_page(page)
+            print_omitted_keys(page, {})
+            written.count(page)
             written.frames, end = FrameWriter(reader.checksum), reader.offset
     out.seek(end)
 
@@ -215,7 +236,7 @@ async def _dump(
             selection=selection,
             bucket_types=[entry.bucket_type for entry in header.buckets if not entry.bucket],
             behind=behind,
-            cursor=written.cursor,
+            cursor=cursor,
             best_effort=best_effort,
             format=header.format,
         )
@@ -236,14 +257,13 @@ async def _dump(
             out.write(FIRST_LINES[header.format] + written.frames.encode_frame(header))
         progress = ProgressLine("dumping", header.partitions)
         page: DumpPage | None = None
-        while written.cursor.partition < header.partitions:
-            verification = asyncio.create_task(asyncio.to_thread(written.verify, page))
+        cursor = written.cursor
+        while cursor.partition < header.partitions:
+            appending = asyncio.create_task(asyncio.to_thread(written.append, page, out))
             try:
                 page = await retry_request(next_page, retry_s)
             finally:
-                await verification
-            out.write(written.frames.encode_frame(page))
-            out.flush()
-            written.count(page)
-            progress.update(page.cursor.partition, written.keys)
-        written.verify(page)
+                await appending
+            cursor = page.cursor
+            progress.update(cursor.partition, written.keys + len(page.keys))
+        written.append(page, out)

@@ -1,11 +1,26 @@
-"""The part of dump verification that depends on the dumped bucket types."""
+"""Reports the keys of a dump that cannot be restored."""
 
+from collections.abc import Mapping
+
+from dynamo.commands.dump_requests import ProgressLine
+from dynamo.commands.printing import as_one_line
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.dumps.buckets import consistent_types_of
 from dynamo.core.dumps.contents import DumpHeader, DumpPage
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import decode_key, type_prefix
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, CodecError
+
+
+def print_omitted_keys(page: DumpPage, errors: Mapping[bytes, str]) -> None:
+    """Name each key that was left out of a page, with its error if that is known."""
+    for key in page.omitted or ():
+        try:
+            name = b"/".join(decode_key(key)).decode(errors="surrogateescape")
+        except CodecError:
+            name = repr(key)
+        reason = errors.get(key, "it failed verification")
+        ProgressLine.print_message(as_one_line(f"warning: the dump omits {name}: {reason}"))
 
 
 class ConsistentKeyChecker:

@@ -11,6 +11,7 @@ from typing import BinaryIO, Final
 import click
 from msgspec.structs import replace
 
+from dynamo.commands.dump_checks import print_omitted_keys
 from dynamo.commands.dump_requests import (
     DumpClient,
     KeysInConflict,
@@ -50,7 +51,8 @@ _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
 }
 
 _MAY_LACK: Final = (
-    "warning: the dump was taken with --best-effort and may be missing acknowledged writes"
+    "warning: the dump was taken with --best-effort or omits invalid keys, and may be missing"
+    " acknowledged writes"
 )
 _NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix"
 
@@ -177,6 +179,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     progress, verifier = ProgressLine("checking", header.partitions), DumpVerifier()
     for page in reader.read_pages():
         verifier.verify_page(page)
+        print_omitted_keys(page, {})
         keys += sum(key.startswith(prefix) for key in page.keys)
         may_lack |= page.may_lack
         progress.update(page.cursor.partition, keys)

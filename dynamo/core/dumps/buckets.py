@@ -1,21 +1,32 @@
 """The bucket types and properties in a dump, and what a restore does with them.
 
-A restore creates missing types and properties, and never changes existing ones. It is refused if an
-existing property that affects reads differs from the dump, since that could hide siblings or a data
-type, or end the promise of a consistent bucket.
+A restore creates missing types. It also sets the properties that requests had set in the source
+cluster, wherever the target has not set them. It is refused if an existing property that affects
+reads differs from the dump, since that could hide siblings or a data type, or break the guarantees
+of a consistent bucket.
 """
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
+
+from msgspec import UNSET
 
 from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerce_properties
+from dynamo.core.buckets.property_rules import (
+    DEFAULTS,
+    QUORUMS,
+    QUORUMS_FROM_0,
+    TYPE_DEFAULTS,
+    coerce_properties,
+)
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.buckets.quorum_checks import broken_inheritors
 from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
-from dynamo.core.ids import Bucket
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, CodecError
 
 Given = Mapping[str, object]
@@ -24,6 +35,8 @@ _CLUSTER_SPECIFIC: Final = ("active", "claimant")
 _MUST_MATCH: Final = frozenset(
     {"allow_mult", "last_write_wins", "write_once", "datatype", "consistent"}
 )
+_IMMUTABLE: Final = ("write_once", "datatype", "consistent")
+_RUN_TIME_NAMES_LEVEL: Final = 8
 _UNLESS_SET: Final = {"consistent": False}
 
 
@@ -31,7 +44,7 @@ class RestorePlan(NamedTuple):
     """What to do before the first key is restored.
 
     Attributes:
-        missing: the types to create and the buckets to change, types first, with their properties.
+        missing: the properties to set on each new or existing type, and then on its buckets.
         notes: a sentence for each entry of `missing`, and for each harmless difference between the
             dump's properties and the cluster's.
         conflicts: a sentence for each difference that forbids the restore.
@@ -57,18 +70,29 @@ def selected_bucket_properties(
     return {name: found[name] for name in sorted(found) if selection.includes(name)}
 
 
-def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> list[BucketEntry]:
+def bucket_entries_of(
+    registry: PropertyRegistry, selection: KeySelection, level: int = LEVEL_MAX
+) -> list[BucketEntry]:
     """The properties of the selected bucket types and buckets, for a dump's header."""
     found, entries = selected_bucket_properties(registry, selection), []
     for name, properties in found.items():
-        base = found[Bucket(name.bucket_type, b"")].everything if name.bucket else {}
-        own = {
-            one: value
-            for one, value in properties.everything.items()
-            if one not in _CLUSTER_SPECIFIC and (one not in base or base[one] != value)
-        }
-        entries.append(BucketEntry(*name, to_json_text(own)))
+        changes = registry.stored_changes(name)
+        own = changes if name.bucket else properties.everything
+        encoded = to_json_text({one: own[one] for one in own if one not in _CLUSTER_SPECIFIC})
+        if name.bucket or level < _RUN_TIME_NAMES_LEVEL:
+            entries.append(BucketEntry(*name, encoded))
+        else:
+            created = registry.created_type(name.bucket_type)
+            at_creation = _non_default_names(name, created.given if created else {})
+            entries.append(BucketEntry(*name, encoded, sorted({*changes, *at_creation})))
     return entries
+
+
+def _non_default_names(name: Bucket, given: Given) -> set[str]:
+    defaults = DEFAULTS if name.bucket_type == DEFAULT_BUCKET_TYPE else TYPE_DEFAULTS
+    if name.bucket_type == REDIS_TYPE:
+        defaults = {**defaults, "sloppy_quorum": False}
+    return {one for one, value in given.items() if value != defaults.get(one)}
 
 
 def consistent_types_of(header: DumpHeader) -> list[bytes]:
@@ -78,7 +102,13 @@ def consistent_types_of(header: DumpHeader) -> list[bytes]:
 
 
 def plan_restore(
-    header: DumpHeader, registry: PropertyRegistry, *, nodes: int, n_val: int, keep_properties: bool
+    header: DumpHeader,
+    registry: PropertyRegistry,
+    *,
+    nodes: int,
+    n_val: int,
+    keep_properties: bool,
+    is_own: bool = False,
 ) -> RestorePlan:
     """Plan a restore by comparing the dump's bucket types and properties with the cluster's.
 
@@ -88,6 +118,7 @@ def plan_restore(
         nodes: how many nodes hold partitions.
         n_val: the default `n_val` of a new type.
         keep_properties: only create missing types, and tolerate all other differences.
+        is_own: the dump was taken from this cluster.
 
     Raises:
         BadRequest: an entry is malformed.
@@ -97,26 +128,75 @@ def plan_restore(
     made = RestorePlan({}, [], [])
     names = {*dumped, *here}
     selected = Bucket(header.selection.bucket_type, header.selection.bucket)
-    if selected.bucket and selected in here:
-        names = {selected}  # its properties include those that it inherits from its type
+    wanted: dict[Bucket, Given] = {}
+    if not keep_properties:
+        wanted = {entry.name: _set_at_run_time(entry, header, is_own) for entry in header.buckets}
+    selected_type = Bucket(selected.bucket_type, b"")
+    if selected.bucket and selected_type in here:
+        # Restoring one bucket must not change the defaults of other buckets.
+        defaults = _restorable(selected_type, wanted.pop(selected_type, {}), registry, nodes)
+        wanted[selected] = {**defaults, **wanted.get(selected, {})}
+        # An existing bucket's properties include those that it inherits from its type.
+        names = {selected} if selected in here else {*names, selected}
     for name in sorted(names):
         its_type = Bucket(name.bucket_type, b"")
         if its_type not in dumped:
             continue
-        given = dumped.get(name, {})
-        known = here.get(name) if name.bucket else registry.properties_even_if_inactive(name)
+        given, inherited = dumped.get(name, {}), made.missing.get(its_type, {})
+        base = registry.properties_even_if_inactive(its_type)
+        known = here.get(name) if name.bucket else base
         if known is not None:
-            _compare(name, {**dumped[its_type], **given}, known, made, keep_properties)
+            after = {**known.everything, **inherited, **registry.stored_changes(name)}
+            if unset := _restorable(name, wanted.get(name, {}), registry, nodes):
+                _plan_properties(name, unset, after["n_val"], nodes, made)
+                after |= made.missing[name]
+            _compare(name, {**dumped[its_type], **given}, after, made, keep_properties)
         elif not name.bucket:
-            is_usual = given.get("n_val") == header.n_val
-            _plan_properties(
-                name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made
+            if given.get("n_val") == header.n_val:
+                given = {**given, "n_val": n_val}
+            _plan_properties(name, given, n_val, nodes, made, creates=True)
+        elif own := (wanted.get(name) if base else given):
+            type_n = inherited.get("n_val", base.n_val if base else n_val)
+            _plan_properties(name, own, type_n, nodes, made)
+        elif name in dumped and not given:
+            made.notes.append(
+                f"{_describe_bucket(name)} had set properties to the same values as its type, but"
+                " this dump does not name them; set them again before you change the type"
             )
-        elif given and (not keep_properties or its_type in made.missing):
-            base = registry.properties_even_if_inactive(its_type)
-            type_n = base.n_val if base else made.missing[its_type].get("n_val", n_val)
-            _plan_properties(name, given, type_n, nodes, made)
     return made
+
+
+def _set_at_run_time(entry: BucketEntry, header: DumpHeader, is_own: bool) -> Given:
+    """The properties that requests had set. For older dumps, they are inferred from the values."""
+    given = _given_properties(entry)
+    if entry.bucket:
+        return given
+    if is_own:  # changes to a type cannot be reset, so the cluster still has them
+        return {}
+    if entry.set_at_run_time is UNSET:
+        names = _non_default_names(entry.name, given)
+        if given.get("n_val") == header.n_val:
+            names.discard("n_val")
+    else:
+        names = set(entry.set_at_run_time)
+    return {one: value for one, value in given.items() if one in names}
+
+
+def _restorable(name: Bucket, wanted: Given, registry: PropertyRegistry, nodes: int) -> Given:
+    """The wanted properties that an existing bucket or type has not set, and can safely take."""
+    known = registry.properties_even_if_inactive(name)
+    assert known is not None, "callers pass only existing types"
+    kept = {*registry.stored_changes(name), *_IMMUTABLE, *_CLUSTER_SPECIFIC}
+    initial = registry.configured_type(name.bucket_type) or registry.created_type(name.bucket_type)
+    if initial and not name.bucket:
+        kept.update(initial.given)
+    kept.update(one for one in _MUST_MATCH if wanted.get(one) != known.everything.get(one))
+    if min(cast(int, wanted.get("n_val", 0)), nodes) < known.n_val:
+        kept.add("n_val")
+    unset = {one: value for one, value in wanted.items() if one not in kept}
+    kept.update(registry.validate_changes(name, unset))
+    kept.update(quorum for _, quorum in broken_inheritors(registry, name, unset))
+    return {one: value for one, value in unset.items() if one not in kept}
 
 
 def _given_properties(entry: BucketEntry) -> Given:
@@ -132,7 +212,13 @@ def _given_properties(entry: BucketEntry) -> Given:
 
 
 def _plan_properties(
-    name: Bucket, given: Given, n_val: object, nodes: int, made: RestorePlan
+    name: Bucket,
+    given: Given,
+    n_val: object,
+    nodes: int,
+    made: RestorePlan,
+    *,
+    creates: bool = False,
 ) -> None:
     """Add a bucket's properties to the plan, capping `n_val` and quorums to fit the cluster."""
     wanted = given.get("n_val", n_val)
@@ -144,15 +230,13 @@ def _plan_properties(
         if isinstance(count := given.get(one), int) and count > n
     }
     made.missing[name] = {**given, **lowered}
-    done = "gets its properties" if name.bucket else "is created"
+    done = "is created" if creates else f"gets its properties {to_json_text(given).decode():.400}"
     how = f", with {' and '.join(lowered)} lowered to {n}" if lowered else ""
     made.notes.append(f"{_describe_bucket(name)} {done}{how}")
 
 
-def _compare(
-    name: Bucket, dumped: Given, known: Properties, made: RestorePlan, accepts: bool
-) -> None:
-    dumped, here = {**_UNLESS_SET, **dumped}, {**_UNLESS_SET, **known.everything}
+def _compare(name: Bucket, dumped: Given, known: Given, made: RestorePlan, accepts: bool) -> None:
+    dumped, here = {**_UNLESS_SET, **dumped}, {**_UNLESS_SET, **known}
     for one in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
         theirs, ours = (to_json_text(side.get(one)).decode() for side in (dumped, here))
         if theirs != ours:

@@ -3,7 +3,7 @@
 from typing import Annotated, Final, TypeVar
 
 import msgspec
-from msgspec import Meta, Struct, field
+from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from dynamo.core.chunks.chunk import ChunkId
 from dynamo.core.cluster.ring import PARTITIONS_MAX
@@ -77,13 +77,16 @@ class BucketEntry(Struct, frozen=True):
 
     Attributes:
         bucket: empty for a type.
-        properties: a JSON object: all properties of a type, or a bucket's differences from its
-            type.
+        properties: a JSON object: all properties of a type, or those that a bucket has set. Dumps
+            up to 0.7.0 omit a bucket's properties if they were equal to its type's.
+        set_at_run_time: the names of a type's properties that requests have set, as opposed to
+            configuration files. It is recorded from feature level 8 on.
     """
 
     bucket_type: bytes
     bucket: bytes
     properties: bytes
+    set_at_run_time: list[str] | UnsetType = UNSET
 
     @property
     def name(self) -> Bucket:
@@ -180,6 +183,8 @@ class DumpPage(Struct, frozen=True):
         cursor: where the next page begins; past the last partition if this is the last page.
         may_lack: too few nodes answered to be sure that the page has every acknowledged write.
         pieces: the chunks of its large collections, including one that continues on the next page.
+        omitted: the keys that `dynamo dump` left out because they failed verification. Nodes never
+            send this field. `may_lack` is set with it, so that older releases also warn.
     """
 
     keys: _Column
@@ -187,6 +192,7 @@ class DumpPage(Struct, frozen=True):
     cursor: DumpCursor
     may_lack: bool = False
     pieces: _Pieces = field(default_factory=list)
+    omitted: _Column | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if len(self.keys) != len(self.states):

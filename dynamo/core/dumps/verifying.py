@@ -1,5 +1,9 @@
 """The validation that `dynamo dump` and `dynamo restore` both apply to the pages of a dump."""
 
+import copy
+
+from msgspec.structs import replace
+
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import DumpPage
 from dynamo.core.dumps.states import validate_states
@@ -14,9 +18,53 @@ class DumpVerifier:
         self._chunk_order = ChunkOrderChecker()
 
     def verify_page(self, page: DumpPage) -> None:
-        """Raise `CodecError` if a restore would reject this page."""
-        self._chunk_order.add(page)
+        """Raise `CodecError`, without advancing, if a restore would reject this page."""
+        chunk_order = copy.copy(self._chunk_order)
+        chunk_order.add(page)
         try:
             validate_states(page.keys, page.states, LEVEL_MAX)
         except BadRequest as error:
             raise CodecError(str(error)) from error
+        self._chunk_order = chunk_order
+
+    def omit_invalid_keys(self, page: DumpPage) -> tuple[DumpPage, dict[bytes, str]]:
+        """Verify a page. Returns it without its invalid keys, and the error for each of those.
+
+        A large collection is listed in `omitted` only on the page that holds its state.
+
+        Raises:
+            CodecError: the page is invalid even without those keys.
+        """
+        try:
+            self.verify_page(page)
+        except CodecError:
+            errors = self._errors_by_key(page)
+        else:
+            return page, {}
+        pairs = zip(page.keys, page.states, strict=True)
+        rest = replace(
+            page,
+            keys=[key for key in page.keys if key not in errors],
+            states=[state for key, state in pairs if key not in errors],
+            pieces=[piece for piece in page.pieces if piece.key not in errors],
+        )
+        if omitted := [key for key in page.keys if key in errors]:
+            rest = replace(rest, omitted=omitted, may_lack=True)
+        self.verify_page(rest)
+        return rest, errors
+
+    def _errors_by_key(self, page: DumpPage) -> dict[bytes, str]:
+        keys = [*(piece.key for piece in page.pieces), *page.keys]
+        parts = {key: DumpPage([], [], page.cursor) for key in keys}
+        for piece in page.pieces:
+            parts[piece.key].pieces.append(piece)
+        for key, state in zip(page.keys, page.states, strict=True):
+            parts[key].keys.append(key)
+            parts[key].states.append(state)
+        trial, errors = copy.copy(self), {}
+        for key, part in parts.items():
+            try:
+                trial.verify_page(part)
+            except CodecError as error:
+                errors[key] = str(error)
+        return errors

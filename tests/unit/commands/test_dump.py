@@ -220,24 +220,34 @@ async def test_restore_conflict_prints_resolution_command():
 
 
 @pytest.mark.parametrize("damaged", ["first", "last"])
-async def test_dump_fails_if_a_restore_would_reject_a_page(damaged):
-    async with served(NAMES) as source:
+async def test_dump_omits_invalid_key_and_fails(damaged):
+    async with served(NAMES) as source, served() as target:
         read_page = source.node.dump_reader.read_page
 
         async def with_malformed_state(wanted):
             page = await read_page(wanted)
             is_last = page.cursor.partition == source.node.view.ring.partitions
             if is_last if damaged == "last" else wanted.cursor == DumpCursor():
-                return replace(page, keys=[encode_key(Key(b"default", b"b", b"x"))], states=[b"?"])
+                key = encode_key(Key(b"default", b"b", b"x"))
+                return replace(page, keys=[key, *page.keys], states=[b"?", *page.states])
             return page
 
         source.node.dump_reader.read_page = with_malformed_state
         for words in (["-"], [str(DUMP)], ["--resume", str(DUMP)]):
+            if "--resume" in words:
+                DUMP.rename(PARTIAL)
             result = await source.run("dump", *words)
-            assert (result.exit_code, DUMP.exists()) == (1, False)
+            assert result.exit_code == 1
             assert "verification failed" in result.stderr
+            assert "default/b/x" in result.stderr
+        assert "default/b/x" in (await target.run("restore", str(DUMP))).stderr
+        assert await target.names() == NAMES
+        DUMP.unlink()
         assert (await source.run("dump", "--no-verify", str(DUMP))).exit_code == 0
         assert (await source.run("restore", "--check", str(DUMP))).exit_code == 1
+        DUMP.rename(PARTIAL)
+        assert (await source.run("dump", "--resume", str(DUMP))).exit_code == 1
+        assert "12 keys" in (await source.run("restore", "--check", str(DUMP))).stdout
 
 
 async def test_dump_is_completed_but_fails_if_a_consistent_key_has_siblings(monkeypatch):

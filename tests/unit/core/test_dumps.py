@@ -285,3 +285,42 @@ def test_invalid_properties_are_rejected(properties):
     header = header_of([BucketEntry(b"t", b"", properties)])
     with pytest.raises(BadRequest):
         plan_restore(header, registry_of(), nodes=3, n_val=3, keep_properties=False)
+
+
+DEFAULT_TYPE = Bucket(b"default", b"")
+
+
+def with_defaults(changes, **buckets):
+    return registry_of(**{"": changes}, **buckets)
+
+
+@pytest.mark.parametrize("level", [7, 8])
+@pytest.mark.parametrize(
+    ("target", "restored"),
+    [
+        (registry_of(), {"ttl_s": 9, "pw": 2}),
+        (with_defaults({"pw": 0}), {"ttl_s": 9}),
+        (PropertyRegistry({}, {"ttl_s": 0}), {"pw": 2}),
+        (registry_of(narrow={"n_val": 1}), {"ttl_s": 9}),
+    ],
+)
+def test_plan_restores_defaults_that_are_unset_and_safe(level, target, restored):
+    source = with_defaults({"ttl_s": 9, "pw": 2, "n_val": 2})
+    header = header_of(bucket_entries_of(source, KeySelection(), level))
+    for keep, is_own in product((False, True), repeat=2):
+        plan = plan_restore(header, target, nodes=3, n_val=3, keep_properties=keep, is_own=is_own)
+        assert plan.missing == ({} if keep or is_own else {DEFAULT_TYPE: restored})
+
+
+def test_plan_for_one_bucket_sets_defaults_on_that_bucket_only():
+    selection = KeySelection(b"default", b"b")
+    entries = bucket_entries_of(with_defaults({"ttl_s": 9}), selection)
+    header = replace(header_of(entries), selection=selection)
+    plan = plan_restore(header, registry_of(), nodes=3, n_val=3, keep_properties=False)
+    assert plan.missing == {(b"default", b"b"): {"ttl_s": 9}}
+
+
+@pytest.mark.parametrize("target", [registry_of(), registry_of(b={"r": 1})])
+def test_plan_restores_bucket_property_that_equals_the_default(target):
+    plan = planned(registry_of(b={"allow_mult": False}), target)
+    assert plan.missing == {(b"default", b"b"): {"allow_mult": False}}
