@@ -20,6 +20,7 @@ from dynamo.node.extensions.chunks.head_hints import CollectionHints
 from dynamo.node.extensions.chunks.pulled_heads import PulledCollectionMerger
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
+from dynamo.node.extensions.space.expired_backlog import ExpiredBacklogReclaimer
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from dynamo.node.extensions.space.replica_survey import AskHints, EvictionReplicaReader
 from dynamo.node.extensions.space.victims import VictimSelector
@@ -30,6 +31,7 @@ from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
+from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.writes.version_generator import VersionGenerator
@@ -110,7 +112,11 @@ class MaintenanceJobs:
             ctx, view, stores, send, keep_s=keep_moved_s, page_bytes_max=self.puller.page_bytes_max
         )
         self.scrubber = Scrubber(
-            stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
+            stores.trees,
+            stores.objects,
+            self.pacer,
+            partitions=view.ring.partitions,
+            position=ScrubPosition(stores.engine, lambda: view.level),
         )
         upkeep = ChunkUpkeep(ctx, view, stores, send)
         drop_hidden = partial(drop_hidden_values, view, time, stores.objects)
@@ -170,4 +176,11 @@ class MaintenanceJobs:
         if config.anti_entropy:
             self.parts.append(self.anti_entropy)
         if config.tombstone_collection:
-            self.parts += [rounds, self.tombstones]
+            backlog = ExpiredBacklogReclaimer(
+                victims,
+                replacing,
+                self.pacer,
+                is_blocked=lambda: bool(rounds.obstacle) and is_serving(),
+                has_expiring_keys=lambda: stores.deleted.expiring.entry_count > 0,
+            )
+            self.parts += [rounds, self.tombstones, backlog]

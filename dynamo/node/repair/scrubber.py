@@ -23,6 +23,7 @@ from dynamo.errors import DynamoError, StorageError
 from dynamo.node.calls import await_commit
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
+from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tree_index import TreeEntry
 from dynamo.storage.trees import MerkleTrees
@@ -76,7 +77,13 @@ class Scrubber(Part):
     """
 
     def __init__(
-        self, trees: MerkleTrees, objects: ObjectStore, pacer: Pacer, *, partitions: int
+        self,
+        trees: MerkleTrees,
+        objects: ObjectStore,
+        pacer: Pacer,
+        *,
+        partitions: int,
+        position: ScrubPosition | None = None,
     ) -> None:
         self.rows = 0
         self.entries_repaired = 0
@@ -86,6 +93,7 @@ class Scrubber(Part):
         self._run_step = objects.steps.run
         self._pacer = pacer
         self._partitions = partitions
+        self._position = position
         self._has_suspects = asyncio.Event()
         self._has_suspects.set()
         trees.on_suspect.append(self._has_suspects.set)
@@ -195,7 +203,9 @@ class Scrubber(Part):
         """Check all objects and hash tree entries once, spread over at least a day."""
         loop = asyncio.get_running_loop()
         rate, partition_s = RATE_MIN, ROUND_S_MIN / self._partitions
-        for partition in range(self._partitions):
+        first = self._position.partition if self._position else 0
+        for offset in range(self._partitions):
+            partition = (first + offset) % self._partitions
             due_s, rows_before = loop.time() + partition_s, self.rows
             try:
                 await self.scrub_partition(partition, rate_max=rate)
@@ -208,6 +218,8 @@ class Scrubber(Part):
             # Partitions are about equally large. Aim to read the next in half of its time slot.
             rate = min(max(rate, 2 * (self.rows - rows_before) / partition_s), RATE_MAX)
             await asyncio.sleep(max(due_s - loop.time(), RETRY_S))
+            if self._position:
+                self._position.move_to((partition + 1) % self._partitions)
 
     async def scrub_partition(self, partition: int, *, rate_max: float = math.inf) -> None:
         """Check all index entries and all objects of a partition, and correct wrong entries.

@@ -14,7 +14,9 @@ from chaos.simulation.world import until
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of
 from dynamo.errors import StorageError
+from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubber
+from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import CommitFault
@@ -344,3 +346,25 @@ def test_index_entry_corrected_by_a_concurrent_write_is_not_repaired() -> None:
         assert kept.scrubber.entries_repaired == 0
 
     in_loop(scenario)
+
+
+def test_frequently_restarted_scan_reaches_every_key() -> None:
+    async def scenario(kept: Kept) -> None:
+        async def record(name, _state):
+            checked.add(name)
+
+        checked = set()
+        for name in KEYS:
+            await kept.merge(name, state(A, b"x"))
+        pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
+        for _ in range(PARTITIONS):
+            position = ScrubPosition(kept.engine, lambda: 8)
+            restarted = scrubber.Scrubber(
+                kept.trees, kept.store, pacer, partitions=PARTITIONS, position=position
+            )
+            restarted.on_object.append(record)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(restarted.scan(), 1.5 * scrubber.ROUND_S_MIN / PARTITIONS)
+        assert checked == set(KEYS)
+
+    in_loop(scenario, limit_s=2 * scrubber.ROUND_S_MIN)
