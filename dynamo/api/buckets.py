@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Mapping
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
+from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.errors import UnknownBucketType
 from dynamo.node.node import Node
@@ -25,6 +26,7 @@ class BucketService:
         self._key_lister = node.key_lister
         self._flusher = node.flusher
         self._counter = node.key_counter
+        self._view = node.view
         self._regions = node.view.regions
 
     def is_type_active(self, bucket: Bucket) -> bool:
@@ -53,6 +55,12 @@ class BucketService:
         if not reasons:
             await self._changes.change(bucket, changes)
         return reasons
+
+    def quorum_warnings(self, bucket: Bucket, before: Mapping[str, object]) -> tuple[str, ...]:
+        """A warning for each unattainable value that a bucket did not have `before` a change."""
+        nodes = len(self._view.placement.staying_members)
+        found = quorum_warnings(before, self.properties(*bucket).everything, nodes)
+        return tuple(f"unattainable-quorum: {warning}" for warning in found)
 
     async def reset_properties(self, bucket: Bucket) -> None:
         """Give a bucket the properties of its type again."""

@@ -32,3 +32,24 @@ def broken_inheritors(
             for name in excessive_quorums(after):
                 if name not in excessive_quorums(before.everything):
                     yield bucket, name
+
+
+def quorum_warnings(
+    before: Mapping[str, object], after: Mapping[str, object], nodes: int
+) -> Iterator[str]:
+    """Describe the unattainable values that a change gave to the bucket or type that it names.
+
+    Riak accepts them, and a later change or a new node may make them valid.
+    """
+    n_val = cast(int, after["n_val"])
+    for name in excessive_quorums(after):
+        if (before[name], before["n_val"]) != (after[name], n_val):
+            yield (
+                f"{name} is {after[name]} but n_val is {n_val}, so requests will fail until you"
+                f" lower {name} or raise n_val"
+            )
+    if n_val > nodes and n_val != before["n_val"]:
+        yield (
+            f"n_val is {n_val} but the cluster size is {nodes}, so requests may fail until you"
+            " lower n_val or add nodes"
+        )

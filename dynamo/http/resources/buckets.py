@@ -135,6 +135,7 @@ class BucketHandlers:
         if reasons := await self._buckets.change_properties(bucket, changes.given):
             return json_reply(reasons, 400)
         request.warnings += changes.warnings(bucket, before)
+        request.warnings += self._buckets.quorum_warnings(bucket, before)
         return CHANGED
 
     async def reset_properties(

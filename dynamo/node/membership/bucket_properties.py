@@ -7,7 +7,7 @@ from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.property_checks import check_shares
+from dynamo.node.membership.property_checks import check_inherited_quorums, check_shares
 from dynamo.node.membership.publisher import FactPublisher
 
 
@@ -38,6 +38,7 @@ class BucketPropertyEditor:
             current.default_lifetime.ttl_s,
         ):
             self._view.require_feature(Feature.EXPIRY)
+        check_inherited_quorums(self._view.properties, bucket, changes)
         check_shares(self._view, bucket, fact)
         await self._publisher.publish(fact)
 

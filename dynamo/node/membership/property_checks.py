@@ -1,6 +1,7 @@
 """Checks effective bucket properties when a node starts and when a request changes them."""
 
 import logging
+from collections.abc import Mapping
 from typing import Final
 
 from dynamo.core.buckets.property_audit import (
@@ -10,6 +11,7 @@ from dynamo.core.buckets.property_audit import (
     describe_overridden_settings,
 )
 from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.buckets.quorum_checks import broken_inheritors
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import Bucket
 from dynamo.core.regions.changes import conflict_policy_and_datatype, key_prefix_of
@@ -60,6 +62,26 @@ def check_activation(view: ClusterView, name: bytes, activation: Fact) -> None:
                 "the type cannot be activated, because an earlier type had the same name"
                 f" ({describe_bucket(found.bucket)}: {found.problem}); choose a different name"
             )
+
+
+def check_inherited_quorums(
+    registry: PropertyRegistry, bucket: Bucket, changes: Mapping[str, object]
+) -> None:
+    """Validate changes to a type against the properties that its buckets have set.
+
+    Raises:
+        BadRequest: a bucket would reject requests, because a quorum would exceed its `n_val`.
+    """
+    if broken := sorted(broken_inheritors(registry, bucket, changes)):
+        listed = ", ".join(
+            f"{name} of {describe_bucket(one)}" for one, name in broken[:_LISTED_MAX]
+        )
+        if len(broken) > _LISTED_MAX:
+            listed += f" and {len(broken) - _LISTED_MAX} more"
+        raise BadRequest(
+            f"requests would fail, because a quorum would exceed n_val: {listed}; first set a lower"
+            " quorum or a higher n_val on each bucket with `dynamo bucket update`"
+        )
 
 
 def check_shares(view: ClusterView, bucket: Bucket, change: Fact) -> None:

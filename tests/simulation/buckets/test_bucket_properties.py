@@ -7,7 +7,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.errors import QuorumError
+from dynamo.errors import BadRequest, QuorumError
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
@@ -104,3 +104,17 @@ def test_delete_requires_write_quorum() -> None:
             assert seen.values == {"x"}
 
     in_world(1, WorldOptions(nodes=3), scenario)
+
+
+@pytest.mark.parametrize(("own", "default"), [({"w": 3}, {"n_val": 2}), ({"n_val": 2}, {"pr": 3})])
+def test_default_that_would_break_a_bucket_is_rejected(own, default) -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        await change(world, "n1", own)
+        its_type = Bucket(DEFAULT_BUCKET_TYPE, b"")
+        with pytest.raises(BadRequest, match="default/b"):
+            await world.call("n1", lambda node: node.bucket_properties.change(its_type, default))
+        await change(world, "n1", {"n_val": 3})
+        await world.call("n1", lambda node: node.bucket_properties.change(its_type, default))
+
+    in_world(1, WorldOptions(partitions=8), scenario)
