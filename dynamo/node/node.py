@@ -23,6 +23,7 @@ from dynamo.node.assembly.assembly import NodeAssembly
 from dynamo.node.context import new_context
 from dynamo.node.membership.clone_check import check_not_running_elsewhere, forget_original_starts
 from dynamo.node.membership.property_checks import check_settings
+from dynamo.node.membership.removal import recheck_mutual_removal
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.tasks import wait_for_event
 from dynamo.process.ticks import time_to_next_tick_s
@@ -153,7 +154,7 @@ class Node(NodeAssembly):
                 at another address, or its settings contradict stored bucket properties or shares.
             StorageError: the disk cannot be read.
         """
-        if self._own.why_node_refused:
+        if self._own.why_node_refused and not self.gate.stopped_by_rival:
             raise StartupError(self._own.why_node_refused)
         await forget_original_starts(self._lineage_tracker, self._facts)
         for fact in self._facts.load():
@@ -163,6 +164,9 @@ class Node(NodeAssembly):
                 self.view.generations.record_fact_on_disk(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("stored metadata record is invalid", extra={"reason": str(error)})
+        if self.gate.stopped_by_rival:
+            await recheck_mutual_removal(self.gate, self.links.peers)
+            raise StartupError(self._own.why_node_refused)
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
         check_settings(self.view)

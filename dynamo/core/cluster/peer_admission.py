@@ -30,11 +30,19 @@ sides are *rivals*. Merging their removals would stop nodes on both sides, possi
 replicas of a key, so neither side accepts anything from the other. The smaller side stops and keeps
 its data. Only removed nodes that hold partitions count, because when two nodes leave concurrently,
 a peer may know about only one of them.
+
+A handshake lists only the first `NAMES_MAX` removed nodes, so two lists are compared only over the
+range that both cover. A full list comes with a summary of all removals: the ids are hashed into
+groups, each with a count and a checksum. Removals that both sides know cancel out, however many
+there are. A higher count, or an equal count with a different checksum, proves that a side knows a
+removal that the other does not. A removal goes unnoticed only if the other side has more unshared
+removals in the same group.
 """
 
 import enum
+import struct
 import zlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import Annotated, Final
 
@@ -47,6 +55,9 @@ NAMES_MAX: Final = 256
 """The maximum number of node ids per set, which keeps the handshake below 4 KiB."""
 
 _HASH_BYTES: Final = 4
+_GROUPS: Final = 128
+_GROUP: Final = struct.Struct(">HH")  # a count and a checksum
+_MODULUS: Final = 2**16
 
 Names = Annotated[bytes, msgspec.Meta(max_length=NAMES_MAX * _HASH_BYTES)]
 """A set of node ids, encoded as their concatenated hashes."""
@@ -60,7 +71,9 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
         level: the feature level that its data directory is prepared for.
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
-        removed: the nodes that it knows to be removed.
+        removed: the nodes that it knows to be removed, in the order of their ids.
+        removal_summary: a summary of all removed nodes if `removed` is full. Releases up to 0.7.0
+            neither send nor read it.
         reached: the reachable nodes that hold partitions, starting with the sender if it holds any.
             Empty if the sender does not know of any removed node.
         side_size: the number of reachable nodes, that is, the size of the sender's side of a
@@ -78,6 +91,7 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
     epoch: int = 0
     disk: bytes = b""
     removed: Names = b""
+    removal_summary: bytes = b""
     reached: Names = b""
     side_size: int = 1
     side_lowest: str = ""
@@ -105,14 +119,11 @@ def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> PeerR
     """How this node is related to its peer."""
     if _are_strangers(mine, theirs):
         return PeerRelation.STRANGERS
-    only_mine, only_theirs = (
-        _removals_only_in_first(mine, theirs),
-        _removals_only_in_first(theirs, mine),
-    )
-    is_running = only_mine & _split_hashes(theirs.reached) or only_theirs & _split_hashes(
-        mine.reached
-    )
-    if only_mine and only_theirs and is_running:
+    if (
+        _has_unshared_removal(mine, theirs)
+        and _has_unshared_removal(theirs, mine)
+        and (_has_removed_running_node(mine, theirs) or _has_removed_running_node(theirs, mine))
+    ):
         return PeerRelation.RIVALS
     if mine.you_are_removed:  # checked first: a removed node cannot remove others
         return PeerRelation.REMOVER
@@ -145,8 +156,20 @@ def must_stop_after_split(mine: MembershipStatement, theirs: MembershipStatement
 
 def knows_peer_epoch_and_removals(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether this node knows at least the placement epoch and removals that its peer stated."""
-    is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # the list may be truncated
-    return mine.epoch >= theirs.epoch and (is_full or not _removals_only_in_first(theirs, mine))
+    return mine.epoch >= theirs.epoch and not _has_unshared_removal(theirs, mine)
+
+
+def covers_all_removals(statement: MembershipStatement) -> bool:
+    """Whether a statement lists or summarizes every removal that its sender knows."""
+    return bool(_groups_of(statement))
+
+
+def summarize_removals(nodes: Collection[NodeId]) -> bytes:
+    """The `removal_summary` of a statement; empty if the list of removed nodes is not full."""
+    if len(nodes) < NAMES_MAX:
+        return b""
+    groups = _grouped(encode_node_id_set([node]) for node in nodes)
+    return b"".join(_GROUP.pack(*group) for group in groups)
 
 
 def encode_node_id_set(nodes: Iterable[NodeId]) -> bytes:
@@ -155,13 +178,74 @@ def encode_node_id_set(nodes: Iterable[NodeId]) -> bytes:
     return b"".join(number.to_bytes(_HASH_BYTES, "big") for number in hashes)
 
 
-def _split_hashes(hashes: bytes) -> set[bytes]:
-    return {hashes[at : at + _HASH_BYTES] for at in range(0, len(hashes), _HASH_BYTES)}
+def _split_hashes(hashes: bytes) -> list[bytes]:
+    return [hashes[at : at + _HASH_BYTES] for at in range(0, len(hashes), _HASH_BYTES)]
+
+
+def _is_full(names: bytes) -> bool:
+    return len(names) == NAMES_MAX * _HASH_BYTES
+
+
+def _has_unshared_removal(one: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether `one` certainly knows a removal that `other` does not."""
+    return bool(_removals_only_in_first(one, other) or _surplus_by_group(one, other))
+
+
+def _has_removed_running_node(one: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether `one` has removed a node that `other` reaches.
+
+    A checksum identifies a single removal. If a group differs by several, all its nodes count.
+    """
+    reached, surplus = _split_hashes(other.reached), _surplus_by_group(one, other)
+    for group, checksum in map(_group_and_checksum, reached):
+        if group in surplus:
+            count, difference = surplus[group]
+            if count != 1 or difference == checksum:
+                return True
+    return not _removals_only_in_first(one, other).isdisjoint(reached)
 
 
 def _removals_only_in_first(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
-    """The hashed ids of the nodes that `one` lists as removed and `other` does not."""
-    return _split_hashes(one.removed) - _split_hashes(other.removed)
+    """The hashed ids that only `one` lists as removed, within the range that `other` covers."""
+    listed, known = _split_hashes(one.removed), set(_split_hashes(other.removed))
+    if _is_full(other.removed):
+        while listed and listed[-1] not in known:
+            listed.pop()
+    return set(listed) - known
+
+
+def _surplus_by_group(
+    one: MembershipStatement, other: MembershipStatement
+) -> dict[int, tuple[int, int]]:
+    """The differences in count and checksum of the groups in which `one` has unshared removals."""
+    if not (one.removal_summary or other.removal_summary):
+        return {}
+    pairs = zip(_groups_of(one), _groups_of(other), strict=False)
+    return {
+        group: (first[0] - second[0], (first[1] - second[1]) % _MODULUS)
+        for group, (first, second) in enumerate(pairs)
+        if first != second and first[0] >= second[0]
+    }
+
+
+def _groups_of(statement: MembershipStatement) -> list[tuple[int, int]]:
+    """The count and checksum of each group; empty if the statement may omit removals."""
+    if len(statement.removal_summary) == _GROUPS * _GROUP.size:
+        return list(_GROUP.iter_unpack(statement.removal_summary))
+    return [] if _is_full(statement.removed) else _grouped(_split_hashes(statement.removed))
+
+
+def _grouped(hashes: Iterable[bytes]) -> list[tuple[int, int]]:
+    groups = [(0, 0)] * _GROUPS
+    for group, checksum in map(_group_and_checksum, hashes):
+        count, total = groups[group]
+        groups[group] = (count + 1) % _MODULUS, (total + checksum) % _MODULUS
+    return groups
+
+
+def _group_and_checksum(hashed: bytes) -> tuple[int, int]:
+    number = int.from_bytes(hashed, "big")
+    return number % _GROUPS, number // _MODULUS
 
 
 def _disks_differ(disk: bytes, listed: bytes) -> bool:

@@ -8,11 +8,13 @@ incoming handshake could come from anywhere, such as a clone of the cluster with
 
 A node that must stop because of its disk or a network partition (it is *shut out*) records this in
 its data directory. It then does not serve after a restart either, even if no peer is there to
-inform it.
+inform it. The exception is a mutual removal that a release up to 0.7.0 inferred from truncated
+lists of removed nodes: the supposed rival can disprove it (`rival_to_ask_again`).
 """
 
 import logging
 import math
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -20,12 +22,16 @@ from typing import Final
 from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
 from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.cluster.peer_admission import (
+    NAMES_MAX,
     MembershipStatement,
     PeerRelation,
+    covers_all_removals,
     encode_node_id_set,
     is_own_disk_replaced,
+    knows_peer_epoch_and_removals,
     must_stop_after_split,
     relation_of,
+    summarize_removals,
 )
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.ids import NodeId
@@ -62,6 +68,7 @@ _RIVALS_MESSAGE: Final = (
     "{me} and {peer} are in two groups of nodes that have removed each other's members; the smaller"
     ' group stops and keeps its data. See "Mutual removal" in the manual'
 )
+_STORED_RIVAL: Final = re.compile(r'\S+ and (\S+) .*"Mutual removal"')
 
 
 class MembershipGate(Part):
@@ -69,6 +76,7 @@ class MembershipGate(Part):
 
     Attributes:
         answers: what each peer stated in the last handshake in which it accepted this node.
+        is_split_disproved: the mutual removal that stopped this node has proved to be false.
         on_change: called after a new placement, a removal, or when `why_must_stop` is set.
             `must_disconnect` says which connections must end then.
     """
@@ -87,6 +95,7 @@ class MembershipGate(Part):
         """`disk` returns the id by which placements list this node's disk."""
         self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
+        self.is_split_disproved = False
         self._view = view
         self._engine = engine
         self._level_lock = level_lock
@@ -122,6 +131,21 @@ class MembershipGate(Part):
         return self._tracker.lineage.shut_out
 
     @property
+    def stopped_by_rival(self) -> NodeId | None:
+        """The peer on the larger side, if this node was shut out after a mutual removal."""
+        found = _STORED_RIVAL.match(self.why_must_stop)
+        return NodeId(found[1]) if found else None
+
+    @property
+    def rival_to_ask_again(self) -> NodeId | None:
+        """`stopped_by_rival`, if there are enough removals for that to have been a mistake."""
+        return self.stopped_by_rival if len(self._view.membership.removed) >= NAMES_MAX else None
+
+    def readmit(self) -> None:
+        """Allow the next process to use this data directory. Raises `StorageError`."""
+        self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=""))
+
+    @property
     def nodes_of_other_clusters(self) -> list[NodeId]:
         """The members and seeds whose address is in use by a node of another cluster."""
         return self._recent(self._strangers_s, STRANGER_SHOWN_S)
@@ -152,6 +176,7 @@ class MembershipGate(Part):
             epoch=placement.epoch if placement else 0,
             disk=self._disk() if placement and self._was_listed(placement) else b"",
             removed=encode_node_id_set(removed),
+            removal_summary=summarize_removals(removed),
             reached=encode_node_id_set(sorted(reached, key=view.me.__ne__)),
             side_size=len(view.reachable),
             side_lowest=min(view.reachable, default=view.me),
@@ -236,6 +261,13 @@ class MembershipGate(Part):
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
     ) -> str:
         """Why this node rejects a peer; "" if it accepts the peer. May also make this node stop."""
+        if is_answer and theirs is not None and peer == self.rival_to_ask_again:
+            mine = self.membership_statement(peer)
+            self.is_split_disproved = (
+                covers_all_removals(theirs)
+                and knows_peer_epoch_and_removals(theirs, mine)
+                and relation_of(mine, theirs) is PeerRelation.PEERS
+            )
         if self.why_must_stop or theirs is None:
             return self.why_must_stop
         me, mine = self._view.me, self.membership_statement(peer)

@@ -21,7 +21,7 @@ from typing import Final
 
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest, PeerError
+from dynamo.errors import BadRequest, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import YIELD_S, MembershipGate
 from dynamo.node.membership.publisher import FactPublisher
@@ -32,6 +32,8 @@ log = logging.getLogger(__name__)
 
 PROBE_S: Final = YIELD_S / 3
 """The pause between two dials of removed nodes."""
+
+_RECENT_REMOVALS: Final = 8
 
 
 class NodeRemover(Part):
@@ -45,6 +47,7 @@ class NodeRemover(Part):
         self._peers = peers
         self._gate = gate
         self._probes = 0
+        self._vacated: dict[NodeId, None] = {}  # in the order in which this node noticed them
 
     def jobs(self) -> Mapping[str, Job]:
         return {"removed nodes": self._probe}
@@ -52,16 +55,19 @@ class NodeRemover(Part):
     async def _probe(self) -> None:
         """Dial the removed nodes in turn, to detect those that still run as a separate cluster.
 
-        Nodes already known to do so are dialled more often. `MembershipGate` evaluates the
-        handshakes.
+        Nodes already known to do so, and the most recently removed ones, are dialled more often.
+        `MembershipGate` evaluates the handshakes.
         """
         await asyncio.sleep(PROBE_S)
         view = self._view
         in_use = {record.rpc for record in view.membership.present_members()}
         vacated = [one.node_id for one in view.membership.all_members() if one.rpc not in in_use]
         rivals = [node for node in self._gate.split_brain_nodes if view.is_removed(node)]
+        self._vacated |= dict.fromkeys(vacated)
+        latest = set([*self._vacated][-_RECENT_REMOVALS:])
+        recent = [node for node in vacated if node in latest]
         self._probes += 1
-        due = {nodes[self._probes % len(nodes)] for nodes in (vacated, rivals) if nodes}
+        due = {nodes[self._probes % len(nodes)] for nodes in (recent, vacated, rivals) if nodes}
         for node in sorted(due):
             with contextlib.suppress(PeerError):
                 (await self._peers.dial(node)).abort()
@@ -101,3 +107,23 @@ class NodeRemover(Part):
             )
         log.warning("node removed from the cluster", extra={"member": node})
         await self._publisher.publish(record.as_removed().to_fact())
+
+
+async def recheck_mutual_removal(gate: MembershipGate, peers: Peers) -> None:
+    """Ask the rival that stopped this node again, and unlock the directory if that was a mistake.
+
+    Raises:
+        StartupError: it was a mistake. This process still cannot serve, because its start is not
+            recorded in the directory's history.
+        StorageError: the directory cannot be unlocked.
+    """
+    if (rival := gate.rival_to_ask_again) is None:
+        return
+    with contextlib.suppress(PeerError):
+        (await peers.dial(rival)).abort()
+    if gate.is_split_disproved:
+        gate.readmit()
+        raise StartupError(
+            f"{rival} confirmed that this node was stopped by mistake, and its data directory is"
+            " usable again; start the node once more to rejoin"
+        )

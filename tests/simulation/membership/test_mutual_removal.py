@@ -1,6 +1,7 @@
 """Both sides of a network partition remove nodes: the smaller side stops and keeps its data."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -106,5 +107,38 @@ def test_mutual_removal_of_nodes_without_ring_partitions_is_not_split_brain():
         await until(lambda: "n3" in world.node("n1").view.reachable, within_s=30, every_s=0.1)
         for name in ("n1", "n2", "n3"):
             assert not world.node(name).gate.split_brain_nodes
+
+    in_world(1, WorldOptions(nodes=3, partitions=8), scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_own_removal", [False, True])
+def test_stopped_node_rejoins_only_if_its_rival_knows_all_its_removals(has_own_removal):
+    async def scenario(world):
+        async def retire(at, names):
+            async def publish(node):
+                for name in names:
+                    record = replace(node.view.my_record, node_id=name)
+                    node.view.publish_member_record(record.as_removed())
+
+            await world.call(at, publish)
+            await asyncio.sleep(5)
+
+        await world.start_all()
+        await retire("n1", [f"old-{number}" for number in range(260)])
+        split(world, ["n1", "n2"], ["n3"])
+        await retire("n3", ["zed"] if has_own_removal else [])
+        world.crash("n3")
+        world.network.heal_all()
+        lineage = world.machines["n3"].lineage
+        reason = 'n3 and n1 are in two groups of nodes. See "Mutual removal" in the manual'
+        lineage.write(replace(lineage.read(), shut_out=reason))
+        await world.start("n3")
+        await asyncio.sleep(3)
+        assert "n3" not in serving(world)
+        world.crash("n3")
+        await world.start("n3")
+        await asyncio.sleep(5)
+        assert ("n3" in serving(world)) != has_own_removal
 
     in_world(1, WorldOptions(nodes=3, partitions=8), scenario)

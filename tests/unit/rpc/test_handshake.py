@@ -10,7 +10,12 @@ from hypothesis import strategies as st
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, without_start_number
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.cluster.peer_admission import NAMES_MAX, MembershipStatement, encode_node_id_set
+from dynamo.core.cluster.peer_admission import (
+    NAMES_MAX,
+    MembershipStatement,
+    encode_node_id_set,
+    summarize_removals,
+)
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.handshake import (
@@ -224,6 +229,8 @@ def test_longest_hello_fits_size_limit() -> None:
         replace(me, gate=SimpleNamespace(membership_statement=lambda _: standing)), name
     )
     assert len(longest) < HELLO_BYTES_MAX - 512
+    summary = summarize_removals([*map(str, range(2 * NAMES_MAX))])
+    assert len(longest) + len(msgpack.packb({"removal_summary": summary})) < HELLO_BYTES_MAX
 
 
 @pytest.mark.parametrize(
