@@ -95,6 +95,9 @@ class AdminReports:
             "each/hints": partial(ask, "hints", Hints),
             "each/tombstones": partial(ask, "tombstones", Tombstones),
         }
+        self._shared_health = SingleFlight(
+            reports.shared_health, FRESH_S["health"], reports.cluster_state_cache_key
+        )
         for name, fresh_s in FRESH_S.items():
             self.cluster_reports[name] = SingleFlight(
                 self.cluster_reports[name], fresh_s, reports.cluster_state_cache_key
@@ -127,7 +130,8 @@ class AdminReports:
         """The cluster's health; None while this node is not serving or is too busy to report."""
         if self._node.is_serving:
             with suppress(DynamoError):
-                return cast("Health", await self.cluster_reports["health"]())
+                shared = await self._shared_health.get()
+                return shared or cast("Health", await self.cluster_reports["health"]())
         return None
 
     def members(self) -> MemberList:

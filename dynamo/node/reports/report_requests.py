@@ -15,7 +15,7 @@ from dynamo.core.reports.fields import encode_report
 from dynamo.errors import BadRequest, DynamoError, Overloaded
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.reports import AskReport, ReportReply
@@ -38,10 +38,12 @@ class ReportCollector(Part):
     Attributes:
         offers: by name, the functions that make this node's reports. They get the encoded key that
             is asked about, if any.
+        deferred_offers: by name, the handlers of reports that cannot be made immediately.
     """
 
     def __init__(self, view: ClusterView, send: Send, clock_s: Callable[[], float]) -> None:
         self.offers: dict[str, Callable[[bytes], object]] = {}
+        self.deferred_offers: dict[str, Callable[[IncomingCall], None]] = {}
         self._view = view
         self._send = send
         self._clock_s = clock_s
@@ -49,7 +51,13 @@ class ReportCollector(Part):
         self._times_s: dict[NodeId, deque[tuple[float, float]]] = {}
 
     def handlers(self) -> Handlers:
-        return {AskReport: immediate_handler(self._answer)}
+        return {AskReport: self._handle}
+
+    def _handle(self, request: AskReport, call: IncomingCall) -> None:
+        if handler := self.deferred_offers.get(request.name):
+            handler(call)
+        else:
+            call.respond(self._answer(request))
 
     def _answer(self, request: AskReport) -> ReportReply:
         make = self.offers.get(request.name)
@@ -87,6 +95,13 @@ class ReportCollector(Part):
         finally:
             self._under_way -= 1
         return {node: _decode_report(replies.get(node), shape) for node in members}
+
+    async def report_of(
+        self, node: NodeId, name: str, shape: type[_T], timeout_s: float
+    ) -> _T | None:
+        """One node's report `name`; None if it does not provide the report in time."""
+        replies = await call_all(self._send, {node: AskReport(name, b"")}, timeout_s)
+        return _decode_report(replies.get(node), shape)
 
     def _send_timed(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]

@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from msgspec.structs import replace
+
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.levels import ReleaseInfo
@@ -43,6 +45,7 @@ from dynamo.node.reports.journal import EventJournal
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.local_reports import LocalReports
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportCollector
+from dynamo.node.reports.shared_health import SharedHealth
 from dynamo.node.reports.single_flight import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
@@ -91,6 +94,9 @@ class ClusterReports(Part):
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.record_slow_or_failed)
         self.report_requests = report_requests
+        self._shared = SharedHealth(
+            ctx, view, report_requests, self.health, self.cluster_state_cache_key
+        )
         self.report_requests.offers |= {
             "vitals": lambda _: own.health_report(),
             "gossip": lambda _: self.gossip_report(),
@@ -152,6 +158,13 @@ class ClusterReports(Part):
             nodes=situation.nodes,
             moving=moving,
         )
+
+    async def shared_health(self) -> Health | None:
+        """A large cluster's recent health without the nodes' own reports; None if unavailable."""
+        health = await self._shared.fetch()
+        if health is None:
+            return None
+        return replace(health, nodes=self._node_healths({}, self._programs()))
 
     def _node_healths(
         self,
