@@ -12,13 +12,22 @@ fi
 import ipaddress, socket, sys
 from contextlib import suppress
 from pathlib import Path
-from cryptography.x509 import load_pem_x509_certificate
 from dynamo.errors import ConfigError
 from dynamo.settings import load
+from dynamo.tls.chains import chain_of, public_keys_of, read_certificates
 
-def authority(folder):
-    file = Path(folder, "ca.pem")
-    return file.exists() and load_pem_x509_certificate(file.read_bytes()).public_key()
+def read(folder, name):
+    try:
+        return read_certificates(Path(folder, name))
+    except (OSError, ValueError):
+        return []
+
+def authorities(folder):
+    return public_keys_of(read(folder, "ca.pem"))
+
+def rejects(folder, other):
+    shown = read(other, "node.pem")
+    return shown and len(chain_of([shown[0], *read(folder, "ca.pem")])) == 1
 
 try:
     node = load(Path("node.toml")).node
@@ -36,7 +45,14 @@ if host != address[0] and all(ipaddress.ip_address(it[-1][0]).is_loopback for it
         " this machine's address in /etc/hosts."
     )
 installed = Path("/etc/dynamo/node.toml")
-if installed.exists() and authority("/etc/dynamo") != authority("."):
+old, new = authorities("/etc/dynamo"), authorities(".")
+is_ca_changed = installed.exists() and old != new
+if is_ca_changed and old & new and (rejects("/etc/dynamo", ".") or rejects(".", "/etc/dynamo")):
+    sys.exit(
+        "Error: this machine has missed a step of `dynamo cert rotate`. Install that step first, or"
+        " stop the node, rename /etc/dynamo and run this script again."
+    )
+if is_ca_changed and not old & new:
     sys.exit(
         "Error: the node in /etc/dynamo was prepared in another directory. To replace it, stop"
         " it and rename /etc/dynamo; for a new cluster, also empty /var/lib/dynamo."

@@ -1,11 +1,13 @@
 """`dynamo cert`: makes and renews the certificates of a cluster."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Final
 
 import click
 
+from dynamo.commands.prepare.directory import dropped_nodes, update_install_script
 from dynamo.commands.prepare.texts import INSTALL
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
 from dynamo.errors import ConfigError
@@ -16,6 +18,18 @@ from dynamo.tls.authority import (
     why_invalid_cluster_name,
 )
 from dynamo.tls.names import CA_FILE
+
+_ROTATION_STEPS: Final = {
+    "start": (
+        CertificateAuthority.start_rotation,
+        "Give {ca} to all clients, and a new card to linked regions. Then run the `switch` step.",
+    ),
+    "switch": (CertificateAuthority.switch_to_new_ca, "Then run the `finish` step."),
+    "finish": (
+        CertificateAuthority.finish_rotation,
+        "Give {ca} to all clients, and a new card to linked regions, to complete the rotation.",
+    ),
+}
 
 
 @click.group()
@@ -63,14 +77,22 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
         )
     try:
         authority = CertificateAuthority(directory, cluster, datetime.now(UTC))
-        issued = wanted or {node: [] for node in authority.nodes()}
+        dropped = dropped_nodes(directory)
+        current = [node for node in authority.nodes() if node not in dropped]
+        for node in sorted(dropped & wanted.keys()):
+            click.echo(
+                f"Warning: {node} was dropped by `dynamo prepare --without`, and a removed node"
+                " cannot rejoin. To add a machine, use `dynamo prepare`.",
+                err=True,
+            )
+        issued = wanted or {node: [] for node in current}
         for node, hosts in issued.items():
             named = hosts or authority.hosts_of(node)
             until = authority.issue(node, named, processes)
             click.echo(
                 f"{directory / node}: valid for {', '.join([*named, 'localhost'])} until {until:%F}"
             )
-        _warn(authority, wanted)
+        _warn(authority, wanted, current)
     except OSError as error:
         raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
     how = (
@@ -85,7 +107,7 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
             f"Do not copy {directory / CA_KEY_FILE} to the nodes: anyone who has it can add a node."
         )
     elif authority.replaced_until:
-        others = ", ".join(node for node in authority.nodes() if node not in issued)
+        others = ", ".join(node for node in current if node not in issued)
         click.echo(
             f"The CA certificate was also renewed. Distribute the new {directory / CA_FILE} to"
             f" {f'{others} and ' if others else ''}all clients: the old one expires on"
@@ -97,13 +119,53 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
         )
 
 
-def _warn(authority: CertificateAuthority, issued: Iterable[str]) -> None:
+@cert.command(
+    epilog="""\b
+Examples:
+  dynamo cert rotate certs start   # trust a new CA as well as the old one
+  dynamo cert rotate certs switch  # use certificates from the new CA
+  dynamo cert rotate certs finish  # stop trusting the old CA"""
+)
+@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("step", type=click.Choice([*_ROTATION_STEPS]), metavar="STEP")
+def rotate(directory: Path, step: str) -> None:
+    """Replace the CA without downtime.
+
+    STEP is start, switch or finish, in that order. Each step rewrites the nodes' subdirectories of
+    DIRECTORY. Install them on all nodes before you run the next step.
+    """
+    advance, advice = _ROTATION_STEPS[step]
+    try:
+        if not (directory / CA_FILE).exists():
+            raise ConfigError(f"{directory} has no CA; specify the directory with {CA_KEY_FILE}")
+        authority = CertificateAuthority(directory, None, datetime.now(UTC))
+        dropped = dropped_nodes(directory)
+        hosts = {
+            node: authority.hosts_of(node) for node in authority.nodes() if node not in dropped
+        }
+        if step == "finish" and not authority.is_rotating:
+            click.echo("Warning: no CA rotation is in progress, so the CA is unchanged.", err=True)
+        advance(authority)
+        for node, named in hosts.items():
+            authority.issue(node, named)
+            click.echo(f"{directory / node}: updated")
+            if update_install_script(directory / node):
+                click.echo(f"{directory / node / INSTALL}: replaced; the original is {INSTALL}.old")
+    except OSError as error:
+        raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
+    click.echo(
+        'Install each directory on its node, and wait for "certificates reloaded" in its log.'
+    )
+    click.echo(advice.format(ca=directory / CA_FILE))
+
+
+def _warn(authority: CertificateAuthority, issued: Collection[str], current: Iterable[str]) -> None:
     if flaw := why_invalid_cluster_name(authority.cluster):
         click.echo(
             f"Warning: {flaw}; set [node] http_cert to present a different certificate to clients.",
             err=True,
         )
-    hosts = {node: set(authority.hosts_of(node)) for node in authority.nodes()}
+    hosts = {node: set(authority.hosts_of(node)) for node in (*current, *issued)}
     for node in issued:
         others = [named for other, named in hosts.items() if other != node]
         # Warn of hosts that all other certificates name, such as a load balancer. This needs at

@@ -3,8 +3,12 @@
 certs/
   ca.key      the authority's key; it stays off the nodes
   ca.pem      its certificate, for clients
+  ca-next.key the key that replaces it, during a rotation
   n1/         the `certs_dir` of n1: ca.pem and node.pem
     2/        the same for n1-2, the second process of `dynamo serve --processes`
+
+During a rotation, ca.pem holds the old certificate followed by the new one. The files alone show
+how far the rotation has progressed, so an interrupted step can be repeated.
 """
 
 import ipaddress
@@ -21,9 +25,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from dynamo.core.ids import is_node_id, process_node_id
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, write_atomically
+from dynamo.tls.chains import read_certificates, to_pem
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 
 CA_KEY_FILE: Final = "ca.key"
+_NEXT_KEY_FILE: Final = "ca-next.key"
 
 NODE_LIFE: Final = timedelta(days=800)
 """The lifetime of a node's certificate. Apple's systems refuse more than 825 days."""
@@ -50,20 +56,22 @@ class CertificateAuthority:
         self._directory = directory
         self._now = now
         self.is_new = not (directory / CA_FILE).exists()
+        self._trusted: list[x509.Certificate] = []
         if self.is_new:
             self.cluster = _checked_cluster(cluster)
             directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
             if not (directory / CA_KEY_FILE).exists():
                 write_atomically(directory / CA_KEY_FILE, _pem(_new_key()))
         else:
-            self._certificate = _read_certificate(directory / CA_FILE)
-            self.cluster = _cluster_in(self._certificate, directory)
+            self._trusted = _read_certificates(directory / CA_FILE)
+            self.cluster = _cluster_in(self._trusted[0], directory)
             if cluster not in (None, self.cluster):
                 raise ConfigError(
                     f"{directory} belongs to cluster {self.cluster!r}, not {cluster!r}"
                 )
         self._key = _read_key(directory / CA_KEY_FILE)
-        if not self.is_new and self._key.public_key() != self._certificate.public_key():
+        own = next((one for one in self._trusted if _is_key_of(self._key, one)), None)
+        if not self.is_new and own is None:
             raise ConfigError(
                 f"{directory / CA_KEY_FILE} is not the private key for {directory / CA_FILE};"
                 " restore both files"
@@ -71,13 +79,52 @@ class CertificateAuthority:
         # Renew the CA certificate if it would expire before a new node certificate. It keeps its
         # key and name, so nodes with the old and the renewed one accept each other.
         self.replaced_until: datetime | None = None
-        if not self.is_new and self._certificate.not_valid_after_utc < now + NODE_LIFE:
-            self.replaced_until = self._certificate.not_valid_after_utc
-        if self.is_new or self.replaced_until:
-            self._certificate = self._own_certificate()
-            write_atomically(
-                directory / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE
-            )
+        if own is None:
+            self._trust([self._ca_certificate(self._key)])
+        elif own.not_valid_after_utc < now + NODE_LIFE:
+            self.replaced_until = own.not_valid_after_utc
+            renewed = self._ca_certificate(self._key)
+            self._trust([renewed if one is own else one for one in self._trusted])
+
+    def start_rotation(self) -> None:
+        """Create a second CA, which is trusted but does not sign certificates yet."""
+        if len(self._trusted) == 1:
+            key = _new_key()
+            write_atomically(self._directory / _NEXT_KEY_FILE, _pem(key))
+            self._trust([*self._trusted, self._ca_certificate(key)])
+        elif self._signs_with_newest:
+            raise ConfigError("a CA rotation is already in progress; run its `finish` step first")
+
+    def switch_to_new_ca(self) -> None:
+        """Sign with the new CA from now on, and discard the old CA's key."""
+        if len(self._trusted) == 1:
+            raise ConfigError("no CA rotation is in progress; run the `start` step first")
+        if not self._signs_with_newest:
+            key = _read_key(path := self._directory / _NEXT_KEY_FILE)
+            if not _is_key_of(key, self._trusted[-1]):
+                raise ConfigError(f"{path} is not the private key of the new CA; restore the file")
+            write_atomically(self._directory / CA_KEY_FILE, _pem(key))
+            self._key = key
+        (self._directory / _NEXT_KEY_FILE).unlink(missing_ok=True)
+
+    def finish_rotation(self) -> None:
+        """Stop trusting the old CA."""
+        if not self._signs_with_newest:
+            raise ConfigError("the old CA is still in use; run the `switch` step first")
+        self._trust(self._trusted[-1:])
+
+    @property
+    def is_rotating(self) -> bool:
+        """Whether both an old and a new CA are trusted."""
+        return len(self._trusted) > 1
+
+    @property
+    def _signs_with_newest(self) -> bool:
+        return _is_key_of(self._key, self._trusted[-1])
+
+    def _trust(self, certificates: list[x509.Certificate]) -> None:
+        self._trusted = certificates
+        write_atomically(self._directory / CA_FILE, to_pem(certificates).encode(), _PUBLIC_MODE)
 
     def nodes(self) -> list[str]:
         """The nodes that have a certificate here."""
@@ -115,13 +162,13 @@ class CertificateAuthority:
             .sign(self._key, hashes.SHA256())
         )
         home.mkdir(DIRECTORY_MODE, exist_ok=True)
-        write_atomically(home / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE)
+        write_atomically(home / CA_FILE, to_pem(self._trusted).encode(), _PUBLIC_MODE)
         write_atomically(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM))
         return certificate.not_valid_after_utc
 
-    def _own_certificate(self) -> x509.Certificate:
-        builder = self._builder(self._issuer, self._key, CA_LIFE, is_authority=True)
-        return builder.sign(self._key, hashes.SHA256())
+    def _ca_certificate(self, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+        builder = self._builder(self._issuer, key, CA_LIFE, is_authority=True)
+        return builder.sign(key, hashes.SHA256())
 
     @property
     def _issuer(self) -> x509.Name:
@@ -155,7 +202,8 @@ class CertificateAuthority:
             encipher_only=False,
             decipher_only=False,
         )
-        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        signing_key = key if is_authority else self._key
+        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
         return (
             x509.CertificateBuilder()
             .subject_name(name)
@@ -179,7 +227,7 @@ def hosts_in_certificate(certs_dir: Path) -> list[str]:
     path = certs_dir / NODE_FILE
     if not path.exists():
         return []
-    extensions = _read_certificate(path).extensions
+    extensions = _read_certificates(path)[0].extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return [
         *names.get_values_for_type(x509.DNSName),
@@ -257,8 +305,12 @@ def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def _read_certificate(path: Path) -> x509.Certificate:
+def _is_key_of(key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate) -> bool:
+    return key.public_key() == certificate.public_key()
+
+
+def _read_certificates(path: Path) -> list[x509.Certificate]:
     try:
-        return x509.load_pem_x509_certificate(path.read_bytes())
+        return read_certificates(path)
     except ValueError as error:
         raise ConfigError(f"{path} is damaged; restore or delete the file") from error

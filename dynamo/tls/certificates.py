@@ -119,7 +119,7 @@ class NodeCertificates:
                 raise ConfigError(
                     f"[node] {setting}: {new.file} is signed by a different CA than the one in"
                     " use; run `dynamo cert create` on the original certificate directory, or"
-                    " restart all nodes to change the CA"
+                    " change the CA with `dynamo cert rotate`, installing every step"
                 )
         return contexts
 

@@ -30,6 +30,7 @@ from dynamo.commands.prepare.texts import (
     render_node_files,
     render_shared_files,
 )
+from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
@@ -76,6 +77,24 @@ def open_deployment(directory: Path) -> Iterator[PreparedCluster | None]:
         except BlockingIOError:
             raise ConfigError(f"another `dynamo prepare` is writing {directory}") from None
         yield _read_site(directory) if any(directory.iterdir()) else None
+
+
+def dropped_nodes(directory: Path) -> set[str]:
+    """The nodes that `--without` has dropped; none if `dynamo prepare` did not make `directory`."""
+    if not (directory / SITE_FILE).exists():
+        return set()
+    site = _read_site(directory)
+    return site.assigned_node_ids - site.nodes.keys()
+
+
+def update_install_script(folder: Path) -> bool:
+    """Update a node's install script if it predates CA rotation, and return whether it did."""
+    script = folder / INSTALL
+    if not script.exists() or b'!= authority(".")' not in script.read_bytes():
+        return False
+    shutil.copy2(script, script.with_suffix(".old"))
+    _write(script, read_sample("install/node.sh"))
+    return True
 
 
 def _read_site(directory: Path) -> PreparedCluster:

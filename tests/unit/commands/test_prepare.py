@@ -8,8 +8,11 @@ import shlex
 import shutil
 import signal
 import socket
+import ssl
 import stat
 import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -30,8 +33,10 @@ from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import is_generated
 from dynamo.credentials import read_login_file
 from dynamo.errors import ConfigError
+from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import load
 from dynamo.tls.authority import hosts_in_certificate
+from dynamo.tls.certificates import NodeCertificates
 
 THREE = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 FIRST = (*THREE, "--balancer", "10.0.0.10", "--partitions", "64")
@@ -325,3 +330,61 @@ def test_parse_machine_accepts_bracketed_ipv6():
     for wrong in ("[fd00::1]:8098", "[fd00::1", "[db1]"):
         with pytest.raises(ConfigError):
             parse_machine(wrong)
+
+
+def cert(*words, status=0):
+    done = CliRunner().invoke(main, ["cert", *map(str, words)], catch_exceptions=False)
+    assert done.exit_code == status, done.output
+    return done.output
+
+
+def test_dropped_node_gets_no_new_certificate(shop):
+    prepare(shop, "--without", "n2")
+    before = contents(shop / "n2")
+    cert("create", shop)
+    cert("rotate", shop, "start")
+    assert contents(shop / "n2") == before
+    assert "n2 was dropped" in cert("create", shop, "n2")
+
+
+def shake_hands(dialler, listener):
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = dialler.to_peers.wrap_bio(down, up)
+    server = listener.for_peers.wrap_bio(up, down, server_side=True)
+    for end in (client, server) * 3:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    assert client.getpeercert()
+    assert server.getpeercert()
+
+
+def test_running_nodes_accept_each_other_throughout_ca_rotation(shop, tmp_path, monkeypatch):
+    nodes = {}
+    for name in ("n1", "n2"):
+        installed = shutil.copytree(shop / name, tmp_path / name)
+        config = NodeConfig(node_id=name, data_dir=tmp_path, certs_dir=str(installed))
+        nodes[name] = NodeCertificates(config, "shop", lambda: int(time.time() * 1000))
+    original = nodes["n1"].contexts
+    (shop / "n1/install").write_text('authority("/etc/dynamo") != authority(".")')
+    for step in ("start", "start", "switch", "switch", "finish", "finish"):
+        cert("rotate", shop, step)
+        for name, node in nodes.items():
+            check_before_install(shop / name, tmp_path / name, monkeypatch, "10.0.0.1")
+            shutil.copytree(shop / name, tmp_path / name, dirs_exist_ok=True)
+            node.reload_if_changed()
+            shake_hands(nodes["n1"].contexts, nodes["n2"].contexts)
+            shake_hands(nodes["n2"].contexts, nodes["n1"].contexts)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(nodes["n2"].contexts, original)
+
+
+def test_ca_rotation_steps_cannot_be_skipped(shop, tmp_path, monkeypatch):
+    assert "`start`" in cert("rotate", shop, "switch", status=1)
+    shutil.copytree(shop / "n1", tmp_path / "original")
+    cert("rotate", shop, "start")
+    assert "`switch`" in cert("rotate", shop, "finish", status=1)
+    shutil.copytree(shop / "n1", tmp_path / "started")
+    for step, installed in (("switch", "original"), ("finish", "started")):
+        cert("rotate", shop, step)
+        with pytest.raises(SystemExit, match="missed a step"):
+            check_before_install(shop / "n1", tmp_path / installed, monkeypatch, "10.0.0.1")
