@@ -389,14 +389,19 @@ async def _joined(node: Node) -> None:
 async def log_why_not_joined(node: Node) -> None:
     """Log why a node has not joined: whether each seed answers, and which must start first."""
     me = node.config.node_id
-    seeds = sorted({seed.node_id for seed in node.config.seeds})
+    seeds = sorted(node.config.named_seeds)
     answers = await asyncio.gather(*(_try_seed(node, seed) for seed in seeds if seed != me))
+    discovery = node.links.discovery
+    answers += await asyncio.gather(*(_try_seed(node, seed) for seed in discovery.seeds))
+    answers += discovery.failures.values()
     message = "still waiting to join the cluster"
     if node.view.ring.placement is None and seeds and seeds[0] != me:
         message += (
             f": start a seed node or correct [node] seeds; a new cluster requires {seeds[0]},"
             " because the seed with the lowest ID creates it"
         )
+    elif node.view.ring.placement is None and node.config.seeds and not seeds:
+        message += ": seeds without a node ID can only be used to join a running cluster"
     log.warning(message, extra={"seeds": "; ".join(answers)})
 
 
@@ -409,7 +414,7 @@ async def _try_seed(node: Node, seed: NodeId) -> str:
 
 
 def _warn_of_size(node: Node) -> None:
-    nodes = {node.view.me, *node.view.peers(), *(seed.node_id for seed in node.config.seeds)}
+    nodes = {node.view.me, *node.view.peers(), *node.config.named_seeds}
     defaults = node.view.properties.properties_of((DEFAULT_BUCKET_TYPE, b""))
     assert defaults is not None, "the default type always exists"
     for sentence in advice.warnings_about_cluster_size(len(nodes), defaults):

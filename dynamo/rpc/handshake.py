@@ -22,6 +22,7 @@ send a `MembershipStatement`. That release has no TLS, and is refused above feat
 Requests carry their age relative to the hello (`transit.py`).
 """
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
@@ -52,6 +53,10 @@ than its timeout plus this time.
 """
 
 _SHOWN_CHARS = 120
+_URI_CHARS = 140  # the quoted URI of a node with the longest cluster name and ID
+_OTHER_LISTENER = re.compile(
+    r"but (\S+) is listening at that address|certificate issued to 'dynamo://[^/]+/(\S+)'"
+)
 _SET_TLS = 'set [node] certs_dir, and set peer_tls to "offer" or "require"'
 
 
@@ -259,7 +264,17 @@ def certificate_refusal(me: ClusterHandshakeParty, node: str, proven: str | None
     """Why a certificate is not that of a node of this cluster; "" if it is, or without TLS."""
     if proven in (None, node_uri(me.cluster, node)):
         return ""
-    return f"{node} presented a certificate issued to {_quote(proven or 'no node')}"
+    return f"{node} presented a certificate issued to {proven or 'no node'!r:.{_URI_CHARS}}"
+
+
+def listener_named_in(refusal: str) -> NodeId | None:
+    """The node that responded, if a handshake failed because a different node was wanted.
+
+    Earlier releases identify themselves only in this text. The result is just a hint, which the
+    next handshake verifies.
+    """
+    found = _OTHER_LISTENER.search(refusal)
+    return NodeId(name) if found and is_node_id(name := found[1] or found[2]) else None
 
 
 def _admit(

@@ -87,9 +87,9 @@ def _warnings_about_addresses(node: NodeConfig) -> Iterator[str]:
             f"[node] advertise_host is {node.advertise_host}, which other machines cannot reach,"
             f" but seeds includes {remote[0]}; set advertise_host to this machine's address"
         )
-    used = dict(node.seeds)
+    used = node.named_seeds
     for seed, address in node.seeds:
-        if address != used[seed]:
+        if seed and address != used[seed]:
             yield (
                 f"[node] seeds lists {seed} at both {address} and {used[seed]}, and only the last"
                 " address is used; give each seed its own node_id"

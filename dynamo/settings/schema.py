@@ -162,13 +162,18 @@ _BucketTypes = Annotated[
 
 
 class Seed(NamedTuple):
-    """A node that others ask about the cluster when they join; written `n1@10.0.0.1:9098`."""
+    """A node that others ask about the cluster when they join; written `n1@10.0.0.1:9098`.
+
+    `node_id` is empty for a seed that is given only by its address.
+    """
 
     node_id: NodeId
     address: Address
 
 
-_Seeds = Annotated[tuple[Seed, ...], msgspec.Meta(description='a list of "id@host:port"')]
+_Seeds = Annotated[
+    tuple[Seed, ...], msgspec.Meta(description='a list of "id@host:port" or "host:port"')
+]
 _Addresses = Annotated[
     Mapping[NodeId, Address], msgspec.Meta(description='a table of id = "host:port"')
 ]
@@ -296,7 +301,8 @@ class NodeConfig:
             including the seeds themselves. The seed with the lowest ID creates the cluster, and
             admits other nodes once a second seed responds. List at least two, because a single seed
             that loses its disk may create a second cluster. A node without seeds creates its own
-            cluster.
+            cluster. A seed without an ID, such as `db.example:9098`, refers to whichever node
+            responds there, and can only be used to join an existing cluster.
         peer_addresses: Addresses to use for specific nodes instead of the addresses that they
             advertise.
         zone: Failure domain of this node, such as a rack or room. A key's replicas are placed in
@@ -561,6 +567,11 @@ class NodeConfig:
         return (
             Address(host, self.redis_advertise_port or self.redis_port) if self.redis_port else None
         )
+
+    @property
+    def named_seeds(self) -> dict[NodeId, Address]:
+        """The addresses of the seeds that have a node ID."""
+        return {seed.node_id: seed.address for seed in self.seeds if seed.node_id}
 
     @property
     def advertised_rpc(self) -> Address:

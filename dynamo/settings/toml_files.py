@@ -187,11 +187,13 @@ def parse_address(text: str) -> Address:
 
 
 def parse_seed(text: str) -> Seed:
-    """Parse a seed `id@host:port`.
+    """Parse a seed `id@host:port` or `host:port`.
 
     Raises:
         ValueError: not a seed.
     """
+    if "@" not in text:
+        return Seed(NodeId(""), parse_address(text))
     node_id, _, address = text.partition("@")
     return Seed(_parse_node_id(node_id), parse_address(address))
 
@@ -380,7 +382,7 @@ def toml_value(value: object) -> str:
             # JSON strings are TOML strings, except that TOML requires DEL to be escaped.
             return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
         case Seed():
-            return toml_value(f"{value.node_id}@{value.address}")
+            return toml_value(f"{value.node_id}@{value.address}".removeprefix("@"))
         case Address() | Path():
             return toml_value(str(value))
         case list() | tuple():

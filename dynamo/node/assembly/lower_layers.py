@@ -119,7 +119,7 @@ class LowerLayers:
             ctx.cluster.bucket_defaults,
             # All nodes must derive identical gossiped facts from the bucket types in the settings,
             # so they all name the same creator (`claimant`): the lowest node id.
-            claimant=min([ctx.me, *(seed.node_id for seed in ctx.config.seeds)]),
+            claimant=min([ctx.me, *ctx.config.named_seeds]),
             shows_built_in=bool(ctx.config.redis_port),
         )
         self.view = view = ClusterView(ctx.me, ctx.cluster.partitions, properties)

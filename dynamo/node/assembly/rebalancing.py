@@ -100,7 +100,7 @@ class RebalancingParts:
         self.incoming_moves = IncomingPartitionCopier(view, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
         self.progress_poller = MoveProgressPoller(
-            view, send, self._progress, {seed.node_id for seed in ctx.config.seeds}
+            view, send, self._progress, ctx.config.named_seeds.keys()
         )
         proposer = Proposer(ctx, view, send, publisher, self.voter)
         self.plans = MembershipPlanner(ctx, view, self.progress_poller, proposer, planner)

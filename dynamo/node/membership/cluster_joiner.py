@@ -85,6 +85,7 @@ class ClusterJoiner:
         self._peers = peers
         self._clock_s = ctx.clock_s
         self._seeds = seeds
+        self._is_founder = view.me == min(seeds) if seeds else not ctx.config.seeds
         self._seed_group_count = max(1, math.ceil(len(seeds) / REDIALS_AT_ONCE))
         self._found = found
         self._exchange_error = ""
@@ -164,7 +165,7 @@ class ClusterJoiner:
         """Whether this node may create the first placement now."""
         if self._peers.name_taken_refusals() or self._view.membership.partition_holders():
             return False
-        if self._view.me != min(self._seeds, default=self._view.me):
+        if not self._is_founder:
             return False
         # If this node has lost its disk, the members of its cluster will dial it. Wait for them.
         if self._seeds == {self._view.me} and waited_s < DIALLED_S_MAX:

@@ -21,6 +21,7 @@ from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, immediate_handler
+from dynamo.node.peers.seed_discovery import SeedDiscovery
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, ClusterHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
@@ -45,7 +46,8 @@ class PeerLinks(Part):
     """A node's connections to its peers.
 
     Attributes:
-        seeds: the seeds in the settings, with their addresses.
+        seeds: the seeds in the settings that have a node ID, with their addresses.
+        discovery: identifies the other seeds.
         instances: tracks which process is using each peer's node id.
         peers: sends requests to other nodes.
         server: receives requests from other nodes.
@@ -69,7 +71,7 @@ class PeerLinks(Part):
         self._clock_s = ctx.clock_s
         self._config = ctx.config
         self._dials: Counter[NodeId] = Counter()
-        self.seeds = {seed.node_id: seed.address for seed in ctx.config.seeds}
+        self.seeds = ctx.config.named_seeds
         identity = ClusterHandshakeParty(
             node_id=view.me,
             cluster=ctx.cluster.name,
@@ -104,6 +106,7 @@ class PeerLinks(Part):
         if len(self.seeds) <= REDIALS_AT_ONCE:
             # If the only seed has lost its disk, it founds a new cluster unless it is dialled soon.
             self.peers.urgent = self.seeds.keys()
+        self.discovery = SeedDiscovery(ctx.config, view, self.peers, self.update_connections)
         self.server = RpcServer(
             wire,
             identity,
@@ -132,7 +135,7 @@ class PeerLinks(Part):
         }
 
     def jobs(self) -> Mapping[str, Job]:
-        return {**self.heartbeats.jobs(), **self.gossip.jobs()}
+        return {**self.heartbeats.jobs(), **self.gossip.jobs(), **self.discovery.jobs()}
 
     def metrics(self) -> Sequence[Metric]:
         peers, server = self.peers, self.server
@@ -220,7 +223,8 @@ class PeerLinks(Part):
     def _wanted_peers(self) -> list[NodeId]:
         """The nodes to be connected to: members, and seeds that are not known to be removed."""
         membership = self._view.membership
-        strangers = {seed for seed in self.seeds if membership.get(seed) is None}
+        seeds = self.seeds | self.discovery.seeds
+        strangers = {seed for seed in seeds if membership.get(seed) is None}
         return sorted((self._view.peers() | strangers) - {self._view.me})
 
     def _resolve(self, node: NodeId) -> Address | None:
@@ -234,7 +238,7 @@ class PeerLinks(Part):
             return overridden
         record = self._view.membership.get(node)
         known = [record.rpc] if record is not None else []
-        seed = self.seeds.get(node)
+        seed = self.seeds.get(node) or self.discovery.seeds.get(node)
         if seed is not None and seed not in known:
             known.append(seed)
         self._dials[node] += 1

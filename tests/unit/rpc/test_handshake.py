@@ -27,6 +27,7 @@ from dynamo.rpc.handshake import (
     encode_refusal,
     encode_welcome,
     judge_hello,
+    listener_named_in,
 )
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 from dynamo.tls.names import node_uri
@@ -271,3 +272,9 @@ def test_arbitrary_bytes_are_refused_or_raise_protocol_error(body: bytes) -> Non
             assert judge_hello(ME, prefix + body).refusal
         with contextlib.suppress(ProtocolError, HandshakeRefused):
             check_answer(identity(N1), prefix + body, N2)
+
+
+def test_certificate_refusal_identifies_the_listener() -> None:
+    refusal = identity(N1).certificate_refusal("wanted", node_uri("c" * 64, "n" * 64))
+    assert listener_named_in(refusal) == "n" * 64
+    assert listener_named_in("connection refused") is None
