@@ -68,7 +68,8 @@ _RIVALS_MESSAGE: Final = (
     "{me} and {peer} are in two groups of nodes that have removed each other's members; the smaller"
     ' group stops and keeps its data. See "Mutual removal" in the manual'
 )
-_STORED_RIVAL: Final = re.compile(r'\S+ and (\S+) .*"Mutual removal"')
+_STORED_RIVAL: Final = re.compile(r" (\S+) (?:are in two groups|have removed nodes of each other)")
+"""Finds the peer in `_RIVALS_MESSAGE`, including the wording that earlier releases stored."""
 
 
 class MembershipGate(Part):
@@ -133,7 +134,7 @@ class MembershipGate(Part):
     @property
     def stopped_by_rival(self) -> NodeId | None:
         """The peer on the larger side, if this node was shut out after a mutual removal."""
-        found = _STORED_RIVAL.match(self.why_must_stop)
+        found = _STORED_RIVAL.search(self.why_must_stop)
         return NodeId(found[1]) if found else None
 
     @property
