@@ -2,7 +2,7 @@
 
 import tracemalloc
 
-from dynamo.core.dumps.contents import DumpCursor, DumpPage
+from dynamo.core.dumps.contents import CollectionChunkBatch, DumpCursor, DumpPage
 from dynamo.core.dumps.verifying import DumpVerifier
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Key, encode_key
@@ -26,3 +26,12 @@ def peak_bytes(pages):
 
 def test_verifier_memory_does_not_grow_with_the_number_of_keys():
     assert 2 * peak_bytes(2) > peak_bytes(30)
+
+
+def test_key_with_invalid_chunks_is_omitted_with_its_chunks():
+    good, bad = (encode_key(Key(b"t", b"b", name)) for name in (b"good", b"bad"))
+    piece = CollectionChunkBatch(bad, [bytes(16)], [b"?"], is_first=True)
+    page = DumpPage([bad, good], [STATE, STATE], DumpCursor(), pieces=[piece])
+    rest, errors = DumpVerifier().omit_invalid_keys(page)
+    assert rest == DumpPage([good], [STATE], DumpCursor(), may_lack=True, omitted=[bad])
+    assert errors.keys() == {bad}

@@ -143,9 +143,11 @@ async def put_json(client, path, document):
 
 @pytest.mark.parametrize("path", PROPERTY_PATHS)
 async def test_properties_are_accepted_with_zero_one_or_two_wrappers(client, path):
-    for r, document in enumerate(
-        [{"r": 1}, {"props": {"r": 2}}, {"props": {"props": {"r": 3}}}], 1
-    ):
+    for r, document in [
+        (1, {"r": 1}),
+        ("all", {"props": {"r": "all"}}),
+        ("one", {"props": {"props": {"r": "one"}}}),
+    ]:
         response = await put_json(client, path, document)
         assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
         assert json.loads((await client.get(path)).body)["props"]["r"] == r
@@ -183,3 +185,10 @@ async def test_property_warnings_are_bounded(client):
     properties = {f"{number}{'x' * 100}": 1 for number in range(30)}
     response = await put_json(client, "/buckets/b/props", {"props": properties})
     assert len(response.headers["x-dynamo-warning"]) < 2000
+
+
+@pytest.mark.parametrize("path", ["/buckets/b/props", "/types/multi/props"])
+async def test_update_to_quorum_above_n_val_is_accepted_with_a_warning(client, path):
+    response = await put_json(client, path, {"r": 2})
+    assert response.status == 204
+    assert response.headers["x-dynamo-warning"].startswith("unattainable-quorum: r ")
