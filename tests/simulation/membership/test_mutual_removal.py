@@ -131,7 +131,7 @@ def test_stopped_node_rejoins_only_if_its_rival_knows_all_its_removals(has_own_r
         world.crash("n3")
         world.network.heal_all()
         lineage = world.machines["n3"].lineage
-        reason = 'n3 and n1 are in two groups of nodes. See "Mutual removal" in the manual'
+        reason = 'n3 and n1 are in two groups of nodes. See "Removed on both sides" in the manual'
         lineage.write(replace(lineage.read(), shut_out=reason))
         await world.start("n3")
         await asyncio.sleep(3)
