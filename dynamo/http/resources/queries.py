@@ -5,7 +5,7 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import Completeness, RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
@@ -117,7 +117,7 @@ class QueryHandlers:
             _timeout_s(given),
             wanted,
             pattern,
-            asked=RequestOptions(r=parse_r(given)),
+            asked=self._quorum_options(request, bucket, given),
             completeness=completeness,
         )
         with_terms = with_terms and asked.field != KEYS  # there, each key is its own term
@@ -139,6 +139,21 @@ class QueryHandlers:
         ending = json_bytes(results.final_fields())[1:-1]
         body = b'{"%b":[%b]%b}' % (results.name.encode(), listed, ending and b"," + ending)
         return HttpReply(200, JSON + VARY, body)
+
+    def _quorum_options(
+        self, request: HttpRequest, bucket: Bucket, given: Mapping[str, str]
+    ) -> RequestOptions:
+        """The query's `r`. An invalid one only warns, because releases before 0.8 ignored it."""
+        properties = self._api.buckets.properties(*bucket)
+        try:
+            asked = RequestOptions(r=parse_r(given))
+            if asked.r is not None:
+                properties.read_quorum(asked)
+        except BadRequest:
+            reason = "unless it is a quorum name or a number up to the bucket's n_val"
+            request.warnings += (ignored_parameter("r", reason),)
+            return NO_OPTIONS
+        return asked
 
 
 async def _stream_pages(

@@ -33,6 +33,14 @@ async def paged(client, path, size):
     return [page["keys"] for page in pages]
 
 
+@pytest.mark.parametrize("r", ["9", "most", "%0d%0a"])
+async def test_invalid_quorum_only_warns(client, r):
+    await store(client, "k", age_int=1)
+    response = await client.get(f"{INDEX}/age_int/1?r={r}")
+    assert (response.status, json.loads(response.body)) == (200, {"keys": ["k"]})
+    assert response.headers["x-dynamo-warning"].startswith("ignored-parameter: r ")
+
+
 async def test_results_are_ordered_by_term_and_paginated(client):
     for key, age in {"a": 10, "b": "9, -300", "c": -2, "d": 10**30}.items():
         await store(client, key, age_int=age, name_bin=key * 2)
