@@ -401,6 +401,8 @@ class ObjectService:
 
     def _replace_result(self, at_ms: int | None, request: AnyUpdateRequest) -> PutResult:
         result, view = object_result(request), None
+        if result.is_replay:
+            at_ms = result.expires_at_ms
         if result.state:
             conflicts, key_hash = (
                 self._properties(*request.key[:2]).conflicts,
@@ -455,6 +457,8 @@ class ObjectService:
             result = await self._object_requests.update(
                 key, TouchObject(at_ms, attempt), *terms[:2], timeout_s, trace, session
             )
+            if result.is_replay:
+                at_ms = result.expires_at_ms
             return TouchResult(result.existed, False, self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session

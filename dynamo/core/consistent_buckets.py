@@ -134,7 +134,9 @@ class _KeyInOrder:
         """Write a value or a tombstone, if its condition holds."""
         live, attempt = self.live, operation.attempt
         if attempt and (recorded := self._find_result(attempt)):
-            return self._replay(recorded, operation.value if operation.returns_state else None)
+            _, expires_at_ms = write_and_expiry_times(operation.value)
+            shown = operation.value if operation.returns_state else None
+            return self._replay(recorded, shown, has_ttl=expires_at_ms is not None)
         mismatch = find_mismatch(operation.condition, self._as_resource())
         result = ObjectResult(live is not None, mismatch)
         if mismatch is not None or (live is None and is_tombstone(operation.value)):
@@ -151,11 +153,11 @@ class _KeyInOrder:
         """Change the expiry, and keep the version."""
         expires_at_ms, attempt = operation.expires_at_ms, operation.attempt
         if attempt and (recorded := self._find_result(attempt)):
-            return self._replay(recorded)
+            return self._replay(recorded, None, has_ttl=expires_at_ms is not None)
         if (live := self.live) is None:
             return self._decline(ObjectResult(False), attempt)
         if attempt:
-            self._record(attempt, RecordedResult(True))
+            self._record(attempt, RecordedResult(True, None, live.version))
         after = self._write(
             with_write_and_expiry_times(live.value, live.modified_at_ms, expires_at_ms),
             live.version,
@@ -208,15 +210,24 @@ class _KeyInOrder:
     def _record(self, attempt: Attempt, result: RecordedResult) -> None:
         self._ledger = with_result(self._ledger, attempt, result)
 
-    def _replay(self, recorded: RecordedResult, value: Encoded | None = None) -> UpdateOutcome:
+    def _replay(
+        self, recorded: RecordedResult, value: Encoded | None, *, has_ttl: bool
+    ) -> UpdateOutcome:
         """Return a recorded result, and show `value` under the version that the write created.
 
         This is a linearizable read, because only a minority may have stored the entry so far.
         """
-        result = ObjectResult(recorded.existed, recorded.mismatch)
+        result = ObjectResult(recorded.existed, recorded.mismatch, is_replay=True)
+        live = self.live if self.live and self.live.version == recorded.version else None
+        if live:
+            result.expires_at_ms = live.expires_at_ms
+        elif has_ttl:
+            result.expires_at_ms = 0  # the version has expired, or was replaced or deleted
         if value is not None and recorded.version.counter:
-            if self.live and self.live.version == recorded.version:
-                value = self.live.value  # it has the original timestamps
+            if live:
+                value = live.value  # it has the original timestamps
+            else:  # the expiry in the retry's value never took effect
+                value = with_write_and_expiry_times(value, write_and_expiry_times(value)[0], None)
             result.state = _Object(value, recorded.version, 0, None).as_state()
         return self.keep(result.to_result())
 

@@ -513,12 +513,16 @@ class ObjectResult(Struct, array_like=True):
         mismatch: the part of the condition that did not hold, so that nothing was changed.
         is_from_stand_ins: no primary has answered the read.
         state: the encoded state to show the client; b"" if there is none, or it is too large.
+        is_replay: an earlier attempt has already performed the write (feature level 8).
+        expires_at_ms: in a replay, when the written version expires; None if never.
     """
 
     existed: bool
     mismatch: Mismatch | None = None
     is_from_stand_ins: bool = False
     state: bytes = b""
+    is_replay: bool = False
+    expires_at_ms: int | None = None
 
     def to_result(self) -> Result:
         """Wrap this in a `Result`. `unpack_object_result` decodes it from `Result.packed`."""

@@ -22,12 +22,12 @@ class Attempt(Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         key: the idempotency key, a version 7 UUID.
-        number: starts at 1. It is 0 if the client does not count, so any request may be a retry.
+        number: starts at 1.
         fingerprint: a checksum of the request, which detects the reuse of a key.
     """
 
     key: Annotated[bytes, Meta(min_length=16, max_length=16)]
-    number: Annotated[int, Meta(ge=0, le=ATTEMPTS_MAX)]
+    number: Annotated[int, Meta(ge=1, le=ATTEMPTS_MAX)]
     fingerprint: Annotated[int, Meta(ge=0, lt=2**32)] = 0
 
     @property

@@ -29,14 +29,14 @@ def attempt_of(
     if IDEMPOTENCY_KEY not in headers and ATTEMPT not in headers:
         return None
     number = request.derived[_attempt_number]
-    if match := _match_key(headers.get(IDEMPOTENCY_KEY, "")):
-        if not (reason := _why_unsupported(api, target, number, is_touch=is_touch)):
-            return Attempt(bytes.fromhex(match[2].replace("-", "")), number)
+    if not number:  # applications and HTTP libraries send their own keys, under other rules
+        reason = f"{IDEMPOTENCY_KEY} has no effect without {ATTEMPT}"
+    elif not (match := _match_key(headers.get(IDEMPOTENCY_KEY, ""))):
+        raise BadRequest(f"{IDEMPOTENCY_KEY} must be a version 7 UUID")
+    elif reason := _why_unsupported(api, target, is_touch=is_touch):
         api.retries.require_known_level()
     else:
-        reason = f"{IDEMPOTENCY_KEY} must be a version 7 UUID"
-        if number:  # otherwise only warn, since some HTTP libraries add their own keys to any write
-            raise BadRequest(reason)
+        return Attempt(bytes.fromhex(match[2].replace("-", "")), number)
     if number > 1:
         raise AttemptRejected(reason)
     request.warnings += (f"not-retryable: {reason}",)
@@ -51,12 +51,10 @@ def _attempt_number(headers: Headers) -> int:
     return _NUMBERS[text]
 
 
-def _why_unsupported(api: Api, target: PathNames, number: int, *, is_touch: bool) -> str:
+def _why_unsupported(api: Api, target: PathNames, *, is_touch: bool) -> str:
     bucket = Bucket(target.bucket_type, target.bucket)
     if not target.key:
         return "a write with a generated key cannot be retried"
-    if (is_touch or not number) and not api.buckets.properties(*bucket).consistent:
-        if is_touch:
-            return "a touch can be retried only in a consistent bucket"
-        return f"{ATTEMPT} is required unless the bucket is consistent"
+    if is_touch and not api.buckets.properties(*bucket).consistent:
+        return "a touch can be retried only in a consistent bucket"
     return api.retries.why_unsupported(bucket)

@@ -48,7 +48,7 @@ async def test_bucket_reports_retry_support(node, client, send, path, consistent
     assert found == {"supported": True, "consistent": consistent, "window_ms": 30_000}
 
 
-@pytest.mark.parametrize("number", [None, 1, 2])
+@pytest.mark.parametrize("number", [1, 2])
 async def test_replay_returns_original_version_after_other_writes(client, send, number):
     path, body = f"{ONE}?returnbody=true", b"compressible" * 100
     first = await send("PUT", path, 1, body)
@@ -60,7 +60,6 @@ async def test_replay_returns_original_version_after_other_writes(client, send, 
     assert (await client.get(ONE)).status == 404
 
 
-@pytest.mark.parametrize("number", [None, 2])
 @pytest.mark.parametrize(
     ("method", "path", "headers", "status"),
     [
@@ -70,9 +69,9 @@ async def test_replay_returns_original_version_after_other_writes(client, send, 
     ],
 )
 async def test_late_attempt_cannot_succeed_after_retry_failed(
-    client, send, method, path, headers, status, number
+    client, send, method, path, headers, status
 ):
-    assert (await send(method, path, number, b"", headers)).status == status
+    assert (await send(method, path, 2, b"", headers)).status == status
     await client.put(ONE, b"later")
     assert (await send(method, path, 1, b"", headers)).status == status
     assert (await client.get(ONE)).body == b"later"
@@ -84,6 +83,32 @@ async def test_replayed_touch_does_not_affect_later_value(client, send):
         assert (await send("POST", f"{ONE}/touch?ttl_s=500", number)).status == 204
         assert ("x-dynamo-ttl" in (await client.get(ONE)).headers) == (number == 1)
         await client.put(ONE, If_Match="*")
+
+
+@pytest.mark.parametrize("suffix", ["?", "?returnbody=true&", "/touch?"])
+async def test_replay_reports_remaining_ttl_of_its_version(client, send, suffix):
+    body, headers = (b"", {}) if "touch" in suffix else (b"mine", {"If-Match": "*"})
+
+    async def reported_ttl_s(number):
+        response = await send("POST", f"{ONE}{suffix}ttl_s=50000", number, body, headers)
+        assert response.body == (body if "returnbody" in suffix else b"")
+        return float(response.headers["x-dynamo-ttl"])
+
+    await client.put(ONE)
+    assert await reported_ttl_s(1) > 5000
+    await client.ask("POST", f"{ONE}/touch?ttl_s=5000")
+    assert 0 < await reported_ttl_s(2) <= 5000
+    await client.put(ONE, If_Match="*")
+    assert await reported_ttl_s(3) == 0
+
+
+@pytest.mark.parametrize("ahead_ms", [0, -(10**7)])
+async def test_key_without_attempt_number_does_not_affect_writes(client, send, ahead_ms):
+    for body in b"first", b"first", b"second":
+        response = await send("PUT", ONE, None, body, ahead_ms=ahead_ms)
+        assert (await client.get(ONE)).body == body
+        assert response.headers["x-dynamo-warning"].startswith("not-retryable")
+        await client.ask("DELETE", ONE)
 
 
 async def test_key_reused_for_different_request_returns_422(send):
@@ -101,7 +126,7 @@ async def test_key_reused_for_different_request_returns_422(send):
 @pytest.mark.parametrize("ahead_ms", [-(10**7), 10**7])
 async def test_key_outside_window_is_rejected_with_cluster_time(node, client, send, ahead_ms):
     before_ms = node.cluster_ms()
-    for number, definite in (1, "true"), (2, "false"), (None, "false"):
+    for number, definite in (1, "true"), (2, "false"):
         rejected = await send("PUT", ONE, number, ahead_ms=ahead_ms)
         assert outcome(rejected) == (409, definite)
         assert before_ms <= int(rejected.headers["x-dynamo-time"]) <= node.cluster_ms()
@@ -185,6 +210,7 @@ async def test_nothing_is_retried_below_level_8(node, client, send, monkeypatch,
     assert not json.loads((await client.get(path.replace("keys/k", "retries"))).body)["supported"]
     # This node has prepared for level 8, so other nodes may have switched to it.
     assert outcome(await send("PUT", path, 1)) == (503, "true")
+    assert (await send("DELETE", path, None)).status == 404
     monkeypatch.setattr(node.upgrade, "own_release", lambda: ReleaseInfo("0.8.0", 8, 7))
     assert "not-retryable" in (await send("PUT", path, 1)).headers["x-dynamo-warning"]
     assert outcome(await send("PUT", path, 2)) == (409, "false")
