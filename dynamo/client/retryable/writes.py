@@ -63,6 +63,10 @@ class WriteRetrier:
             try:
                 answer = await self._send_in_rounds(request.with_retry(retry), retry, deadline_s)
                 cluster_ms = _time_of_rejection(answer)
+            except OutOfSpace:
+                if retry.unknown is not None or self._now_s() >= deadline_s:
+                    raise
+                break
             finally:
                 if cluster_ms is None:  # a rejected lane may be ahead of the cluster time
                     self._keys.release(lane)
@@ -71,10 +75,12 @@ class WriteRetrier:
             if retry.unknown is not None:
                 return _require_settled(answer, retry.unknown)
             if cluster_ms is None or self._now_s() >= deadline_s:
-                break
-        if "not-retryable:" in answer.headers.get(WARNING, ""):
-            self._modes.forget(bucket)
-        return answer
+                if "not-retryable:" in answer.headers.get(WARNING, ""):
+                    self._modes.forget(bucket)
+                return answer
+        # Nothing has taken effect, and the idempotency key may be the only obstacle: recording it
+        # takes disk space, and a ledger rejects all keys for a while if the clocks are set back.
+        return await self._send(request, deadline_s)
 
     async def _send_in_rounds(
         self, request: ClientRequest, retry: RetryState, deadline_s: float

@@ -21,6 +21,8 @@ UNKNOWN = says(503, b"request timed out")
 DEFINITE = says(503, b"not ready", X_Dynamo_Definite="true")
 OLD_NODE = says(404, b"<html>", Content_Type="text/html")
 REJECTED = says(409, b"attempt rejected", X_Dynamo_Time=str(TIME_MS // 2))
+NO_SPACE = b"W-value unsatisfied: 0/2\nno disk space"
+FULL = says(507, NO_SPACE, X_Dynamo_Definite="true")
 
 
 def reports(**changes):
@@ -118,6 +120,21 @@ async def test_keys_follow_the_cluster_time_when_it_jumps_back():
     expected = [TIME_MS, *[TIME_MS // 2] * 3]
     assert [*map(time_ms, sent(server))] == pytest.approx(expected, abs=60_000)
     assert sent(server, "X-Dynamo-Attempt") == ["1"] * 4
+
+
+@pytest.mark.parametrize("failures", [[REJECTED] * 3, [FULL]])
+async def test_write_is_sent_without_a_key_that_cannot_be_recorded(failures):
+    async with scripted(reports(), *failures, STORED) as (server, bucket):
+        await bucket.put("k", b"v")
+    assert sent(server, "X-Dynamo-Attempt") == ["1"] * len(failures) + [None]
+
+
+async def test_key_is_never_dropped_after_an_unknown_outcome():
+    async with scripted(reports(), says(507, NO_SPACE), FULL) as (server, bucket):
+        with pytest.raises(DynamoError) as caught:
+            await bucket.put("k", b"v")
+    assert not caught.value.definite
+    assert all(sent(server))
 
 
 async def test_retry_of_update_repeats_the_kept_ttl():
