@@ -1,7 +1,8 @@
 """Replaces expired values with tombstones while garbage collection is blocked.
 
-Collection needs every node. A tombstone needs only enough replicas to rule out a TTL extension
-(`evictor.py`), so expired values need not accumulate during an outage.
+Collection needs every node. A tombstone needs only the key's primaries (`evictor.py`), so the
+expired values of other keys need not accumulate during an outage. A majority would not be enough,
+because an absent primary may have acknowledged a touch with W=1.
 """
 
 import asyncio

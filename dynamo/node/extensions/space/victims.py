@@ -47,11 +47,13 @@ class Victim(NamedTuple):
         key: encoded.
         until_ms: the key is spared if it turns out to expire later; infinite if it is never spared.
         size_bytes: the size of its state; 0 if unknown.
+        needs_all_primaries: the key is spared unless every primary has a complete copy to compare.
     """
 
     key: bytes
     until_ms: float
     size_bytes: int
+    needs_all_primaries: bool = False
 
 
 class _LowestRanked:
@@ -119,8 +121,12 @@ class VictimSelector:
         expired, by_ms = _LowestRanked(), self.expiries_final_until_ms()
         async for key, at_ms, size_bytes in self._listed(only_hints=False):
             is_candidate = at_ms <= by_ms and size_bytes > SMALL_BYTES
-            if is_candidate and self._can_confirm_expiry(key, at_ms, by_ms):
-                expired.offer(-size_bytes, Victim(key, by_ms, size_bytes))
+            if (
+                is_candidate
+                and self._view.reachable.issuperset(self._view.primaries(key))
+                and self._can_confirm_expiry(key, at_ms, by_ms)
+            ):
+                expired.offer(-size_bytes, Victim(key, by_ms, size_bytes, needs_all_primaries=True))
         return self._own_first(expired.lowest(1))
 
     async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
