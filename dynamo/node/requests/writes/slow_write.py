@@ -391,7 +391,8 @@ class SlowPathWrite:
             return False
         required = self._poll_primaries()
         has_relays_left = any(len(self._relays.get(node, ())) < _RELAYS_MAX for node in required)
-        if self._tally.verdict is QuorumVerdict.MET and not (may_relay and has_relays_left):
+        is_met = self._tally.verdict is QuorumVerdict.MET
+        if is_met and not (may_relay and has_relays_left):
             self._advance()  # there is nothing left to send, so further comparisons are wasted
             return not self.done.done()
         awaited = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}
@@ -408,7 +409,8 @@ class SlowPathWrite:
                 self._primary_of(node), node, responsive
             )
             self._ctx.counters.writes_hedged += is_sent
-            if action is Action.RELAY or (may_relay and node in required):
+            # A relay makes any failure indefinite, so a sloppy write first meets its quorum.
+            if action is Action.RELAY or (is_met and node in required):
                 is_sent |= self._relay(node, responsive)
             if is_sent and self._trace_recorder is not None:
                 self._trace_recorder.record_straggler(node)
