@@ -20,7 +20,7 @@ NodeId = NewType("NodeId", str)
 Actor = NewType("Actor", bytes)
 """The writer id in a dot: 8 random bytes.
 
-A node draws a new actor at every start and after every loss of data.
+A node draws a new actor after a crash, and whenever it may have lost data.
 """
 
 ACTOR_BYTES = 8

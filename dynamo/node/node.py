@@ -170,6 +170,7 @@ class Node(NodeAssembly):
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
         check_settings(self.view)
+        self._actor_keeper.load_ticket()
         self.view.on_change.append(self._on_fact)
         self.view.on_return.append(self._versions.forget_all_detached_writes)
         await check_not_running_elsewhere(
@@ -202,6 +203,7 @@ class Node(NodeAssembly):
             # Wait for the peers to connect back. Until then they would send this node no messages,
             # and would take over as Paxos coordinators of its partitions without asking it.
             await self._until(self.links.have_peers_connected_back, CONNECT_BACK_WAIT_S_MAX)
+            await self._actor_keeper.redeem_ticket()
             self._serves = not self.is_withdrawn
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:
@@ -311,6 +313,7 @@ class Node(NodeAssembly):
 
     async def stop(self) -> None:
         """End all jobs and connections, then wait for pending commits."""
+        await self._actor_keeper.deposit_token()
         await self.ctx.tasks.close()
         await self.coordinator.batcher.close()
         await self.regions.close()
@@ -318,6 +321,7 @@ class Node(NodeAssembly):
         await self.links.close()
         await self.stores.hints.close()
         await self.tree_checkpointer.close()
+        await self._actor_keeper.store_ticket()
         await self.stores.engine.close()
 
     def _on_fact(self, fact: Fact) -> None:

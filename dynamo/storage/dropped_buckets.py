@@ -30,6 +30,9 @@ class DroppedBuckets:
         self._count = 0
         self._last: tuple[bytes, ...] = ()  # the storage key prefix of the last bucket added
 
+    def __bool__(self) -> bool:
+        return self._count > 0
+
     def add(self, storage_key: bytes, key: bytes) -> None:
         """Remember the partition and bucket of an object that is being dropped."""
         # Skip an object of the same bucket as the last one. A tag after that prefix marks a key

@@ -34,7 +34,7 @@ from dynamo.core.encoding.codec import (
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.objects.dead_keys import death_ms
-from dynamo.core.versioning.actors import DotGenerator
+from dynamo.core.versioning.actors import DotGenerator, RetiredActor
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import NoDiskSpace, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
@@ -105,6 +105,7 @@ class ObjectStore(ObjectReader):
             (`core/objects/generations.py`), so that a merge need not store it.
         shortened: the prefixes of the keys whose records may be stored in a compact form
             (`short_forms.py`).
+        extra_operations: operations that are added to every commit that changes objects.
     """
 
     def __init__(
@@ -138,6 +139,7 @@ class ObjectStore(ObjectReader):
         self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self.shortened: tuple[bytes, ...] = ()
+        self.extra_operations: tuple[Operation, ...] = ()
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollectedTombstones()
         self._dropped = DroppedBuckets(self.dot_generator.renew_actor)
@@ -150,6 +152,11 @@ class ObjectStore(ObjectReader):
         self.dot_generator.renew_actor()
         for derived_table in self._derived_tables:
             derived_table.mark_suspect(storage_key)
+
+    def retire_actor(self) -> RetiredActor | None:
+        """Stop using the actor. Returns it only if the disk is known to hold all of its writes."""
+        retired = self.dot_generator.retire_actor()
+        return None if self._pending or self._dropped else retired
 
     def add_derived_table(self, derived_table: DerivedTable) -> None:
         """Register a derived table for all later changes."""
@@ -521,7 +528,7 @@ class ObjectStore(ObjectReader):
         """
         pending = self._pending
         changes: list[ObjectChange] = []
-        operations: list[Operation] = []
+        operations = [*self.extra_operations]
         for change in batch:
             storage_key, before, after = change.storage_key, change.before, change.after
             if after is not before:

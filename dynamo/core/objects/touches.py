@@ -90,7 +90,7 @@ def state_after_touch(
 def _touch_actor(state: Siblings, actor: Actor, minted_count: int) -> Actor:
     """The separate actor with which this process writes the touches (TTL changes) of a key.
 
-    As a number, it is `actor` plus the counter of the process's first touch of the key.
+    As a number, it is `actor` plus the counter of that actor's first touch of the key.
     """
     own = int.from_bytes(actor)
     for known in state.entries:

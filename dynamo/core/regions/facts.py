@@ -40,7 +40,7 @@ Tombstones of keys written by older actors are collected only after the pause.
 """
 
 _TOUCH_ACTORS: Final = 2**36
-"""The size of the range of actor ids that one process uses for touches (TTL changes).
+"""The size of the range of actor ids that one actor reserves for touches (TTL changes).
 
 A touch's actor is the process's own actor, read as a number, plus a write counter
 (`core/objects/touches.py`).

@@ -27,7 +27,7 @@ class NamedDot(Struct, frozen=True, kw_only=True):
             `#6ac1` if the origin is unknown. An entry named `retry#...` cancels the earlier
             attempts of a retried write.
         node: The member that owns the actor, if known.
-        actor: The actor's ID in hexadecimal. A node uses a new ID each time it starts, and when it
+        actor: The actor's ID in hexadecimal. A node uses a new ID after a crash, and when it
             writes a key of which it has no replica.
         counter: A number that increases with each of the actor's writes, possibly with gaps.
     """

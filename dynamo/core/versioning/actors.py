@@ -5,10 +5,9 @@ from a state that lacks an earlier dot of the same actor. A clock has one counte
 means "seen up to here", so the later dot would mark the earlier value as superseded (see
 `core/versioning/siblings.py`; Riak lost data this way in the kv679 family of bugs).
 
-Every new process, and any process that may have lost a key's state, therefore takes a new random
-actor. The current actor is never persisted, so it cannot be reused after a lost log tail, a wiped
-disk or a restore from backup. A persistent count of process starts would be rolled back with the
-disk, and would then repeat.
+A process that may have lost a key's state therefore takes a new random actor. So does a new
+process, whose disk may have lost its log tail or been restored from a snapshot. The exception is a
+planned restart, after which a peer confirms the previous actor (`node/stores/actor_tickets.py`).
 
 An actor costs 20 bytes in the clock of each key that it writes, so a new one is taken only when
 state may have been lost, not for each write.
@@ -37,13 +36,16 @@ bytes. The actors of imports and restores belong to no node.
 
 from collections.abc import Callable
 from hashlib import blake2s
-from typing import Final
+from typing import Final, NamedTuple
 
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.versioning.siblings import Context
 
 _CHECKSUM_BYTES: Final = 2
 _RANDOM_PREFIX_BYTES: Final = 4
+
+KEPT_DOTS_MAX: Final = 2**34
+"""An actor with more dots is replaced at the next restart, long before any counter limit."""
 
 
 def make_actor_for_node(drawn: bytes, owner: str, region: str) -> Actor:
@@ -59,11 +61,21 @@ def make_actor_for_region(drawn: bytes, region: str) -> Actor:
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
 
 
+class RetiredActor(NamedTuple):
+    """An actor that no longer mints dots, with the state that another process needs to resume."""
+
+    actor: Actor
+    minted_count: int
+    region: str
+
+
 class DotGenerator:
     """Mints dots for the current actor.
 
     Attributes:
         actor: the current actor.
+        process_id: random bytes that identify this process. An actor does not, because it can
+            outlive a process.
     """
 
     def __init__(self, draw: Callable[[], bytes], owner: str = "") -> None:
@@ -78,7 +90,9 @@ class DotGenerator:
         self.actor = Actor(b"")
         self._minted_count = 0
         self._region = ""
+        self._is_provisional = False
         self.renew_actor()
+        self.process_id = bytes(self.actor)
 
     def enter_region(self, region: str) -> None:
         """From now on, mint dots only with actors that are marked with this region id."""
@@ -93,6 +107,8 @@ class DotGenerator:
 
         A write that then fails leaves a harmless gap.
         """
+        if self._is_provisional:
+            self.renew_actor()
         minted_count = self._minted_count
         self._minted_count = minted_count + 1
         return self.actor, minted_count
@@ -113,6 +129,31 @@ class DotGenerator:
         drawn = self.draw_extra_actor()
         self.actor = make_actor_for_region(drawn, self._region) if self._region else drawn
         self._minted_count = 0
+        self._is_provisional = False
+
+    @property
+    def is_worth_keeping(self) -> bool:
+        """Whether this process owns an actor that has been used and is far from exhausted."""
+        return not self._is_provisional and 0 < self._minted_count <= KEPT_DOTS_MAX
+
+    def retire_actor(self) -> RetiredActor | None:
+        """Switch to a new actor, and return the old one if it is worth keeping."""
+        retired = RetiredActor(self.actor, self._minted_count, self._region)
+        is_worth_keeping = self.is_worth_keeping
+        self.renew_actor()
+        return retired if is_worth_keeping else None
+
+    def resume_provisionally(self, retired: RetiredActor) -> None:
+        """Adopt an earlier process's actor. A write before its confirmation takes a new one."""
+        self.actor, self._minted_count, self._region = retired
+        self._is_provisional = True
+
+    def settle_provisional_actor(self, is_confirmed: bool) -> bool:
+        """Keep or replace the provisional actor, if it is still current. Returns True if kept."""
+        if self._is_provisional and not is_confirmed:
+            self.renew_actor()
+        is_kept, self._is_provisional = self._is_provisional, False
+        return is_kept
 
     def draw_extra_actor(self) -> Actor:
         """Create an extra actor id for this node, e.g. to write a key that it has no copy of."""

@@ -86,6 +86,7 @@ from dynamo.node.requests.writes.forwarded_writes import ForwardedWriteHandler
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer
+from dynamo.node.stores.actor_tickets import ActorTokenHolder
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore
@@ -364,6 +365,7 @@ class NodeAssembly(LowerLayers, ABC):
             LineageAnnouncer(view, self.dispatch.send, self._lineage_tracker, self._restore),
             self.gate,
             self.removal,
+            ActorTokenHolder(view),
             time,
             stores,
             self.tree_checkpointer,

@@ -37,6 +37,7 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.placement.voter import VoteRecord
 from dynamo.node.replica.replica import Replica
+from dynamo.node.stores.actor_tickets import ActorKeeper
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore, record_process_start
@@ -113,6 +114,8 @@ class LowerLayers:
 
     def _build_stores(self, engine: Engine, lineage: LineageStore) -> None:
         ctx = self.ctx
+        before = lineage.read()
+        self._previous_start = before.last_start if before and before.starts else b""
         started = record_process_start(lineage, ctx.rng.randbytes(START_BYTES))
         properties = PropertyRegistry(
             ctx.cluster.types,
@@ -197,6 +200,15 @@ class LowerLayers:
         self.user_publisher = UserPublisher(view, send, publisher)
         self._lag_monitor = LagMonitor(
             ctx, view, self.stores.engine, links.heartbeats, links.peers.send
+        )
+        self._actor_keeper = ActorKeeper(
+            ctx,
+            view,
+            self.stores,
+            links.peers,
+            start=self._lineage_tracker.lineage.last_start,
+            previous_start=self._previous_start,
+            ordered_databases=lambda: self.modes.ordered,
         )
         self.removal = NodeRemover(view, links.peers, publisher, self.gate)
         self.redis_addresses = RedisAddresses(ctx, view, send)

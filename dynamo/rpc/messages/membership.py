@@ -155,3 +155,27 @@ class AskRedisAddress(Request[RedisAddress]):
 @request(62, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
 class WithdrawRedisAddress(Request[Done]):
     """Announces that the sender is about to stop, so Redis clients should not be sent to it."""
+
+
+ACTOR_TOKEN_BYTES = 16
+
+
+@request(254, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=8)
+class DepositActorToken(Request[Done]):
+    """Asks the peer to hold a token while the sender restarts (`node/stores/actor_tickets.py`)."""
+
+    token: Annotated[bytes, msgspec.Meta(max_length=ACTOR_TOKEN_BYTES)]
+
+
+@reply(253)
+class ActorTokenVerdict(Reply):
+    """Whether the peer held the token, in which case the sender may resume its actor."""
+
+    is_valid: bool
+
+
+@request(252, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=8)
+class RedeemActorToken(Request[ActorTokenVerdict]):
+    """Asks the peer to confirm and forget the token that the sender deposited."""
+
+    token: bytes

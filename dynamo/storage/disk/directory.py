@@ -9,8 +9,7 @@
       processes/    with `dynamo serve --processes`: the data directories 2/, 3/, ... of the others
 
 A new directory gets its format file first. So a directory that has files but no format file belongs
-to another program, and is left alone. Actors are not stored, for the reason in
-`core/versioning/actors.py`.
+to another program, and is left alone.
 """
 
 import fcntl

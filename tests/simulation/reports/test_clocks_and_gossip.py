@@ -52,7 +52,7 @@ def test_vector_clock_report_identifies_removed_and_restarted_nodes():
         assert [(one.body, one.named_dot.name) for one in seen.siblings] == [(b"tea", primary)]
         assert [(one.body, one.named_dot.name) for one in seen.hidden] == [(b"milk", stand_in)]
 
-        await world.stop(primary)
+        world.crash(primary)
         await world.start_all()
         await put(world, primary, b"rice")
         world.crash(stand_in)

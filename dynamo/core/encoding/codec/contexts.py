@@ -17,7 +17,7 @@ from dynamo.errors import CodecError
 CONTEXT_COUNTER_MAX = 2**48
 """The highest counter that a context may contain.
 
-An actor lives as long as a process and needs nine years to get here at a million writes a second,
+A process needs nine years to bring its actor to this limit at a million writes a second,
 so no genuine context is refused. A client can make up a context, and a write with it mints a dot
 above its counters. This limit keeps such dots far from overflowing 64 bits. A made-up context harms
 only the key that is written with it: that key's contexts can exceed the limit, and are then

@@ -118,7 +118,7 @@ class TermRegistry(Part):
         self._stopwatch_s = ctx.stopwatch_s
         self._cluster_name = ctx.cluster.name
         self._cluster = b""
-        self._process = self._serial = stamps.initial_stamp_serial(objects.dot_generator.actor)
+        self._process = self._serial = stamps.initial_stamp_serial(objects.dot_generator.process_id)
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}

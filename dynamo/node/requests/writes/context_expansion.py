@@ -1,6 +1,6 @@
 """Expands a client's shortened causal context to all the writes (dots) that it stands for.
 
-A key's clock has an entry for each actor that wrote it, and each start of a node is a new actor.
+A key's clock has an entry for each actor that wrote it, and each crash of a node adds an actor.
 After thousands of restarts the complete clock does not fit into a header. So clients get only the
 *heads*: the newest dot of each actor with live values (`Siblings.context`), as Git names a history
 by the tips of its branches. Before the write is stored, the dots that the heads replaced are added
