@@ -21,7 +21,8 @@ of the worlds of regions, outages, guards, order and conditions, from seed 1000 
 Without --regions, one seed in sixteen from 1000 on checks availability from the first moment of a
 single fault (`onset/`). With `--only onset`, every seed does. One in 32 checks that stalls shorter
 than the grace period cause no wrong results (`grace/`, or `--only grace`). Another one in 32
-checks the guarantees of retried writes (`retries/`, or `--only retries`).
+checks the guarantees of retried writes (`retries/`, or `--only retries`). One in 64 checks that
+nodes resume their actors safely (`actors/`, or `--only actors`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -38,6 +39,8 @@ from dataclasses import dataclass, field, replace
 
 from tests.search import GARBAGE_OBJECTS_MIN
 from tests.simulation.support.chunks import chunks_of_seed
+from tests.simulation.swarm.actors import trial as of_actors
+from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.cluster import trial as of_cluster
 from tests.simulation.swarm.cluster.plans import (
     NAMED_SEEDS,
@@ -66,7 +69,7 @@ from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
-RETRIES = "retries"
+RETRIES, ACTORS = "retries", "actors"
 
 
 def run(
@@ -83,12 +86,16 @@ def run(
     if only:
         replay += f" --only {only}"
     try:
-        with chunks_of_seed(seed), trees_of_seed(seed) as trees_judge:
+        with (
+            chunks_of_seed(seed),
+            trees_of_seed(seed) as trees_judge,
+            DotChecker().watching() as dots,
+        ):
             result = trees_judge.add_to(_run(seed, regions=regions, only=only, keep_all=keep_all))
     except Exception as error:
         error.add_note(f"replay: {replay}")
         raise
-    return replace(result, replay=replay)
+    return replace(dots.add_to(result), replay=replay)
 
 
 def has_outages(seed: int, *, regions: bool = False) -> bool:
@@ -116,6 +123,11 @@ def has_retries(seed: int, *, regions: bool = False) -> bool:
     return not regions and seed >= NAMED_SEEDS and seed % 32 == 2
 
 
+def has_actors(seed: int, *, regions: bool = False) -> bool:
+    """Whether a seed checks that nodes resume their actors safely."""
+    return not regions and seed >= NAMED_SEEDS and seed % 64 == 18
+
+
 def _on_its_disks(seed: int, plan: Plan) -> Plan:
     has_slow_disks = seed >= NAMED_SEEDS and seed % 16 in (4, 10)
     return with_slow_disks(plan) if has_slow_disks else plan
@@ -136,6 +148,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_grace.follow(seed, draw_grace(seed), keep_all=keep_all)
     if only == RETRIES or (not only and has_retries(seed, regions=regions)):
         return of_retries.follow(seed, draw_retries(seed), keep_all=keep_all)
+    if only == ACTORS or (not only and has_actors(seed, regions=regions)):
+        return of_actors.follow(seed, of_actors.draw(seed), keep_all=keep_all)
     if only:
         return of_cluster.follow(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
@@ -226,7 +240,7 @@ def main() -> None:
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
         "--only",
-        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, RETRIES, *FEATURES],
+        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, RETRIES, ACTORS, *FEATURES],
         help="the clients of this feature alone",
     )
     asked = parser.parse_args()
