@@ -396,7 +396,8 @@ def test_expired_value_in_sloppy_bucket_is_pruned_once_all_primaries_reply():
         assert size_bytes(world, SLIDING) < 300
 
 
-def test_counter_grows_by_46_bytes_per_restart():
+@pytest.mark.parametrize(("is_planned", "growth_bytes"), [(False, 46), (True, 0)])
+def test_counter_grows_only_after_a_crash(is_planned, growth_bytes):
     @story()
     async def _(world, first, *_):
         sizes = []
@@ -404,9 +405,12 @@ def test_counter_grows_by_46_bytes_per_restart():
             await say(world, first, "INCR k")
             await asyncio.sleep(0.1)
             sizes.append(size_bytes(world))
-            await world.stop(first)
+            if is_planned:
+                await world.stop(first)
+            else:
+                world.crash(first)
             await world.start_all()
-        assert sizes[2] - sizes[0] == 2 * 46
+        assert sizes[2] - sizes[0] == 2 * growth_bytes
 
 
 @pytest.mark.parametrize(("add", "pop"), [("ZADD k 1 m", "ZPOPMIN k"), ("SADD k m", "SPOP k 1")])

@@ -125,7 +125,7 @@ def has_retries(seed: int, *, regions: bool = False) -> bool:
 
 def has_actors(seed: int, *, regions: bool = False) -> bool:
     """Whether a seed checks that nodes resume their actors safely."""
-    return not regions and seed >= NAMED_SEEDS and seed % 64 == 18
+    return not regions and seed >= NAMED_SEEDS and seed % 64 == 50
 
 
 def _on_its_disks(seed: int, plan: Plan) -> Plan:
