@@ -8,7 +8,6 @@ One node serves a whole page, and during a partition it cannot reach the primari
 Reads of such keys are repeated as single requests, which the client routes by key.
 """
 
-import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -70,6 +69,7 @@ class BulkOperation(Generic[_Given, _Done]):
         encode: turns one of the caller's items into its key and its JSON; raises `BadRequest`.
         decode: turns the server's result for a successful key into the caller's result.
         send_singly: the single request for a key that a bulk request cannot serve.
+        reread: reads one key within a timeout, if a bulk read has not reached its replicas.
     """
 
     name: Literal["get", "put", "delete"]
@@ -77,6 +77,7 @@ class BulkOperation(Generic[_Given, _Done]):
     encode: Callable[[_Given], tuple[bytes, bytes]]
     decode: Callable[[BulkResult], _Done]
     send_singly: Callable[[_Given], Awaitable[_Done]]
+    reread: Callable[[_Given, float], Awaitable[_Done]] | None = None
 
 
 class BulkCall(Generic[_Given, _Done]):
@@ -185,7 +186,9 @@ class BulkCall(Generic[_Given, _Done]):
                     yield entry, self._decode_result(result)
             for at in range(0, len(unreached), _SINGLE_READS_MAX):
                 batch, began_s = unreached[at : at + _SINGLE_READS_MAX], time.monotonic()
-                reads = await asyncio.gather(*(self._read_again(*pair, left_s) for pair in batch))
+                reads = await self._client_parts.connections.gather(
+                    self._read_again(*pair, began_s + left_s) for pair in batch
+                )
                 left_s -= time.monotonic() - began_s
                 for read in reads:
                     yield read
@@ -201,13 +204,13 @@ class BulkCall(Generic[_Given, _Done]):
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
     async def _read_again(
-        self, entry: BulkEntry[_Given], result: BulkResult, timeout_s: float
+        self, entry: BulkEntry[_Given], result: BulkResult, until_s: float
     ) -> tuple[BulkEntry[_Given], _Done | DynamoError]:
         """Read one key with a single request. If that fails, keep its bulk result."""
-        if timeout_s > 0:
-            with suppress(DynamoError, TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    return entry, await self._operation.send_singly(entry.given)
+        reread, timeout_s = self._operation.reread, until_s - time.monotonic()
+        if reread is not None and timeout_s > 0:
+            with suppress(DynamoError):
+                return entry, await reread(entry.given, timeout_s)
         return entry, self._decode_result(result)
 
     def _decode_result(self, result: BulkResult) -> _Done | DynamoError:

@@ -48,8 +48,11 @@ def make_bulk_read_call(
             key=result.key or result.key_base64,
         )
 
+    def reread(key: _Key, timeout_s: float) -> Awaitable[Found[T]]:
+        return get(key, **{**options, "timeout_s": timeout_s})
+
     operation: BulkOperation[_Key, Found[T]] = BulkOperation(
-        "get", ReadOptions, _encode, decode, lambda key: get(key, **options)
+        "get", ReadOptions, _encode, decode, lambda key: get(key, **options), reread
     )
     return BulkCall(requests, operation, keys, options)
 

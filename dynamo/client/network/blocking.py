@@ -12,7 +12,7 @@ import os
 import sys
 import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import TypeVar
 
@@ -106,6 +106,9 @@ class BlockingConnections:
 
     async def sleep(self, pause_s: float) -> None:
         time.sleep(pause_s)  # noqa: ASYNC251 - these connections block their caller
+
+    async def gather(self, calls: Iterable[Awaitable[_R]]) -> list[_R]:
+        return [await call for call in calls]
 
     async def _run_without_worker(self, work: Work[_R]) -> _R:
         """Do `work` without the background thread, on connections of its own."""

@@ -7,7 +7,7 @@ close the connections of its parent.
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -47,6 +47,9 @@ class Connections(Protocol):
 
     async def sleep(self, pause_s: float) -> None:
         """Sleep for `pause_s` seconds, asynchronously or by blocking the thread."""
+
+    async def gather(self, calls: Iterable[Awaitable[_R]]) -> list[_R]:
+        """Await calls concurrently, or one after the other if they block. None may raise."""
 
 
 @dataclass(slots=True)
@@ -93,6 +96,9 @@ class LoopConnections:
 
     async def sleep(self, pause_s: float) -> None:
         await asyncio.sleep(pause_s)
+
+    async def gather(self, calls: Iterable[Awaitable[_R]]) -> list[_R]:
+        return await asyncio.gather(*calls)
 
     def _loop_transport(self) -> _LoopTransport:
         try:
