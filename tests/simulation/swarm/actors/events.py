@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
+from chaos.simulation.world import until
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import encode_key
@@ -59,6 +60,9 @@ class Operator:
         values = {name: f"{name}/{self._rounds}" for name in names}
         # Write before reading, because read repair would show a node the dots that it has lost.
         await asyncio.gather(*(put(world, name, key, values[name], WRITE) for name in names))
+        # An emptied node does not count towards read quorums until it has been rebuilt.
+        refills = [world.node(name).stores.refill for name in names]
+        await until(lambda: all(refill.has_all_data for refill in refills), within_s=120)
         seen = seen_in(await get(world, names[0], key, READ))
         await put(world, names[0], key, f"merged/{self._rounds}", WRITE, context=seen.context)
         if lost := {*values.values()} - seen.values:
@@ -76,9 +80,7 @@ class Operator:
         """Start a node, on an empty disk if its peers detect a rollback."""
         world, machine = self._world, self._world.machines[name]
         await world.start(name)
-        async with asyncio.timeout(60):
-            while not (machine.is_serving or machine.gave_up):  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: machine.is_serving or machine.gave_up, within_s=60)
         if shut_out(machine):
             world.crash(name)
             world.wipe(name)
