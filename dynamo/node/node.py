@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from dynamo.core.cluster.backups import BackupInterval
-from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
+from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.membership import member_fact_name
 from dynamo.errors import (
@@ -159,10 +159,10 @@ class Node(NodeAssembly):
         await forget_original_starts(self._lineage_tracker, self._facts)
         for fact in self._facts.load():
             try:
-                self.view.merge_fact(fact)
+                self.view.merge_fact(fact, is_stored=True)
                 self._senders.epochs.on_fact_stored(fact)
                 self.view.generations.record_fact_on_disk(fact)
-            except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
+            except CodecError as error:  # gossip brings it again if it is valid
                 log.error("stored metadata record is invalid", extra={"reason": str(error)})
         if self.gate.stopped_by_rival:
             await recheck_mutual_removal(self.gate, self.links.peers)
@@ -172,6 +172,7 @@ class Node(NodeAssembly):
         check_settings(self.view)
         self._actor_keeper.load_ticket()
         self.view.on_change.append(self._on_fact)
+        self.view.on_n_val_change.append(self.stores.trees.on_properties_changed)
         self.view.on_return.append(self._versions.forget_all_detached_writes)
         await check_not_running_elsewhere(
             self.view,
@@ -329,5 +330,3 @@ class Node(NodeAssembly):
             self.links.update_connections()
         # Save the newest gossiped fact of this name: another callback may have replaced `fact`.
         self._facts.save_in_background(fact.name)
-        if fact.name[:1] in (PROPERTIES, TYPE):
-            self.stores.trees.on_properties_changed()

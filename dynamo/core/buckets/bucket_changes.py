@@ -136,7 +136,7 @@ def empty_bucket_changes(by: NodeId) -> BucketChanges:
 
 def encode_changes(bucket: Bucket, changes: BucketChanges) -> Fact:
     """Encode a bucket's property changes for gossip. Equal changes give equal facts."""
-    return _fact(_name_of(bucket), changes)
+    return _fact(fact_name_of(bucket), changes)
 
 
 def _fact(name: bytes, changes: BucketChanges) -> Fact:
@@ -211,7 +211,8 @@ def merge_bucket_change_facts(one: Fact, other: Fact) -> Fact:
     return fact
 
 
-def _name_of(bucket: Bucket) -> bytes:
+def fact_name_of(bucket: Bucket) -> bytes:
+    """The name of the fact that holds the property changes of a bucket."""
     return PROPERTIES + bytes([len(bucket.bucket_type)]) + bucket.bucket_type + bucket.bucket
 
 

@@ -7,7 +7,8 @@ its buckets that do not set that property themselves. Types and changes are fact
 """
 
 import copy
-from collections.abc import Mapping
+from collections import ChainMap
+from collections.abc import Mapping, MutableMapping
 from typing import NamedTuple, cast
 
 from dynamo.core.buckets.bucket_changes import (
@@ -16,6 +17,7 @@ from dynamo.core.buckets.bucket_changes import (
     decode_changes,
     empty_bucket_changes,
     encode_changes,
+    fact_name_of,
 )
 from dynamo.core.buckets.bucket_types import BucketType, check_type_name, decode_type, encode_type
 from dynamo.core.buckets.properties import Properties
@@ -43,7 +45,7 @@ CHANGED_BUCKETS_MAX = 4096
 type for many buckets with the same properties."""
 
 REMEMBERED_BUCKETS_MAX = 6144
-"""The most buckets that have, or ever had, changed properties.
+"""The most buckets that have, or ever had, changed properties, below feature level 8.
 
 A bucket that was reset still counts: if the reset were forgotten, gossip would restore old changes.
 """
@@ -94,7 +96,9 @@ class PropertyRegistry:
     The bucket with the empty name, which no client can address, stands for its whole type.
 
     Attributes:
-        size_bytes: size of all created types and changes.
+        size_bytes: size of all created types, and of the changes that are in effect.
+        remembered: the newest fact of each bucket that ever had changes, by the fact's name.
+        remembered_max: the limit on their number.
     """
 
     def __init__(
@@ -122,6 +126,8 @@ class PropertyRegistry:
         self._types: dict[bytes, Properties] = {}
         self._inactive_types: dict[bytes, Properties] = {}
         self._buckets: dict[tuple[bytes, bytes], Properties] = {}
+        self.remembered: MutableMapping[bytes, Fact] = {}
+        self.remembered_max = REMEMBERED_BUCKETS_MAX
         self.size_bytes = 0
         for bucket_type in self._settings:
             self._compute_type(bucket_type)
@@ -317,11 +323,12 @@ class PropertyRegistry:
                 f"at most {CHANGED_BUCKETS_MAX} buckets can have custom properties; set the"
                 " properties on a bucket type and use that type instead"
             )
-        if bucket not in self._changes and len(self._changes) >= REMEMBERED_BUCKETS_MAX:
+        is_new = fact_name_of(bucket) not in self.remembered
+        if is_new and len(self.remembered) >= self.remembered_max:
             raise BadRequest(
                 "cannot set custom properties on another bucket: the limit of"
-                f" {REMEMBERED_BUCKETS_MAX} buckets has been reached, including buckets whose"
-                " properties were reset"
+                f" {self.remembered_max} buckets has been reached, including buckets whose"
+                " properties were reset; reuse a bucket name, or set them on a bucket type"
             )
 
     def reset_fact(self, bucket: Bucket, by: NodeId) -> Fact | None:
@@ -331,8 +338,8 @@ class PropertyRegistry:
         return self._fact(bucket, self._changes_of(bucket, by).after_reset(by))
 
     def _changes_of(self, bucket: Bucket, by: NodeId) -> BucketChanges:
-        known = self._changes.get(bucket)
-        return empty_bucket_changes(by) if known is None else decode_changes(known.fact)
+        known = self.remembered.get(fact_name_of(bucket))
+        return empty_bucket_changes(by) if known is None else decode_changes(known)
 
     def _fact(self, bucket: Bucket, changes: BucketChanges) -> Fact:
         fact = encode_changes(bucket, changes)
@@ -376,17 +383,28 @@ class PropertyRegistry:
             raise CodecError(f"invalid bucket properties: {reasons}")
         return _PropertyChange(fact, bucket, good, len(fact.name) + changes.size_bytes)
 
-    def apply(self, news: DecodedFact) -> None:
-        """Apply a gossiped bucket type or property change, unless a newer version is known."""
+    def apply(self, news: DecodedFact) -> bool:
+        """Apply a gossiped bucket type or property change, unless a newer version is known.
+
+        Returns whether the `n_val` of any bucket may have changed.
+        """
         if isinstance(news, _CreatedType):
             self._apply_type(news)
-        else:
-            self._apply_change(news)
+            return True
+        before = self.properties_even_if_inactive(news.bucket)
+        self._apply_change(news)
+        after = self.properties_even_if_inactive(news.bucket)
+        return (before and before.n_val) != (after and after.n_val)
+
+    def created_type_count(self) -> int:
+        """The number of types that were created at run time."""
+        return len(self._created_types)
 
     def with_fact(self, fact: Fact) -> "PropertyRegistry":
         """A copy with `fact` applied, for validating its effects before it is published."""
         preview = copy.copy(self)
-        vars(preview).update({name: copy.copy(value) for name, value in vars(self).items()})
+        preview.remembered = ChainMap({}, self.remembered)  # avoids copying the history
+        vars(preview).update({name: copy.copy(value) for name, value in vars(preview).items()})
         preview.apply(self.decode(fact))
         return preview
 
@@ -402,11 +420,15 @@ class PropertyRegistry:
 
     def _apply_change(self, news: "_PropertyChange") -> None:
         bucket = news.bucket
-        known = self._changes.get(bucket)
-        if known is not None and known.fact.version > news.fact.version:
+        known = self.remembered.get(news.fact.name)
+        if known is not None and known.version > news.fact.version:
             return
-        self.size_bytes += news.size_bytes - (known.size_bytes if known else 0)
-        self._changes[bucket] = news
+        self.remembered[news.fact.name] = news.fact
+        if replaced := self._changes.pop(bucket, None):
+            self.size_bytes -= replaced.size_bytes
+        if news.properties:
+            self.size_bytes += news.size_bytes
+            self._changes[bucket] = news
         if bucket.bucket and bucket.bucket_type in self._types:
             self._compute_bucket(bucket)
         elif not bucket.bucket and self._initial_properties_of(bucket.bucket_type) is not None:
@@ -439,7 +461,7 @@ class PropertyRegistry:
                 self._compute_bucket(bucket)
 
     def _compute_bucket(self, bucket: Bucket) -> None:
-        changes = self._changes[bucket].properties
+        changes = self.stored_changes(bucket)
         if changes:
             base = self._types[bucket.bucket_type]
             self._buckets[bucket] = Properties.from_checked(

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple
 
-import msgpack
 import msgspec
 
+from dynamo.core.cluster.fact_groups import ROOT, FactGroups
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import CodecError, ProtocolError
 
@@ -72,7 +72,9 @@ PROPERTIES = b"p"
 REGIONS = b"g"
 TYPE = b"t"
 USER = b"u"
+KINDS = frozenset({BACKUP, GENERATION, LEVEL, MEMBER, PLACEMENT, PROPERTIES, REGIONS, TYPE, USER})
 
+_DECODER = msgspec.msgpack.Decoder(Fact)
 _COUNTER_BYTES = 6
 _COUNTER_MAX = 2**47  # limit for revisions from peers; leaves room to increment them
 
@@ -106,8 +108,7 @@ def decode_revision(version: bytes) -> Revision:
 
 def encode_fact(fact: Fact) -> bytes:
     """Encode a fact as msgpack."""
-    encoded: bytes = msgpack.packb(fact)
-    return encoded
+    return msgspec.msgpack.encode(fact)
 
 
 def decode_fact(data: bytes) -> Fact:
@@ -119,7 +120,7 @@ def decode_fact(data: bytes) -> Fact:
     if len(data) > FACT_BYTES_MAX and not _is_placement(data):
         raise CodecError(f"gossiped record must be at most {FACT_BYTES_MAX} bytes, got {len(data)}")
     try:
-        fact = msgspec.msgpack.decode(data, type=Fact)
+        fact = _DECODER.decode(data)
     except msgspec.DecodeError as error:
         raise CodecError(f"invalid gossiped record: {error}") from error
     if not 1 < len(fact.name) <= NAME_BYTES_MAX:
@@ -162,6 +163,8 @@ class FactRegistry:
 
     Attributes:
         size_bytes: the total size of all facts.
+        groups: a hash tree over the facts.
+        uses_groups: whether `hash` is the root of that tree, which requires feature level 8.
     """
 
     def __init__(
@@ -175,6 +178,8 @@ class FactRegistry:
         self._facts: dict[bytes, Fact] = {}
         self._digests: dict[bytes, bytes] = {}
         self._hash: bytes | None = None
+        self.groups = FactGroups()
+        self.uses_groups = False
         self.size_bytes = 0
         for fact in facts:
             self.merge(fact)
@@ -217,7 +222,9 @@ class FactRegistry:
         self.size_bytes += self.growth_bytes(fact)
         self._facts[fact.name] = fact
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
-        self._digests[fact.name] = hashlib.blake2b(encode_fact(fact), digest_size=16).digest()
+        digest = hashlib.blake2b(encode_fact(fact), digest_size=16).digest()
+        self._digests[fact.name] = digest
+        self.groups.put(fact.name, digest)
         self._hash = None
 
     def growth_bytes(self, fact: Fact) -> int:
@@ -228,6 +235,8 @@ class FactRegistry:
     @property
     def hash(self) -> bytes:
         """A 16-byte hash of all facts."""
+        if self.uses_groups:
+            return self.groups.hash_of(ROOT).to_bytes(16)
         if self._hash is None:
             digests = self._digests
             joined = b"".join([digests[name] for name in sorted(digests)])
@@ -239,9 +248,13 @@ class FactRegistry:
         digest = self._digests.get(name)
         return None if digest is None else digest[:8]
 
-    def digest(self) -> tuple[list[bytes], list[bytes]]:
-        """The names of all facts, and their fingerprints in the same order."""
-        names = sorted(self._facts)
+    def names_in(self, groups: Iterable[int]) -> list[bytes]:
+        """The sorted names of the facts in these groups."""
+        return sorted(name for group in groups for name in self.groups.names_in(group))
+
+    def digest(self, groups: Iterable[int] = (ROOT,)) -> tuple[list[bytes], list[bytes]]:
+        """The names of the facts in `groups`, and their fingerprints in the same order."""
+        names = self.names_in(groups)
         return names, [self._digests[name][:8] for name in names]
 
 
@@ -258,8 +271,10 @@ class FactExchange:
         names: list[bytes],
         fingerprints: list[bytes],
         bytes_max: int = PIECE_BYTES_MAX,
+        *,
+        groups: Iterable[int] = (ROOT,),
     ) -> None:
-        """Start from the names and fingerprints of the peer's facts (`FactRegistry.digest`).
+        """Start from the names and fingerprints of the peer's facts in `groups`.
 
         If the two sides have different versions of a fact, both send theirs, because a fingerprint
         does not show which is newer.
@@ -268,15 +283,15 @@ class FactExchange:
         self._bytes_max = bytes_max
         self._wanted_facts = {
             name: theirs
-            for name, theirs in zip(names, fingerprints, strict=False)
+            for name, theirs in sorted(zip(names, fingerprints, strict=False))
             if registry.fingerprint(name) != theirs
         }
         there = dict(zip(names, fingerprints, strict=False))
-        self._offered_names = sorted(
-            fact.name
-            for fact in registry
-            if there.get(fact.name) != registry.fingerprint(fact.name)
-        )
+        self._offered_names = [
+            name
+            for name in registry.names_in(groups)
+            if there.get(name) != registry.fingerprint(name)
+        ]
         self._sent_count = 0
         self._asked_names: list[bytes] = []
 
@@ -286,7 +301,8 @@ class FactExchange:
         Skips facts that have since been received from other nodes.
         """
         self._asked_names = list(islice(self._missing_names(), PIECE_FACTS_MAX))
-        rest = (self._registry.get(name) for name in self._offered_names[self._sent_count :])
+        start = self._sent_count
+        rest = map(self._registry.get, self._offered_names[start : start + PIECE_FACTS_MAX])
         piece = encode_one_gossip_batch(
             (fact for fact in rest if fact is not None), self._bytes_max
         )

@@ -50,6 +50,7 @@ class Feature(enum.Enum):
     SETTLED_READS = 7, "a linearizable read that needs no disk space"
 
     KEPT_ACTORS = 8, "an actor that survives a planned restart"
+    LONG_HISTORY = 8, "a long metadata history"
     RETRYABLE_WRITES = 8, "a retryable write"
     SHARED_GRACE = 8, "a grace period that spans forwarding"
 

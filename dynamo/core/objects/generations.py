@@ -55,7 +55,7 @@ from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
 
 FLUSHED_BUCKETS_MAX: Final = 1024
-"""The most buckets that can ever be flushed. Each one's generation is gossiped for ever."""
+"""The most buckets that can ever be flushed, below feature level 8."""
 
 NUMBER_MAX: Final = 2**62
 
@@ -98,10 +98,14 @@ class GenerationRegistry:
 
     Attributes:
         known: the current generation of each bucket that was ever flushed.
+        flushed_max: the limit on their number.
+        unsaved: the buckets whose current generation is not on disk yet.
     """
 
     def __init__(self, regions: RegionFacts) -> None:
         self.known: dict[bytes, Generation] = {}
+        self.flushed_max = FLUSHED_BUCKETS_MAX
+        self.unsaved: set[bytes] = set()
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
         # The key prefix (bucket and generation tag) that `is_in_current_generation` last accepted.
@@ -115,12 +119,20 @@ class GenerationRegistry:
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
         self._last_current_prefix = ()
+        self._update_unsaved(heard.bucket)
         return current.to_fact()
 
     def record_fact_on_disk(self, fact: Fact) -> None:
         """Note that a gossiped fact has reached the disk. Only generations are recorded."""
         if fact.name[:1] == GENERATION:
             self._stored[fact.name[1:]] = decode_generation(fact)
+            self._update_unsaved(fact.name[1:])
+
+    def _update_unsaved(self, bucket: bytes) -> None:
+        if bucket not in self.known or self.is_generation_on_disk(bucket):
+            self.unsaved.discard(bucket)
+        else:
+            self.unsaved.add(bucket)
 
     def is_generation_on_disk(self, bucket: bytes) -> bool:
         """Whether the current generation of a bucket is on disk."""

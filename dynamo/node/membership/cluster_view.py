@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Set
 
 from dynamo.core.buckets.bucket_changes import merge_bucket_change_facts
 from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.cluster.fact_budget import FactBudget
 from dynamo.core.cluster.facts import (
     GENERATION,
     LEVEL,
@@ -38,32 +39,22 @@ from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
-from dynamo.core.objects.generations import FLUSHED_BUCKETS_MAX, GenerationRegistry
+from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.regions.facts import RegionFacts, join_region_facts
 from dynamo.core.regions.region_config import NAME as REGION_CONFIG
 from dynamo.core.users.records import join_users
-from dynamo.core.users.registry import ALL_BYTES_MAX, NAMES_MAX, UserRegistry
-from dynamo.errors import CodecError, LevelTooLow, NotReady, Overloaded
+from dynamo.core.users.registry import UserRegistry
+from dynamo.errors import CodecError, LevelTooLow, NotReady
 from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
 
-FACTS_MAX = 8192 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
-FACTS_BYTES_MAX = 64 * 2**20 + ALL_BYTES_MAX
-"""Limits for all gossiped facts, so that peers cannot fill this node's memory.
+FACTS_MAX = 12_288
+"""An upper bound on the number of current members. As `peers_max`, it selects all peers."""
 
-For bucket types and properties this is four times what a node accepts from clients
-(`property_registry.py`). Nodes that were cut off from each other may each have accepted that much,
-and all nodes must be able to store the facts of all others. Otherwise they would never converge.
-"""
-
-MEMBERS_MIN = 1024 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
-MEMBERS_BYTES_MIN = 8 * 2**20 + ALL_BYTES_MAX
-"""The part of `FACTS_MAX` and `FACTS_BYTES_MAX` that bucket types and properties may not use.
-
-It is reserved for the other gossiped facts, such as members, user accounts and bucket flushes.
-"""
+BUCKET_HISTORY_MAX = 100_000
+"""How many buckets can ever be flushed, and how many can ever have properties, from level 8."""
 
 
 class ClusterView:
@@ -87,6 +78,7 @@ class ClusterView:
         on_change: called after a new fact was learnt, with the merged fact.
         on_return: called after a node became reachable.
         on_placement: called after the ring has changed.
+        on_n_val_change: called after a fact that may have changed the `n_val` of a bucket.
     """
 
     def __init__(self, me: NodeId, partitions: int, properties: PropertyRegistry) -> None:
@@ -112,25 +104,41 @@ class ClusterView:
         self.on_change: list[Callable[[Fact], None]] = []
         self.on_return: list[Callable[[], None]] = []
         self.on_placement: list[Callable[[], None]] = []
+        self.on_n_val_change: list[Callable[[], None]] = []
+        self._budget = FactBudget()
         self._members_hash = b""
         self._peers: frozenset[NodeId] | None = None
         self._n_vals: NVals | None = None
         self._overrides: ReplicaCountOverrides | None = None
 
-    def merge_fact(self, fact: Fact) -> bool:
+    def merge_fact(self, fact: Fact, *, is_stored: bool = False) -> bool:
         """Merge a gossiped fact into the known ones. Returns whether it was new.
+
+        No limit applies to a fact that `is_stored` on this node's own disk.
 
         Raises:
             CodecError: the fact does not decode.
-            Overloaded: it exceeds the limits for all facts.
+            Overloaded: it exceeds the memory bound for its kind.
         """
         fact = self.facts.join_with_known(fact)
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_limits(
-            fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL, REGIONS, GENERATION)
-        )
+        growth = int(self.facts.get(fact.name) is None), self.facts.growth_bytes(fact)
+        if not is_stored:
+            self._budget.check(kind, *growth)
+        fact = self._apply_fact(fact)
+        self._budget.add(kind, *growth)
+        for changed in self.on_change:
+            try:
+                changed(fact)
+            except Exception:  # the fact is learnt already, and the other callbacks need it too
+                log.exception("gossiped record callback failed", extra={"fact": repr(fact.name)})
+        return True
+
+    def _apply_fact(self, fact: Fact) -> Fact:
+        """Validate and apply a merged fact. Returns the fact that is now in force."""
+        kind = fact.name[:1]
         if kind == MEMBER:
             record = decode_member(fact)
             if any(token >= self.ring.partitions for token in record.tokens):
@@ -143,8 +151,10 @@ class ClusterView:
         elif kind in (PROPERTIES, TYPE):
             news = self.properties.decode(fact)
             self.facts.replace(fact)
-            self.properties.apply(news)
-            self._n_vals = self._overrides = None
+            if self.properties.apply(news):
+                self._n_vals = self._overrides = None
+                for changed in self.on_n_val_change:
+                    changed()
         elif kind == USER:
             self.users.apply(fact)
             self.facts.replace(fact)
@@ -160,18 +170,16 @@ class ClusterView:
         elif kind == LEVEL:
             self.level = decode_level(fact)
             self.facts.replace(fact)
+            if self.level >= Feature.LONG_HISTORY.level:
+                self.facts.uses_groups = True
+                self.properties.remembered_max = self.generations.flushed_max = BUCKET_HISTORY_MAX
             if self.level >= Feature.REDIS.level:
                 self.properties.add_built_in_redis_type()
                 self._n_vals = self._overrides = None
         else:
             # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.
             self.facts.replace(fact)
-        for changed in self.on_change:
-            try:
-                changed(fact)
-            except Exception:  # the fact is learnt already, and the other callbacks need it too
-                log.exception("gossiped record callback failed", extra={"fact": repr(fact.name)})
-        return True
+        return fact
 
     def require_feature(self, feature: Feature, title: str = "") -> None:
         """Raise `LevelTooLow` unless the cluster's feature level allows `feature`.
@@ -199,20 +207,6 @@ class ClusterView:
             raise CodecError("placement has a different number of partitions than this cluster")
         if self.ring.placement is not None and self.ring.placement.is_of_other_cluster(placement):
             raise CodecError("placement belongs to a different cluster with the same name")
-
-    def _check_limits(self, fact: Fact, *, is_member: bool) -> None:
-        facts = self.facts
-        reserved, reserved_bytes = (0, 0) if is_member else (MEMBERS_MIN, MEMBERS_BYTES_MIN)
-        if facts.get(fact.name) is None and len(facts) >= FACTS_MAX - reserved:
-            raise Overloaded(
-                f"cluster metadata is full: cannot add to the existing {len(facts)} records"
-            )
-        growth_bytes = facts.growth_bytes(fact)
-        if growth_bytes > 0 and facts.size_bytes + growth_bytes > FACTS_BYTES_MAX - reserved_bytes:
-            raise Overloaded(
-                f"cluster metadata is full: cannot add {growth_bytes} bytes to the existing"
-                f" {facts.size_bytes} bytes"
-            )
 
     def _apply_member(self, record: MemberRecord) -> None:
         before = self.membership.get(record.node_id)

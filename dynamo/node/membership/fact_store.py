@@ -46,7 +46,7 @@ class FactStore(Part):
             StorageError: the disk cannot be read.
         """
         facts = []
-        for _, encoded in self._engine.scan(Table.META, _PREFIX, _PREFIX + b"\xff", 1_000_000):
+        for _, encoded in self._engine.scan(Table.META, _PREFIX, _PREFIX + b"\xff", 2**31 - 1):
             try:
                 facts.append(decode_fact(encoded))
             except CodecError as error:

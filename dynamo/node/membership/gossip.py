@@ -5,6 +5,9 @@ round ends. Otherwise the peer replies with a digest, and the two nodes exchange
 have all of them. Facts are sent in batches, so that neither an event loop nor a connection is busy
 for long. A new fact starts the next round immediately, so a change reaches all nodes within a few
 round trips.
+
+From feature level 8, nodes with many facts first descend a hash tree, and list only the groups of
+facts that differ (`core/cluster/fact_groups.py`).
 """
 
 import asyncio
@@ -12,6 +15,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable, Mapping
 
+from dynamo.core.cluster.fact_groups import GROUPS, ROOT, children_of
 from dynamo.core.cluster.facts import (
     MEMBER,
     PIECE_BYTES_MAX,
@@ -27,11 +31,18 @@ from dynamo.core.cluster.membership import can_be_superseded, member_fact_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, ProtocolError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.rpc.connection import PeerWarnings
-from dynamo.rpc.messages.base import R, Reply, Request
-from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, GossipOffer
+from dynamo.rpc.messages.base import LIST_LEN_MAX, R, Reply, Request
+from dynamo.rpc.messages.membership import (
+    GossipCompare,
+    GossipDigest,
+    GossipExchange,
+    GossipFacts,
+    GossipGroups,
+    GossipOffer,
+)
 from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
@@ -47,6 +58,12 @@ EXCHANGE_S_MAX = 10.0
 
 PIECE_S_MAX = 5.0
 """Time limit for one message of gossiped facts and its reply. It is enough at 2 Mbit/s."""
+
+COMPARED_GROUPS_MAX = 32
+"""The most groups of facts in one request."""
+
+PENDING_NAMES_MAX = 2048
+"""How many names are collected before facts are exchanged, so that a timeout loses little work."""
 
 
 class Gossip(Part):
@@ -112,18 +129,44 @@ class Gossip(Part):
         deadline_s = asyncio.get_running_loop().time() + timeout_s
         offer = GossipOffer(self._view.facts.hash)
         digest = await self._ask(node, offer, self._timeout_s, deadline_s)
-        if len(digest.names) > FACTS_MAX:
-            raise _unexpected(node, digest)
-        if digest.names:
-            await self._exchange_pieces(node, digest, deadline_s)
+        if isinstance(digest, GossipGroups):
+            await self._exchange_groups(node, digest, deadline_s)
+        elif digest.names:
+            trade = FactExchange(self._view.facts, digest.names, digest.versions)
+            await self._exchange_pieces(node, trade, deadline_s)
         self.heard.add(node)
 
-    async def _exchange_pieces(self, node: NodeId, digest: GossipDigest, deadline_s: float) -> None:
+    async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
+        """Descend from the root of the hash tree, and exchange the groups that differ."""
+        facts, asked = self._view.facts, [ROOT]
+        differing: list[int] = []
+        listed: list[int] = []
+        theirs: dict[bytes, bytes] = {}
+        while True:
+            if len(reply.children) != len(asked) or len(reply.names) != len(reply.versions):
+                raise _unexpected(node, reply)
+            for group, children in zip(asked, reply.children, strict=True):
+                if not children:
+                    listed.append(group)
+                elif len(children) == len(children_of(group)):
+                    differing += facts.groups.differing_children(group, children)
+                else:
+                    raise _unexpected(node, reply)
+            theirs.update(zip(reply.names, reply.versions, strict=True))
+            if not differing or len(theirs) >= PENDING_NAMES_MAX:
+                trade = FactExchange(facts, [*theirs], [*theirs.values()], groups=listed)
+                await self._exchange_pieces(node, trade, deadline_s)
+                listed, theirs = [], {}
+            if not differing:
+                return
+            asked, differing = differing[-COMPARED_GROUPS_MAX:], differing[:-COMPARED_GROUPS_MAX]
+            reply = await self._ask(node, GossipCompare(asked), PIECE_S_MAX, deadline_s)
+
+    async def _exchange_pieces(self, node: NodeId, trade: FactExchange, deadline_s: float) -> None:
         """Exchange the facts that differ, a limited number (a *piece*) per message.
 
         The loop ends because each message either delivers facts or fetches some that are missing.
         """
-        trade = FactExchange(self._view.facts, digest.names, digest.versions)
         overflow: Overloaded | None = None
         while any(piece := trade.next_batch()):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
@@ -145,15 +188,31 @@ class Gossip(Part):
     def _timeout_s(self) -> float:
         return max(1.0, 2 * self._interval_s)
 
-    def on_offer(self, offer: GossipOffer) -> GossipDigest:
+    def on_offer(self, offer: GossipOffer) -> GossipDigest | GossipGroups:
         """Reply to a peer's hash of its facts with the names and versions of this node's facts.
 
-        The reply is empty if the hashes match.
+        The reply is empty if the hashes match, and describes the root group if it is large.
         """
         facts = self._view.facts
         if offer.view_hash == facts.hash:
             return GossipDigest([], [])
+        # A joining node may receive a long history before it learns the feature level.
+        if (facts.uses_groups or len(facts) > LIST_LEN_MAX) and facts.groups.should_split(ROOT):
+            return self.on_compare(GossipCompare([ROOT]))
         return GossipDigest(*facts.digest())
+
+    def on_compare(self, request: GossipCompare) -> GossipGroups:
+        """Reply with the subgroups of each large group, and the facts of each small one.
+
+        Raises:
+            BadRequest: there are too many groups, or one does not exist.
+        """
+        asked, groups = request.groups, self._view.facts.groups
+        if len(asked) > COMPARED_GROUPS_MAX or not all(0 <= one < GROUPS for one in asked):
+            raise BadRequest(f"expected at most {COMPARED_GROUPS_MAX} group numbers below {GROUPS}")
+        listed = [one for one in asked if not groups.should_split(one)]
+        children = [[] if one in listed else groups.child_fingerprints(one) for one in asked]
+        return GossipGroups(children, *self._view.facts.digest(listed))
 
     def on_exchange(self, exchange: GossipExchange, peer: NodeId) -> GossipFacts:
         """Merge the facts that a peer has sent, and reply with those that it requests.

@@ -12,11 +12,11 @@ from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.rpc.messages.base import EpochCheck, Request
-from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
+from dynamo.rpc.messages.membership import GossipCompare, GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.objects import ObjectStore
 
-_ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
+_ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipCompare, GossipExchange})
 """The messages still accepted from a removed node.
 
 A removed node that runs release 0.1.0 is not rejected in the handshake, and learns of its removal

@@ -27,7 +27,7 @@ from dynamo.rpc.handshake import HANDSHAKE_S_MAX, ClusterHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE
 from dynamo.rpc.messages.base import Request
-from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
+from dynamo.rpc.messages.membership import GossipCompare, GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.rpc.wire import Wire
@@ -129,6 +129,7 @@ class PeerLinks(Part):
         return {
             Heartbeat: immediate_handler(lambda _: DONE),
             GossipOffer: immediate_handler(self.gossip.on_offer),
+            GossipCompare: immediate_handler(self.gossip.on_compare),
             GossipExchange: lambda request, asked: asked.respond(
                 self.gossip.on_exchange(request, asked.node)
             ),

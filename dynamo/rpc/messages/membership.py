@@ -54,8 +54,31 @@ class GossipDigest(Reply):
     versions: Items[bytes]
 
 
+@reply(245)
+class GossipGroups(Reply):
+    """Describes groups of gossiped records (`core/cluster/fact_groups.py`).
+
+    Attributes:
+        children: for each requested group, the fingerprints of its subgroups. The list is empty if
+            the group's records are listed instead.
+        names: the names of the listed records.
+        versions: their fingerprints.
+    """
+
+    children: Items[Items[int]]
+    names: Items[bytes]
+    versions: Items[bytes]
+
+
+@request(246, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=8)
+class GossipCompare(Request[GossipGroups]):
+    """Requests the details of groups whose hashes differ between the two nodes."""
+
+    groups: Items[int]
+
+
 @request(5, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
-class GossipOffer(Request[GossipDigest]):
+class GossipOffer(Request[GossipDigest | GossipGroups]):
     """Starts push-pull gossip with one hash of all cluster metadata (facts) that the sender has."""
 
     view_hash: bytes

@@ -20,7 +20,6 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.extensions.coverage import key_counter, scans
-from dynamo.node.extensions.flush import flusher
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.streaming.partition_copier import CopyCursor
 from dynamo.storage.tables import Table
@@ -377,7 +376,7 @@ def test_flushed_bucket_limit_does_not_apply_to_redis_databases(monkeypatch):
         await flush(world)
         await flush(world, bucket=DATABASES[3])
 
-    monkeypatch.setattr(flusher, "FLUSHED_BUCKETS_MAX", 1)
+    monkeypatch.setattr("dynamo.node.membership.cluster_view.BUCKET_HISTORY_MAX", 1)
     run(scenario)
 
 

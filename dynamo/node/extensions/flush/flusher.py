@@ -13,7 +13,6 @@ from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.objects.generations import (
-    FLUSHED_BUCKETS_MAX,
     NUMBER_MAX,
     Generation,
     decode_generation,
@@ -82,7 +81,8 @@ class Flusher(Part):
         view.require_feature(Feature.FLUSH)
         for bucket in buckets:
             view.regions.check_bucket_is_served(encoded := encode_bucket(bucket))
-            if len(known) >= FLUSHED_BUCKETS_MAX and not (encoded in known or bucket in DATABASES):
+            is_full = len(known) >= self._generations.flushed_max
+            if is_full and not (encoded in known or bucket in DATABASES):
                 raise BadRequest(
                     f"the cluster has reached its lifetime limit of {len(known)} distinct flushed"
                     " buckets; delete this bucket's keys individually, or reuse a bucket that was"

@@ -122,7 +122,7 @@ class FlushAgreementGuard(Part):
             self._held[peer], failure = [], None
             try:
                 await self._gossip.exchange(peer, EXCHANGE_S_MAX)
-                await self._save([*self._generations.known])
+                await self._save(sorted(self._generations.unsaved))
             except DynamoError as error:
                 failure = self._failure(peer, error)
             for respond, outcome in held:

@@ -3,11 +3,12 @@
 import pytest
 
 from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX, PropertyRegistry
+from dynamo.core.cluster.fact_budget import BYTES_MAX, RECORDS_MAX
 from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact
 from dynamo.core.cluster.membership import MemberState
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import Overloaded
-from dynamo.node.membership.cluster_view import FACTS_BYTES_MAX, FACTS_MAX, MEMBERS_MIN, ClusterView
+from dynamo.node.membership.cluster_view import ClusterView
 from tests.unit.node import replicas
 
 N1 = NodeId("n1")
@@ -29,7 +30,7 @@ def later(number: int, body: bytes = b"") -> Fact:
 def fill(known: ClusterView) -> int:
     """Merge large facts until the limit is reached. Returns their number."""
     body = bytes(FACT_BYTES_MAX - 100)
-    for number in range(FACTS_BYTES_MAX // len(body) + 1):
+    for number in range(BYTES_MAX // len(body) + 1):
         try:
             known.merge_fact(later(number, body))
         except Overloaded:
@@ -40,7 +41,7 @@ def fill(known: ClusterView) -> int:
 def test_gossip_record_size_limit_is_well_above_client_limit() -> None:
     known = view()
     count = fill(known)
-    assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
+    assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= BYTES_MAX
     assert len(known.facts) == count
     # A fact that is already known, or no larger than before, needs no extra space.
     assert not known.merge_fact(later(0))
@@ -49,12 +50,24 @@ def test_gossip_record_size_limit_is_well_above_client_limit() -> None:
 
 def test_number_of_gossip_records_is_limited() -> None:
     known = view()
-    for number in range(FACTS_MAX - MEMBERS_MIN):
+    for number in range(RECORDS_MAX):
         known.merge_fact(later(number))
     with pytest.raises(Overloaded):
-        known.merge_fact(later(FACTS_MAX))
+        known.merge_fact(later(RECORDS_MAX))
     assert known.merge_fact(later(0)._replace(version=b"2"))
     assert known.merge_fact(record(2))
+    # The bound applies neither to other kinds of record, nor to the node's own disk.
+    assert known.merge_fact(known.properties.change_fact(Bucket(b"default", b"b"), {"r": 1}, N1))
+    assert known.merge_fact(later(RECORDS_MAX), is_stored=True)
+
+
+@pytest.mark.parametrize("name", [b"", b"bucket"])
+def test_only_n_val_changes_are_reported_to_the_hash_trees(name):
+    known, calls = view(), []
+    known.on_n_val_change.append(lambda: calls.append(None))
+    for changes, expected in [({"r": 1}, 0), ({"n_val": 2}, 1), ({"w": 1}, 1)]:
+        known.merge_fact(known.properties.change_fact(Bucket(b"default", name), changes, N1))
+        assert len(calls) == expected
 
 
 def test_space_is_reserved_for_member_records() -> None:
