@@ -4,7 +4,8 @@ from collections.abc import AsyncIterator, Mapping
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.quorum_checks import quorum_warnings
-from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.ids import Bucket, NodeId, encode_bucket
+from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import UnknownBucketType
 from dynamo.node.node import Node
 
@@ -45,15 +46,15 @@ class BucketService:
         return properties
 
     async def change_properties(
-        self, bucket: Bucket, changes: Mapping[str, object]
+        self, bucket: Bucket, changes: Mapping[str, object], warnings: list[str] | None = None
     ) -> Mapping[str, object]:
         """Change a bucket's properties. Returns the reason for each property that is refused.
 
-        If any is refused, none is changed.
+        If any is refused, none is changed. Warnings are appended to `warnings`.
         """
         reasons = self._registry.validate_changes(bucket, changes)
         if not reasons:
-            await self._changes.change(bucket, changes)
+            _warn_of_unconfirmed(await self._changes.change(bucket, changes), warnings)
         return reasons
 
     def quorum_warnings(self, bucket: Bucket, before: Mapping[str, object]) -> tuple[str, ...]:
@@ -62,9 +63,9 @@ class BucketService:
         found = quorum_warnings(before, self.properties(*bucket).everything, nodes)
         return tuple(f"unattainable-quorum: {warning}" for warning in found)
 
-    async def reset_properties(self, bucket: Bucket) -> None:
+    async def reset_properties(self, bucket: Bucket, warnings: list[str] | None = None) -> None:
         """Give a bucket the properties of its type again."""
-        await self._changes.reset(bucket)
+        _warn_of_unconfirmed(await self._changes.reset(bucket), warnings)
 
     async def flush(self, bucket: Bucket) -> None:
         """Remove all keys of a bucket; for errors see `Flusher.flush`."""
@@ -107,4 +108,12 @@ class BucketService:
         quorum = properties.read_quorum()
         return self._key_lister.list_buckets(
             bucket_type, quorum, properties.conflicts, timeout_s=timeout_s, unsure=unsure
+        )
+
+
+def _warn_of_unconfirmed(nodes: list[NodeId], warnings: list[str] | None) -> None:
+    if nodes and warnings is not None:
+        warnings.append(
+            f"unconfirmed-change: {list_nodes(nodes)} did not confirm the change, and may use the"
+            " previous properties until shortly after reconnecting"
         )

@@ -157,11 +157,10 @@ class Node(NodeAssembly):
         if self._own.why_node_refused and not self.gate.stopped_by_rival:
             raise StartupError(self._own.why_node_refused)
         await forget_original_starts(self._lineage_tracker, self._facts)
-        for fact in self._facts.load():
+        for fact in self.view.load_bucket_history(self._facts.load()):
             try:
                 self.view.merge_fact(fact, is_stored=True)
                 self._senders.epochs.on_fact_stored(fact)
-                self.view.generations.record_fact_on_disk(fact)
             except CodecError as error:  # gossip brings it again if it is valid
                 log.error("stored metadata record is invalid", extra={"reason": str(error)})
         if self.gate.stopped_by_rival:

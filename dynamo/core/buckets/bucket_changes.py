@@ -15,6 +15,7 @@ and a change, both with the revision of the fact.
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import msgpack
@@ -170,6 +171,12 @@ def decode_changes(fact: Fact) -> BucketChanges:
             f"bucket change record has revision {changes.latest_revision}, expected {revision}"
         )
     return changes
+
+
+@lru_cache(maxsize=256)
+def is_reset(version: bytes, body: bytes) -> bool:
+    """Whether a fact with this version and body sets no property. Raises as `decode_changes`."""
+    return not decode_changes(Fact(PROPERTIES, version, body)).settings
 
 
 def _decode_replacement(body: bytes, revision: Revision) -> BucketChanges:

@@ -396,6 +396,10 @@ class PropertyRegistry:
         after = self.properties_even_if_inactive(news.bucket)
         return (before and before.n_val) != (after and after.n_val)
 
+    def custom_bucket_count(self) -> int:
+        """The number of buckets that have properties of their own."""
+        return len(self._buckets)
+
     def created_type_count(self) -> int:
         """The number of types that were created at run time."""
         return len(self._created_types)

@@ -12,7 +12,7 @@ memory for every list that the input declares, however deeply they are nested.
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 import msgspec
@@ -220,6 +220,17 @@ class FactRegistry:
     def replace(self, fact: Fact) -> None:
         """Store `fact`, a result of `join_with_known`, in place of its known version."""
         self.size_bytes += self.growth_bytes(fact)
+        self._store(fact)
+
+    def add_new(self, facts: list[Fact]) -> int:
+        """Store facts whose names are not known yet. Returns their total size."""
+        for fact in facts:
+            self._store(fact)
+        added_bytes = sum(map(len, chain.from_iterable(facts)))
+        self.size_bytes += added_bytes
+        return added_bytes
+
+    def _store(self, fact: Fact) -> None:
         self._facts[fact.name] = fact
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
         digest = hashlib.blake2b(encode_fact(fact), digest_size=16).digest()

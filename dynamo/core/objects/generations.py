@@ -100,12 +100,14 @@ class GenerationRegistry:
         known: the current generation of each bucket that was ever flushed.
         flushed_max: the limit on their number.
         unsaved: the buckets whose current generation is not on disk yet.
+        unswept: the buckets that may still have flushed keys on disk. The sweeper removes them.
     """
 
     def __init__(self, regions: RegionFacts) -> None:
         self.known: dict[bytes, Generation] = {}
         self.flushed_max = FLUSHED_BUCKETS_MAX
         self.unsaved: set[bytes] = set()
+        self.unswept: set[bytes] = set()
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
         # The key prefix (bucket and generation tag) that `is_in_current_generation` last accepted.
@@ -120,7 +122,14 @@ class GenerationRegistry:
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
         self._last_current_prefix = ()
         self._update_unsaved(heard.bucket)
+        self.unswept.add(heard.bucket)
         return current.to_fact()
+
+    def load(self, fact: Fact) -> None:
+        """Load a stored generation, before the region config is known. Raises `CodecError`."""
+        stored = decode_generation(fact)
+        self.known[stored.bucket] = self._stored[stored.bucket] = stored
+        self.unswept.add(stored.bucket)
 
     def record_fact_on_disk(self, fact: Fact) -> None:
         """Note that a gossiped fact has reached the disk. Only generations are recorded."""

@@ -56,6 +56,10 @@ class SharedChannels:
         shares = {one: sorted(present.intersection(its)) for one, its in self._others.items()}
         return {prefix: others for prefix, others in sorted(shares.items()) if others}
 
+    def prefix_usage(self) -> float:
+        """The used fraction of the lifetime limit on prefixes."""
+        return len(self._versions) / _KNOWN_MAX
+
     def prefixes(self, region: str) -> tuple[bytes, ...]:
         """The prefixes of the channels that are shared with a region."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)

@@ -133,6 +133,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
             negative after expiry, and null if there is no certificate.
         certificate_is_refused: Whether the node's new certificate files were rejected as unusable.
         regions: The other regions, as seen by this node alone.
+        near_limits: The metadata limits that are at least 80% used, each with the percentage.
     """
 
     uptime_s: int | None = None
@@ -170,6 +171,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     certificate_left_s: int | None = None
     certificate_is_refused: bool = False
     regions: Regions = Regions()
+    near_limits: Mapping[str, Whole] = {}
 
     @property
     def current_counts(self) -> EventCounts:

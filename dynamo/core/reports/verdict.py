@@ -12,6 +12,7 @@ from msgspec import Struct
 from dynamo.core.ids import NodeId
 from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
+from dynamo.core.reports.metadata_limits import metadata_limit_findings
 from dynamo.core.reports.node_health import ClusterHealthInput, MoveSummary, NodeHealth
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import list_nodes, pluralize
@@ -86,6 +87,7 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         *node_rules.not_serving_findings(seen),
         *node_rules.clock_findings(seen),
         *node_rules.certificate_findings(seen),
+        *metadata_limit_findings(seen),
         *region_rules.region_findings(seen),
         *replica_rules.refill_rate_findings(seen),
         *replica_rules.move_findings(seen),

@@ -6,6 +6,9 @@ Administrators on two sides of a network split may change one user. No revocatio
 2. A user that is made anew has a later generation, and inherits nothing from the earlier one.
 3. Within a generation each entry (a grant, a password, the rate limit) is merged separately. The
    one that was changed more often wins, and after equally many changes a revocation does.
+4. A grant without an entry counts as revoked after as many changes as the record's *floor*. Raising
+   the floor therefore replaces the entries of revoked grants, and no outdated record restores them.
+   It also overrides a concurrent new grant, so it is raised only while all nodes are up.
 """
 
 from collections.abc import Mapping
@@ -22,6 +25,9 @@ _Count = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
 
 Name = tuple[str, ...]
 """The name of an entry: its kind, then whatever identifies it within that kind."""
+
+GRANT: Final = "grant"
+_FLOOR: Final[Name] = ("floor",)
 
 
 class UserEntry(NamedTuple):
@@ -66,20 +72,41 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         entries = dict(self.entries)
         for name, value in values.items():
             entries[name] = UserEntry(
-                entries.get(name, UserEntry()).changes + 1, value is None, value or b""
+                _entry(entries, name).changes + 1, value is None, value or b""
             )
+        return replace(self, entries=tuple(sorted(entries.items())))
+
+    def without_revoked_grants(self) -> "UserRecord":
+        """This user, with a floor in place of the revoked grants. Requires feature level 8."""
+        entries = dict(self.entries)
+        revoked = [name for name, entry in self.entries if _is_grant(name) and entry.is_revoked]
+        if revoked:
+            entries[_FLOOR] = max(_entry(entries, _FLOOR), *map(entries.pop, revoked))
         return replace(self, entries=tuple(sorted(entries.items())))
 
     def join(self, other: "UserRecord") -> "UserRecord":
         """Merge two versions of this record, by the rules at the top of this module."""
         if self._incarnation != other._incarnation:
             return max(self, other, key=lambda record: record._incarnation)
-        # After sorting, the greater of two entries with one name comes last, so `dict` keeps it.
-        return replace(self, entries=tuple(dict(sorted(self.entries + other.entries)).items()))
+        ours, theirs = dict(self.entries), dict(other.entries)
+        joined = {name: max(_entry(ours, name), _entry(theirs, name)) for name in ours | theirs}
+        floor = joined.get(_FLOOR)
+        kept = [(name, one) for name, one in joined.items() if one != floor or not _is_grant(name)]
+        return replace(self, entries=tuple(sorted(kept)))
 
     @property
     def _incarnation(self) -> tuple[int, bool, bytes]:
         return self.generation, self.is_removed, self.nonce
+
+
+def _is_grant(name: Name) -> bool:
+    return name[:1] == (GRANT,)
+
+
+def _entry(entries: Mapping[Name, UserEntry], name: Name) -> UserEntry:
+    if name not in entries and _is_grant(name):
+        name = _FLOOR
+    return entries.get(name, UserEntry())
 
 
 def user_fact(name: str, record: UserRecord) -> Fact:

@@ -1,6 +1,7 @@
 """The users that a node knows: their grants for checking requests, and changes to them."""
 
 import re
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
@@ -17,7 +18,7 @@ from dynamo.core.users.permissions import (
     Scope,
     describe_scope,
 )
-from dynamo.core.users.records import Name, UserRecord, decode_user, user_fact
+from dynamo.core.users.records import GRANT, Name, UserRecord, decode_user, user_fact
 from dynamo.errors import BadRequest, UnknownUser
 
 LOCAL_ADMIN: Final = "local-admin"
@@ -28,6 +29,15 @@ NAMES_MAX: Final = 2048
 
 USER_BYTES_MAX: Final = 32 * 2**10
 ALL_BYTES_MAX: Final = 4 * 2**20
+"""The limits on the grants in use, for one user and for all users."""
+
+HISTORY_FACTOR: Final = 3
+"""How many times larger the records may be with their revoked grants.
+
+Two diverged records of that size still fit into one gossiped fact.
+"""
+
+_REVOKED_BYTES_MAX: Final = 16 * 2**10
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _PERMISSIONS: Final = frozenset(Permission)
@@ -35,7 +45,6 @@ _PERMISSIONS: Final = frozenset(Permission)
 _PASSWORD: Final[Name] = ("password",)
 _OLD_PASSWORD: Final[Name] = ("old password",)
 _RATE: Final[Name] = ("requests_per_s",)
-_GRANT: Final = "grant"
 
 
 class User:
@@ -52,7 +61,7 @@ class User:
         grants = [
             Grant(Permission(entry[1]), *entry[2:])
             for entry in held
-            if len(entry) == 4 and entry[0] == _GRANT and entry[1] in _PERMISSIONS
+            if len(entry) == 4 and entry[0] == GRANT and entry[1] in _PERMISSIONS
         ]
         self.passwords = [held[entry] for entry in (_PASSWORD, _OLD_PASSWORD) if entry in held]
         self.info = UserInfo(
@@ -81,7 +90,10 @@ class UserRegistry:
         users: the existing users, by name.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, may_compact: Callable[[], bool] = lambda: False) -> None:
+        """`may_compact` returns whether revoked grants may be dropped now (see `records.py`)."""
+        self._may_compact = may_compact
+        self._used_bytes: dict[str, int] = {}
         self.users: dict[str, User] = {}
         self._records: dict[str, UserRecord] = {}
         self._sizes_bytes: dict[str, int] = {}
@@ -94,6 +106,7 @@ class UserRegistry:
         """
         name, record = decode_user(fact)
         self._records[name], self._sizes_bytes[name] = record, len(fact.body)
+        self._used_bytes[name] = _used_bytes(name, record)
         if record.is_removed:
             self.users.pop(name, None)
         else:
@@ -174,18 +187,47 @@ class UserRegistry:
             values[_OLD_PASSWORD] = held.get(_PASSWORD) if change.keep_old_password else None
         if change.requests_per_s is not None:
             values[_RATE] = change.requests_per_s.to_bytes(4, "big")
-        fact = user_fact(name, record.with_values(values))
+        record = record.with_values(values)
+        fact, used_bytes = user_fact(name, record), _used_bytes(name, record)
+        is_crowded = sum(self._sizes_bytes.values()) > 2 * ALL_BYTES_MAX
+        if (is_crowded or len(fact.body) - used_bytes > _REVOKED_BYTES_MAX) and self._may_compact():
+            fact = user_fact(name, record.without_revoked_grants())
         if change.grant:  # only new grants are size-checked, so that revoking always works
-            self._check_size(name, len(fact.body))
+            self._check_size(name, used_bytes, len(fact.body))
         return fact
 
-    def _check_size(self, name: str, size_bytes: int) -> None:
-        others_bytes = sum(self._sizes_bytes.values()) - self._sizes_bytes.get(name, 0)
-        if size_bytes > USER_BYTES_MAX or others_bytes + size_bytes > ALL_BYTES_MAX:
+    def _check_size(self, name: str, used_bytes: int, size_bytes: int) -> None:
+        if _usage(used_bytes, self._used_bytes | {name: used_bytes}) > 1:
             raise BadRequest(
                 f"grants cannot exceed {USER_BYTES_MAX} bytes per user or {ALL_BYTES_MAX} bytes in"
                 " total: grant on bucket types instead of buckets"
             )
+        if _usage(size_bytes, self._sizes_bytes | {name: size_bytes}) > HISTORY_FACTOR:
+            raise BadRequest(
+                "too many revoked grants are stored: start or remove the nodes that are down, run"
+                " `dynamo cluster upgrade` if the feature level is below 8, and try again"
+            )
+
+    def name_usage(self) -> float:
+        """The used fraction of the lifetime limit on usernames."""
+        return len(self._records) / NAMES_MAX
+
+    def grant_usage(self) -> float:
+        """The used fraction of the nearest limit on the grants in use."""
+        return _usage(max(self._used_bytes.values(), default=0), self._used_bytes)
+
+    def history_usage(self) -> float:
+        """The used fraction of the nearest limit that includes revoked grants."""
+        sizes = self._sizes_bytes
+        return _usage(max(sizes.values(), default=0), sizes) / HISTORY_FACTOR
+
+
+def _usage(user_bytes: int, bytes_by_user: Mapping[str, int]) -> float:
+    return max(user_bytes / USER_BYTES_MAX, sum(bytes_by_user.values()) / ALL_BYTES_MAX)
+
+
+def _used_bytes(name: str, record: UserRecord) -> int:
+    return len(user_fact(name, record.without_revoked_grants()).body)
 
 
 def _entry_of(grant: Grant) -> Name:
@@ -201,4 +243,4 @@ def _entry_of(grant: Grant) -> Name:
             f"{grant.permission} must be granted on `redis` (all channels), `redis CHANNEL` or"
             " `redis 'PREFIX*'`"
         )
-    return _GRANT, grant.permission.value, grant.bucket_type, grant.bucket
+    return GRANT, grant.permission.value, grant.bucket_type, grant.bucket

@@ -132,9 +132,10 @@ class BucketHandlers:
         if not self._buckets.is_type_active(bucket):
             return json_reply("no_type" if target.bucket else "not_active", 400)
         before = self._buckets.properties(*bucket).everything
-        if reasons := await self._buckets.change_properties(bucket, changes.given):
+        warnings: list[str] = []
+        if reasons := await self._buckets.change_properties(bucket, changes.given, warnings):
             return json_reply(reasons, 400)
-        request.warnings += changes.warnings(bucket, before)
+        request.warnings += (*changes.warnings(bucket, before), *warnings)
         request.warnings += self._buckets.quorum_warnings(bucket, before)
         return CHANGED
 
@@ -145,7 +146,9 @@ class BucketHandlers:
         bucket = Bucket(target.bucket_type, target.bucket)
         if not self._buckets.is_type_active(bucket):
             return NO_PATH
-        await self._buckets.reset_properties(bucket)
+        warnings: list[str] = []
+        await self._buckets.reset_properties(bucket, warnings)
+        request.warnings += tuple(warnings)
         return CHANGED
 
     # -- all keys --------------------------------------------------------------------------------

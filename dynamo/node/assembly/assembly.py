@@ -71,6 +71,7 @@ from dynamo.node.replica.probes import ProbeHandler
 from dynamo.node.replica.put_relay import PutRelay
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
+from dynamo.node.reports.limit_usage import LimitGauges
 from dynamo.node.reports.local_reports import LocalReports
 from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.reports.report_requests import ReportCollector
@@ -404,6 +405,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.key_counter,
             self._guard,
             self.flusher,
+            LimitGauges(view),
             FlushedKeySweeper(ctx, view, stores),
             index_builder := IndexBuilder(ctx, view, stores, self._level_lock),
             LocalRangeQueryHandler(ctx, view, time, stores),

@@ -2,11 +2,12 @@
 
 from collections.abc import Mapping
 
+from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.expiry.ttl import lifetime_of
-from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
+from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket, NodeId
 from dynamo.errors import BadRequest
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.property_checks import check_inherited_quorums, check_shares
 from dynamo.node.membership.publisher import FactPublisher
 
@@ -18,8 +19,8 @@ class BucketPropertyEditor:
         self._view = view
         self._publisher = publisher
 
-    async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> None:
-        """Change properties of a bucket.
+    async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> list[NodeId]:
+        """Change properties of a bucket. Returns the nodes that have not confirmed the change.
 
         Raises:
             BadRequest: the changes are not valid.
@@ -40,10 +41,10 @@ class BucketPropertyEditor:
             self._view.require_feature(Feature.EXPIRY)
         check_inherited_quorums(self._view.properties, bucket, changes)
         check_shares(self._view, bucket, fact)
-        await self._publisher.publish(fact)
+        return await self._publish(fact)
 
-    async def reset(self, bucket: Bucket) -> None:
-        """Reset a bucket to the properties of its type.
+    async def reset(self, bucket: Bucket) -> list[NodeId]:
+        """Reset a bucket to the properties of its type. Returns the same as `change`.
 
         Raises:
             OutcomeUnknown: as for `change`.
@@ -51,4 +52,9 @@ class BucketPropertyEditor:
         fact = self._view.properties.reset_fact(bucket, self._view.me)
         if fact is not None:
             check_shares(self._view, bucket, fact)
-            await self._publisher.publish(fact)
+            return await self._publish(fact)
+        return []
+
+    async def _publish(self, fact: Fact) -> list[NodeId]:
+        confirmed = await self._publisher.publish(fact, peers_max=FACTS_MAX)
+        return sorted(self._view.peers() - confirmed)

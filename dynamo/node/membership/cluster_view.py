@@ -10,7 +10,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable, Set
 
-from dynamo.core.buckets.bucket_changes import merge_bucket_change_facts
+from dynamo.core.buckets.bucket_changes import is_reset, merge_bucket_change_facts
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.fact_budget import FactBudget
 from dynamo.core.cluster.facts import (
@@ -92,7 +92,11 @@ class ClusterView:
         )
         self.membership = Membership()
         self.properties = properties
-        self.users = UserRegistry()
+        self.users = UserRegistry(
+            may_compact=lambda: (
+                self.level >= Feature.LONG_HISTORY.level and self.peers() <= self.reachable
+            )
+        )
         self.regions = RegionFacts()
         self.generations = GenerationRegistry(self.regions)
         self.level = 1
@@ -110,6 +114,29 @@ class ClusterView:
         self._peers: frozenset[NodeId] | None = None
         self._n_vals: NVals | None = None
         self._overrides: ReplicaCountOverrides | None = None
+
+    def load_bucket_history(self, stored: Iterable[Fact]) -> list[Fact]:
+        """Load the stored flushes and property resets into an empty view. Returns the other facts.
+
+        An old cluster has very many of them, so they bypass `merge_fact` and its callbacks.
+        """
+        flushes, resets, others = [], [], []
+        for fact in stored:
+            kind = fact.name[:1]
+            try:
+                if kind == GENERATION:
+                    self.generations.load(fact)
+                    flushes.append(fact)
+                elif kind == PROPERTIES and is_reset(fact.version, fact.body):
+                    self.properties.remembered[fact.name] = fact
+                    resets.append(fact)
+                else:
+                    others.append(fact)
+            except CodecError:  # `merge_fact` reports it
+                others.append(fact)
+        for kind, facts in (GENERATION, flushes), (PROPERTIES, resets):
+            self._budget.add(kind, len(facts), self.facts.add_new(facts))
+        return others
 
     def merge_fact(self, fact: Fact, *, is_stored: bool = False) -> bool:
         """Merge a gossiped fact into the known ones. Returns whether it was new.

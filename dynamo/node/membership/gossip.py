@@ -88,6 +88,8 @@ class Gossip(Part):
         self._interval_s = ctx.config.gossip_interval_s
         self._candidates = candidates
         self._has_new_facts = asyncio.Event()
+        self._lost: set[NodeId] = set()
+        self._returned: set[NodeId] = set()
         self._complaints = PeerWarnings()
         self.heard: set[NodeId] = set()
         self.on_learned: list[Callable[[Fact, NodeId], None]] = []
@@ -95,6 +97,16 @@ class Gossip(Part):
 
     def jobs(self) -> Mapping[str, Job]:
         return {"gossip": self.run_round_and_sleep}
+
+    def on_peer_status(self, node: NodeId, *, is_up: bool) -> None:
+        """Start a round with a peer that returns, since either side may have missed a change."""
+        if not is_up:
+            if self.heard:  # a starting node fetches the facts as it joins
+                self._lost.add(node)
+        elif node in self._lost:
+            self._lost.discard(node)
+            self._returned.add(node)
+            self._has_new_facts.set()
 
     async def run_round_and_sleep(self) -> None:
         """Run one gossip round, then sleep for the interval or until a new fact is learnt."""
@@ -107,9 +119,13 @@ class Gossip(Part):
                 await asyncio.sleep(NEWS_PAUSE_S)
 
     async def run_round(self, fanout: int) -> None:
-        """Gossip with `fanout` random connected peers, one after the other."""
+        """Gossip with `fanout` random connected peers in turn, after one that has returned."""
         connected = sorted(set(self._candidates()) & set(self._peers.connected_peers))
-        for node in self._rng.sample(connected, min(fanout, len(connected))):
+        chosen = self._rng.sample(connected, min(fanout, len(connected)))
+        returned, self._returned = self._returned.intersection(connected), set()
+        if returned:
+            chosen = [*dict.fromkeys([self._rng.choice(sorted(returned)), *chosen])]
+        for node in chosen:
             try:
                 await self.exchange(node)
             except DynamoError as error:
@@ -275,18 +291,21 @@ class Gossip(Part):
                 f"incarnation is not valid for a correction of member record {fact.name[1:]!r}"
             )
 
-    async def push(self, fact: Fact, *, peers_max: int) -> None:
-        """Send a fact to some connected peers, and wait for them. Failures are ignored.
+    async def push(self, fact: Fact, *, peers_max: int) -> set[NodeId]:
+        """Send a fact to some connected peers, and return those that have confirmed it.
 
         Gossip delivers the fact to all nodes anyway; this only speeds it up.
         """
         connected = sorted(self._peers.connected_peers)
         targets = self._rng.sample(connected, min(peers_max, len(connected)))
         message = GossipExchange([encode_fact(fact)], [])
-        await asyncio.gather(
+        replies = await asyncio.gather(
             *(self._peers.call(node, message, self._timeout_s) for node in targets),
             return_exceptions=True,
         )
+        return {
+            node for node, reply in zip(targets, replies, strict=True) if isinstance(reply, Reply)
+        }
 
 
 def _unexpected(node: NodeId, reply: Reply) -> ProtocolError:

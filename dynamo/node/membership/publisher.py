@@ -1,6 +1,7 @@
 """Publishes cluster metadata (facts): applies it locally, then stores it, then gossips it."""
 
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.ids import NodeId
 from dynamo.errors import OutcomeUnknown, Overloaded, StorageError
 from dynamo.node.membership.cluster_joiner import PUSH_PEERS_MAX
 from dynamo.node.membership.cluster_view import ClusterView
@@ -16,11 +17,14 @@ class FactPublisher:
         self._fact_store = fact_store
         self._gossip = gossip
 
-    async def publish(self, fact: Fact, *, peers_max: int = PUSH_PEERS_MAX) -> None:
+    async def publish(self, fact: Fact, *, peers_max: int = PUSH_PEERS_MAX) -> set[NodeId]:
         """Apply a fact here, store it, and send it to at most `peers_max` connected peers.
 
         The fact is applied before it is stored. Otherwise two simultaneous changes would both be
         based on the same older fact, and one would be lost.
+
+        Returns:
+            The peers that have confirmed it.
 
         Raises:
             CodecError: the fact does not decode.
@@ -34,4 +38,4 @@ class FactPublisher:
             raise OutcomeUnknown(
                 f"the change is in effect but has not been saved to this node's disk yet: {error}"
             ) from error
-        await self._gossip.push(fact, peers_max=peers_max)
+        return await self._gossip.push(fact, peers_max=peers_max)

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from dynamo.core.cluster.failure_detector import FailureDetector
+from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.ids import Address, NodeId
@@ -124,6 +124,9 @@ class PeerLinks(Part):
             ctx, view, self.peers, self.detector, lambda: self.server.callers
         )
         self.gossip = Gossip(ctx, view, self.peers, candidates=self._wanted_peers)
+        self.heartbeats.on_opinion.append(
+            lambda node, status: self.gossip.on_peer_status(node, is_up=status is PeerStatus.UP)
+        )
 
     def handlers(self) -> Handlers:
         return {

@@ -20,6 +20,7 @@ from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.peers.links import PeerLinks
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
+from dynamo.node.reports.limit_usage import near_limits
 from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
@@ -115,6 +116,7 @@ class LocalReports:
             certificate_is_refused=recorder.has_metric(refused)
             and bool(recorder.read_metric(refused)),
             regions=self._regions(),
+            near_limits=near_limits(self._view),
         )
 
     def _has_redis_use(self) -> bool | None:

@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 PAUSE_S: Final = 1.0
 """The pause before flushed keys are removed from disk, so that several flushes share one sweep."""
 
+BUCKETS_SWEPT_SINGLY_MAX: Final = 16
+
 KEYS_PER_UNIT: Final = 8
 KEYS_PER_S_MIN: Final = 4000
 """The minimum rate of removing flushed keys, even if requests are slow.
@@ -55,7 +57,6 @@ class FlushedKeySweeper(Part):
         self._objects = stores.objects
         self._trees = stores.trees
         self._pacer = ctx.pacer
-        self._swept_below: dict[bytes, int] = {}
         self._buckets_to_recheck = deque[bytes]()
         self._is_needed = asyncio.Event()
         self._dropped = 0
@@ -70,30 +71,53 @@ class FlushedKeySweeper(Part):
             CounterMetric(
                 "flushed_keys_dropped", "flushed keys removed from disk", lambda: self._dropped
             ),
-            Gauge("flushed_buckets_waiting", waiting, lambda: len(self._due())),
+            Gauge("flushed_buckets_waiting", waiting, lambda: len(self._generations.unswept)),
         ]
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == GENERATION:
             self._is_needed.set()
 
-    def _due(self) -> list[bytes]:
-        known = self._generations.known.values()
-        return [one.bucket for one in known if one.number != self._swept_below.get(one.bucket, 0)]
-
     async def step(self) -> None:
         """Sleep, then remove the old keys of newly flushed buckets and recheck an older one."""
-        await self._is_needed.wait()
+        if not self._generations.known:
+            await self._is_needed.wait()
         await asyncio.sleep(PAUSE_S)
         self._buckets_to_recheck = self._buckets_to_recheck or deque(self._generations.known)
         try:
-            for bucket in dict.fromkeys([*self._due(), self._buckets_to_recheck.popleft()]):
-                below = self._generations.first_unflushed_generation(bucket)
-                if not below or await self._sweep(bucket, below):
-                    self._swept_below[bucket] = below
-                await asyncio.sleep(0)
+            await self._sweep_all(
+                sorted({*self._generations.unswept, self._buckets_to_recheck.popleft()})
+            )
         except DynamoError as error:
             log.warning("failed to remove flushed keys; will retry", extra={"reason": str(error)})
+
+    async def _sweep_all(self, buckets: list[bytes]) -> None:
+        """Sweep these sorted buckets, bisecting to skip those that have nothing on disk.
+
+        After a restart, they include every bucket that was ever flushed.
+        """
+        generations = self._generations
+        if len(buckets) <= BUCKETS_SWEPT_SINGLY_MAX or self._objects.has_lost_records:
+            for bucket in buckets:
+                below = generations.first_unflushed_generation(bucket)
+                is_swept = not below or await self._sweep(bucket, below)
+                if is_swept and below == generations.known[bucket].number:
+                    generations.unswept.discard(bucket)
+                await asyncio.sleep(0)
+        elif await self._engine.steps.run(self._may_hold_keys, buckets[0], buckets[-1]):
+            await self._sweep_all(buckets[: len(buckets) // 2])
+            await self._sweep_all(buckets[len(buckets) // 2 :])
+        else:
+            generations.unswept -= set(buckets) - generations.unsaved
+            await asyncio.sleep(0)
+
+    def _may_hold_keys(self, first: bytes, last: bytes) -> bool:
+        stop, prefixes = (
+            prefix_range_end(last) or b"",
+            map(partition_prefix, range(self._partitions)),
+        )
+        ranges = [(one + first, one + stop) for one in prefixes]
+        return any(any(self._engine.may_hold(one, ranges)) for one in (Table.OBJECTS, Table.CHUNKS))
 
     async def _sweep(self, bucket: bytes, below: int) -> bool:
         """Drop a bucket's flushed keys, whose generation (flush counter) is less than `below`.
