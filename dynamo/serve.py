@@ -270,10 +270,14 @@ async def _serving(
         )
         put_away.push_async_callback(node.stop)
         put_away.enter_context(_raise_node_removed(node))
+        gc.disable()  # starting loads the metadata history, which contains no garbage
         try:
             await node.start()
         except OSError as error:
             raise rpc_port(config).explain_listen_error(error) from error
+        finally:
+            gc.freeze()
+            gc.enable()
         api = Api(
             node, local_password=_new_local_password(directory.path), certificates=certificates
         )

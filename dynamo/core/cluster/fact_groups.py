@@ -26,6 +26,10 @@ def children_of(group: int) -> range:
     return range(first, min(first + FANOUT, GROUPS))
 
 
+def _leaf_of(name: bytes) -> int:
+    return _FIRST_LEAF + crc32(name) % _LEAVES
+
+
 class FactGroups:
     """The names and the hash of the facts in each group."""
 
@@ -35,11 +39,16 @@ class FactGroups:
         self._hashes: defaultdict[int, int] = defaultdict(int)
         self._counts: defaultdict[int, int] = defaultdict(int)
 
-    def put(self, name: bytes, digest: bytes) -> None:
-        """Record the digest of a new or changed fact."""
-        leaf = _FIRST_LEAF + crc32(name) % _LEAVES
-        self._leaves[leaf][name] = digest
-        self._changed_leaves.add(leaf)
+    def put(self, names: list[bytes], digests: list[bytes]) -> None:
+        """Record the digests of new or changed facts."""
+        leaves = [*map(_leaf_of, names)]
+        for leaf, name, digest in zip(leaves, names, digests, strict=True):
+            self._leaves[leaf][name] = digest
+        self._changed_leaves.update(leaves)
+
+    def digest_of(self, name: bytes) -> bytes:
+        """The digest of a known fact."""
+        return self._leaves[_leaf_of(name)][name]
 
     def hash_of(self, group: int) -> int:
         """The 128-bit hash of a group."""

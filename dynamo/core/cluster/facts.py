@@ -176,7 +176,6 @@ class FactRegistry:
         """
         self._joins = joins or {}
         self._facts: dict[bytes, Fact] = {}
-        self._digests: dict[bytes, bytes] = {}
         self._hash: bytes | None = None
         self.groups = FactGroups()
         self.uses_groups = False
@@ -220,22 +219,20 @@ class FactRegistry:
     def replace(self, fact: Fact) -> None:
         """Store `fact`, a result of `join_with_known`, in place of its known version."""
         self.size_bytes += self.growth_bytes(fact)
-        self._store(fact)
+        self._store([fact])
 
     def add_new(self, facts: list[Fact]) -> int:
         """Store facts whose names are not known yet. Returns their total size."""
-        for fact in facts:
-            self._store(fact)
+        self._store(facts)
         added_bytes = sum(map(len, chain.from_iterable(facts)))
         self.size_bytes += added_bytes
         return added_bytes
 
-    def _store(self, fact: Fact) -> None:
-        self._facts[fact.name] = fact
+    def _store(self, facts: list[Fact]) -> None:
+        names, encoded = [fact.name for fact in facts], map(msgspec.msgpack.encode, facts)
+        self._facts.update(zip(names, facts, strict=True))
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
-        digest = hashlib.blake2b(encode_fact(fact), digest_size=16).digest()
-        self._digests[fact.name] = digest
-        self.groups.put(fact.name, digest)
+        self.groups.put(names, [hashlib.blake2b(one, digest_size=16).digest() for one in encoded])
         self._hash = None
 
     def growth_bytes(self, fact: Fact) -> int:
@@ -249,15 +246,13 @@ class FactRegistry:
         if self.uses_groups:
             return self.groups.hash_of(ROOT).to_bytes(16)
         if self._hash is None:
-            digests = self._digests
-            joined = b"".join([digests[name] for name in sorted(digests)])
+            joined = b"".join(map(self.groups.digest_of, sorted(self._facts)))
             self._hash = hashlib.blake2b(joined, digest_size=16).digest()
         return self._hash
 
     def fingerprint(self, name: bytes) -> bytes | None:
         """An 8-byte hash of the named fact, or None if the fact is unknown."""
-        digest = self._digests.get(name)
-        return None if digest is None else digest[:8]
+        return self.groups.digest_of(name)[:8] if name in self._facts else None
 
     def names_in(self, groups: Iterable[int]) -> list[bytes]:
         """The sorted names of the facts in these groups."""
@@ -266,7 +261,7 @@ class FactRegistry:
     def digest(self, groups: Iterable[int] = (ROOT,)) -> tuple[list[bytes], list[bytes]]:
         """The names of the facts in `groups`, and their fingerprints in the same order."""
         names = self.names_in(groups)
-        return names, [self._digests[name][:8] for name in names]
+        return names, [self.groups.digest_of(name)[:8] for name in names]
 
 
 class FactExchange:

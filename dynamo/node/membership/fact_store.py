@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable, Mapping
 
 from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactRegistry, decode_fact, encode_fact
@@ -46,7 +47,7 @@ class FactStore(Part):
             StorageError: the disk cannot be read.
         """
         facts = []
-        for _, encoded in self._engine.scan(Table.META, _PREFIX, _PREFIX + b"\xff", 2**31 - 1):
+        for _, encoded in self._engine.scan(Table.META, _PREFIX, _PREFIX + b"\xff", sys.maxsize):
             try:
                 facts.append(decode_fact(encoded))
             except CodecError as error:
