@@ -35,15 +35,16 @@ A handshake lists only the first `NAMES_MAX` removed nodes, so two lists are com
 range that both cover. A full list comes with a summary of all removals: the ids are hashed into
 groups, each with a count and a checksum. Removals that both sides know cancel out, however many
 there are. A higher count, or an equal count with a different checksum, proves that a side knows a
-removal that the other does not. A removal goes unnoticed only if the other side has more unshared
-removals in the same group.
+removal that the other does not. The removal of a running node can go unnoticed if its group also
+holds an unshared removal of a stopped node. Unless another group reveals the split, it then takes
+effect like an ordinary removal.
 """
 
 import enum
 import struct
 import zlib
 from collections.abc import Collection, Iterable
-from itertools import islice
+from itertools import combinations, islice, product
 from typing import Annotated, Final
 
 import msgspec
@@ -58,6 +59,7 @@ _HASH_BYTES: Final = 4
 _GROUPS: Final = 128
 _GROUP: Final = struct.Struct(">HH")  # a count and a checksum
 _MODULUS: Final = 2**16
+_CANDIDATES_MAX: Final = 5  # running nodes per group and side, which bounds the subsets to try
 
 Names = Annotated[bytes, msgspec.Meta(max_length=NAMES_MAX * _HASH_BYTES)]
 """A set of node ids, encoded as their concatenated hashes."""
@@ -188,21 +190,44 @@ def _is_full(names: bytes) -> bool:
 
 def _has_unshared_removal(one: MembershipStatement, other: MembershipStatement) -> bool:
     """Whether `one` certainly knows a removal that `other` does not."""
-    return bool(_removals_only_in_first(one, other) or _surplus_by_group(one, other))
+    return (
+        bool(_removals_only_in_first(one, other))
+        or _summary_shows_surplus(one, other)
+        or _summary_shows_running(one, other)
+    )
 
 
 def _has_removed_running_node(one: MembershipStatement, other: MembershipStatement) -> bool:
-    """Whether `one` has removed a node that `other` reaches.
+    """Whether `one` has removed a node that `other` reaches."""
+    listed = _removals_only_in_first(one, other)
+    return not listed.isdisjoint(_split_hashes(other.reached)) or _summary_shows_running(one, other)
 
-    A checksum identifies a single removal. If a group differs by several, all its nodes count.
+
+def _summary_shows_running(one: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether the summaries show that `one` has removed a node that `other` reaches.
+
+    Removals of running nodes must account for a group's whole difference, because a running node
+    may merely share its group with stopped nodes that were removed.
     """
-    reached, surplus = _split_hashes(other.reached), _surplus_by_group(one, other)
-    for group, checksum in map(_group_and_checksum, reached):
-        if group in surplus:
-            count, difference = surplus[group]
-            if count != 1 or difference == checksum:
-                return True
-    return not _removals_only_in_first(one, other).isdisjoint(reached)
+    if not (one.removal_summary or other.removal_summary):
+        return False
+    pairs = zip(_groups_of(one), _groups_of(other), strict=False)
+    return any(
+        first[0] - len(by_one) == second[0] - len(by_other)
+        and (first[1] - sum(by_one) - second[1] + sum(by_other)) % _MODULUS == 0
+        for group, (first, second) in enumerate(pairs)
+        if first != second
+        for by_one, by_other in product(
+            _reached_subsets(other, group), [(), *_reached_subsets(one, group)]
+        )
+    )
+
+
+def _reached_subsets(statement: MembershipStatement, group: int) -> list[tuple[int, ...]]:
+    """The checksums of each non-empty subset of the reached nodes in a group."""
+    reached = map(_group_and_checksum, _split_hashes(statement.reached))
+    checksums = [checksum for its, checksum in reached if its == group][:_CANDIDATES_MAX]
+    return [some for size in range(len(checksums)) for some in combinations(checksums, size + 1)]
 
 
 def _removals_only_in_first(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
@@ -214,18 +239,12 @@ def _removals_only_in_first(one: MembershipStatement, other: MembershipStatement
     return set(listed) - known
 
 
-def _surplus_by_group(
-    one: MembershipStatement, other: MembershipStatement
-) -> dict[int, tuple[int, int]]:
-    """The differences in count and checksum of the groups in which `one` has unshared removals."""
+def _summary_shows_surplus(one: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether a group differs although `one` has at least as many removals in it."""
     if not (one.removal_summary or other.removal_summary):
-        return {}
+        return False
     pairs = zip(_groups_of(one), _groups_of(other), strict=False)
-    return {
-        group: (first[0] - second[0], (first[1] - second[1]) % _MODULUS)
-        for group, (first, second) in enumerate(pairs)
-        if first != second and first[0] >= second[0]
-    }
+    return any(first != second and first[0] >= second[0] for first, second in pairs)
 
 
 def _groups_of(statement: MembershipStatement) -> list[tuple[int, int]]:

@@ -48,3 +48,24 @@ def test_concurrent_removals_of_stopped_nodes_are_not_a_split_brain(side):
 def test_unknown_removal_is_noticed(side):
     assert knows_peer_epoch_and_removals(side("n1", "n5"), side("n2"))
     assert not knows_peer_epoch_and_removals(side("n2"), side("n1", "n5"))
+
+
+def in_group_of(node, count):
+    def group(name):
+        return encode_node_id_set([name])[-1] % 128
+
+    return [name for number in range(2000) if group(name := f"m{number}") == group(node)][:count]
+
+
+def test_stopped_nodes_in_the_group_of_a_running_node_are_not_a_split_brain(side):
+    first, second = in_group_of("n3", 2)
+    for mine, theirs in [(first, second), (f"{first} {second}", "n5")]:
+        one, other = side("n1 n2", mine), side("n3", theirs)
+        assert relation_of(one, other) is relation_of(other, one) is PeerRelation.PEERS
+
+
+def test_running_nodes_removed_within_one_group_are_a_split_brain(side):
+    first, second = in_group_of("n3", 2)
+    for mine, theirs in [("n3", first), (f"n3 {second}", "n5"), (f"n3 {second}", first)]:
+        one, other = side(f"n1 {first}", mine), side(f"n3 {second}", theirs)
+        assert relation_of(one, other) is relation_of(other, one) is PeerRelation.RIVALS
