@@ -110,8 +110,13 @@ def restore(
     if check or file.seekable():
         start = 0 if check else file.tell()
         with _name_file_in_errors(file, "Nothing was restored."):
-            dump_summary = _verify_dump(_open_reader(file), selection)
+            dump_summary, omitted = _verify_dump(_open_reader(file), selection)
         ProgressLine.print_message(dump_summary, err=not check)
+        if check and omitted:
+            raise click.ClickException(
+                f"the dump omits {pluralize(omitted, 'key')}, listed above. Its other keys can be"
+                " restored, but keep your earlier dumps."
+            )
         if check:
             return
         file.seek(start)
@@ -169,17 +174,19 @@ def _open_reader(file: BinaryIO) -> FrameReader:
     return FrameReader(read)
 
 
-def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
-    """Read a whole dump, and describe it.
+def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int]:
+    """Read a whole dump. Returns its description, and how many selected keys it omits.
 
     Raises:
         CodecError: it is truncated or altered, or has a key whose state a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded_key_prefix(), False
     progress, verifier = ProgressLine("checking", header.partitions), DumpVerifier()
+    omitted = 0
     for page in reader.read_pages():
         verifier.verify_page(page)
         print_omitted_keys(page, {})
+        omitted += sum(key.startswith(prefix) for key in page.omitted or ())
         keys += sum(key.startswith(prefix) for key in page.keys)
         may_lack |= page.may_lack
         progress.update(page.cursor.partition, keys)
@@ -188,11 +195,13 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     if not keys:
         ProgressLine.print_message("warning: the dump contains no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
-    return (
-        f"dump verified: {pluralize(keys, 'key')} from cluster"
+    verdict = "dump is incomplete" if omitted else "dump verified"
+    summary = (
+        f"{verdict}: {pluralize(keys, 'key')} from cluster"
         f" {escape_unprintable(header.origin.name)}, {began_at:%Y-%m-%d %H:%M} UTC"
         + (f"\n{_MAY_LACK}" if may_lack else "")
     )
+    return summary, omitted
 
 
 async def _restore(

@@ -247,7 +247,9 @@ async def test_dump_omits_invalid_key_and_fails(damaged):
         assert (await source.run("restore", "--check", str(DUMP))).exit_code == 1
         DUMP.rename(PARTIAL)
         assert (await source.run("dump", "--resume", str(DUMP))).exit_code == 1
-        assert "12 keys" in (await source.run("restore", "--check", str(DUMP))).stdout
+        checked = await source.run("restore", "--check", str(DUMP))
+        assert checked.exit_code == 1
+        assert "dump is incomplete: 12 keys" in checked.stdout
 
 
 async def test_dump_is_completed_but_fails_if_a_consistent_key_has_siblings(monkeypatch):
