@@ -152,7 +152,7 @@ def context_of_hidden_values(state: Siblings, conflicts: Conflicts, now_ms: int)
 def context_of_completed_deletes(state: Siblings, *, may_be_counter: bool = False) -> Context:
     """The context for a put that has none, in a bucket with siblings.
 
-    If `state` holds only tombstones, the put creates the key anew and replaces them, so its result
+    If `state` holds only tombstones, the put recreates the key and replaces them, so its result
     is the same as after their collection. The key's clock still covers the deleted values. A
     tombstone beside a value is a conflict, and stays. So does one that may hide or cancel a
     concurrent write, because replacing it would resurrect that write. If the key `may_be_counter`,

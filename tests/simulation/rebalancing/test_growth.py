@@ -532,6 +532,7 @@ def test_write_on_promoted_stand_in_supersedes_its_hint():
         await changed(world, MembershipChanges(dead=[away[2]]), at=away[0])
         await until(lambda: away[2] not in world.node(stand_in).ring.nodes, within_s=30)
         await put(world, stand_in, key, "new", one, conflicts=Conflicts.LATEST)
+        await asyncio.sleep(0.02)  # with W=1, a peer can acknowledge before the local commit ends
         copy, hints = held(world, key)[stand_in]
         together = reduce(Siblings.merge, map(decode_siblings, [copy, *hints.values()]))
         assert hints
