@@ -5,7 +5,6 @@ signals blocked. So an error changes nothing, and after Ctrl-C the directory is 
 complete.
 """
 
-import fcntl
 import hashlib
 import os
 import secrets
@@ -67,6 +66,8 @@ def open_deployment(directory: Path) -> Iterator[PreparedCluster | None]:
 
     Yields None if the directory is missing or empty.
     """
+    import fcntl  # imported late: `dynamo cert` imports this module on Windows too
+
     if not directory.exists():
         yield None
         return
