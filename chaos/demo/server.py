@@ -6,6 +6,7 @@ Any site may link to the page, which is static. Every other route rejects cross-
 
 import os
 import socket
+import warnings
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -57,6 +58,8 @@ async def start_demo(
     say: LinePrinter = lambda line: None,
 ) -> AsyncIterator[RunningDemo]:
     """Run a cluster and the demo's server, whose port is one below n1's, or else any free port."""
+    # The page changes bucket properties during partitions on purpose.
+    warnings.filterwarnings("ignore", "unconfirmed-change", module="chaos")
     cluster = ClusterControl(
         data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say, say_progress=say
     )

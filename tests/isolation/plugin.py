@@ -34,6 +34,7 @@ _OWN_WARNINGS = (
     "error::dynamo.UsageWarning",
     "error::dynamo.StandInWarning",
     "ignore::dynamo.StandInWarning:chaos",
+    "ignore:unconfirmed-change:dynamo.UsageWarning:chaos",
     "error:the password in:UserWarning",
     "error:only the first line of the login file:UserWarning",
 )

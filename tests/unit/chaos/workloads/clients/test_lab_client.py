@@ -187,9 +187,10 @@ async def test_requests_include_mode_parameters(client: LabClient, store: Little
     await get(client)
     await delete(client, shown)
     await put(client, mode=LWW)
+    requests = [request for request in store.requests if not request.path.endswith("/retries")]
     queries = [
         {name: text for name, text in request.query.items() if name != "timeout"}
-        for request in store.requests
+        for request in requests
     ]
     strict = {"w": "1", "dw": "1", "sloppy_quorum": "false"}
     assert queries == [
@@ -200,7 +201,7 @@ async def test_requests_include_mode_parameters(client: LabClient, store: Little
         {"w": "1", "dw": "1", "sloppy_quorum": "true"},
     ]
     paths = ["/types/siblings/buckets/b/keys/k"] * 4 + ["/types/lww/buckets/b/keys/k"]
-    assert [request.path.removesuffix("/delete") for request in store.requests] == paths
+    assert [request.path.removesuffix("/delete") for request in requests] == paths
 
 
 def says(status: int, body: bytes = b"", **headers: str) -> Answer:
