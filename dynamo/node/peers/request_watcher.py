@@ -79,10 +79,13 @@ class RequestWatcher:
             self._set_timer(min(at_s if at_s > run_s else again_s for at_s in self._due_s.values()))
 
     def _run_due_checks(self) -> None:
-        now_s, interval_s = self._now_s(), self._interval_s()
-        self._is_rerun_queued, until_s = False, now_s + TIMER_SLACK_S
+        self._is_rerun_queued, now_s = False, self._now_s()
+        due = [check for check, due_s in self._due_s.items() if due_s <= now_s + TIMER_SLACK_S]
+        if not due:
+            return
+        interval_s = self._interval_s()
         urgent_until_s = now_s + _URGENT_INTERVALS * interval_s
-        for check in [check for check, due_s in self._due_s.items() if due_s <= until_s]:
+        for check in due:
             if check not in self._due_s:
                 continue
             if now_s >= self._backs_off_at_s.setdefault(check, urgent_until_s):

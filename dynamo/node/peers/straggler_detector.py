@@ -226,7 +226,8 @@ class StragglerDetector:
         if late_s > delay_s / 2:  # this node was stalled, which says nothing about its peers
             self._resumed_s = now_s - delay_s / 2
         for prober in (self._reads, self._writes):
-            prober.log.forget_failures(now_s - delay_s)
+            if prober.log.overdue:
+                prober.log.forget_failures(now_s - delay_s)
 
     def _overdue(self, prober: Prober, node: NodeId, now_s: float) -> Overdue | None:
         """The node's oldest relevant probe. A node that cannot serve reads cannot store writes."""
