@@ -19,6 +19,7 @@ from dynamo.client.network.attempts import RequestAttempts, is_conclusive, is_la
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.health import HEDGE_S, EndpointHealth
 from dynamo.client.network.pings import PATIENCE_S, Pinger
+from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.requests import ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DynamoError
 
@@ -55,7 +56,7 @@ class Failover:
         self._is_closed = True
         self.health.close()
         try:
-            await _cancel_and_wait(list(self._probes.values()))
+            await stop_tasks(self._probes.values())
         finally:
             await self._pinger.close()
 

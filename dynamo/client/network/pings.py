@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from dynamo.client.network.endpoints import EndpointSelector
+from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.network.time_limit import TimeLimit
 
 PATIENCE_S = 0.4
@@ -30,10 +31,7 @@ class Pinger:
     async def close(self) -> None:
         """Cancel all pings."""
         self._is_closed = True
-        pings = list(self._pings.values())
-        for ping in pings:
-            ping.cancel()
-        await asyncio.gather(*pings, return_exceptions=True)
+        await stop_tasks(self._pings.values())
 
     def ping_failed_endpoints(self) -> None:
         """Ping, in the background, the unreachable endpoints whose rest period has ended."""

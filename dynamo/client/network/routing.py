@@ -15,6 +15,7 @@ from contextlib import suppress
 
 from dynamo.client.network.detours import Detours
 from dynamo.client.network.endpoints import EndpointSelector, normalize_origin
+from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.requests import ClientRequest
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.errors import ConfigError, DynamoError
@@ -69,10 +70,7 @@ class ClientRouter:
 
     async def close(self) -> None:
         """Cancel all fetches."""
-        fetches = list(self._fetches.values())
-        for fetch in fetches:
-            fetch.cancel()
-        await asyncio.gather(*fetches, return_exceptions=True)
+        await stop_tasks(self._fetches.values())
 
     def primary_urls(self, encoded_key: bytes) -> list[str]:
         """The URLs to try first for a key, best first."""

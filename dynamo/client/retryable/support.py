@@ -12,6 +12,7 @@ from typing import Annotated
 import msgspec
 
 from dynamo.client.answers import HttpAnswer
+from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.paths import bucket_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.retryable.keys import TIME_MS_MAX
@@ -56,10 +57,7 @@ class RetryModes:
 
     async def close(self) -> None:
         """Cancel all lookups."""
-        lookups = list(self._lookups.values())
-        for lookup in lookups:
-            lookup.cancel()
-        await asyncio.gather(*lookups, return_exceptions=True)
+        await stop_tasks(self._lookups.values())
 
     def cached_mode(self, bucket: Bucket) -> RetryMode | None:
         """The bucket's mode, or None if it has to be looked up."""
