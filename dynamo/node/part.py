@@ -6,7 +6,9 @@ of parts.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Metric
@@ -14,7 +16,7 @@ from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.server import Respond
 
 
-class IncomingCall(NamedTuple):
+class IncomingCall(Struct, frozen=True):
     """The sender of a request, and how to answer it.
 
     Attributes:

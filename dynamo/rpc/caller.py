@@ -9,7 +9,9 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
@@ -59,7 +61,7 @@ class PeersLimits:
     dial_timeout_s: float = HANDSHAKE_S_MAX
 
 
-class LinkActivity(NamedTuple):
+class LinkActivity(Struct, frozen=True, gc=False):
     """Recent traffic on a connection, which distinguishes a busy peer from a silent one.
 
     Attributes:

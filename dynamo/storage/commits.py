@@ -8,7 +8,6 @@ import asyncio
 import sys
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from operator import attrgetter
 
 import msgspec
 
@@ -27,8 +26,6 @@ _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
 
 SLOW_COMMIT_S = 0.01
-
-_KEY, _VALUE = attrgetter("key"), attrgetter("value")
 
 
 def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
@@ -118,11 +115,11 @@ class CommitQueue:
         Raises:
             Overloaded: the queue is full.
         """
-        key_sizes = [*map(len, map(_KEY, batch))]
-        assert all(key_sizes), "a key is empty"
-        assert max(key_sizes, default=0) <= KEY_BYTES_MAX, "a key is too long"
-        size = _OPERATION_BYTES * len(batch) + sum(key_sizes)
-        size += sum(map(len, filter(None, map(_VALUE, batch))))
+        size = 0
+        for operation in batch:
+            key_bytes = len(operation.key)
+            assert 0 < key_bytes <= KEY_BYTES_MAX, "a key is empty or too long"
+            size += _OPERATION_BYTES + key_bytes + len(operation.value or b"")
         if not fits_in_queue(self.queued_bytes, size, self._bytes_max):
             raise Overloaded(
                 f"disk write queue is full: {self.queued_bytes} bytes are queued, the limit is"

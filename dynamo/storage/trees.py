@@ -30,6 +30,7 @@ from dynamo.storage.tree_index import (
     tree_position_and_key,
     unverified_digest_in,
 )
+from dynamo.storage.tree_journal import IndexChange
 from dynamo.storage.tree_load import PartitionTreeBuilder
 from dynamo.storage.tree_snapshots import PartitionTrees, TreeSnapshotTracker
 
@@ -121,7 +122,8 @@ class MerkleTrees:
     ) -> OnQueued:
         """Append the hash tree index updates for these object changes to their batch."""
         toggles: list[_Toggle] = []
-        entries: list[Operation] = []
+        journaled: list[IndexChange] = []
+        is_journaled = self._journal.is_on
         for change in changes:
             key, storage_key = change.key, change.storage_key
             partition, position = storage_key[0] << 8 | storage_key[1], key_position_in_tree(key)
@@ -130,13 +132,15 @@ class MerkleTrees:
             if change.before:
                 toggled ^= change.before_digest or state_digest(key, change.before)
             storage_key = entry_storage_key(partition, position, key)
-            entries.append(entry_operation(storage_key, key, digest))
+            entry = entry_operation(storage_key, key, digest)
+            if is_journaled:
+                journaled.append((entry.key, entry.value, toggled))
+            else:
+                batch.append(entry)
             toggles.append((key, partition, position, storage_key, toggled, digest))
-        if not self._journal.is_on:
-            batch += entries
+        if not is_journaled:
             return partial(self._queued, toggles, None)
-        both = zip(entries, toggles, strict=True)
-        row, on_queued = self._journal.make_row([(one.key, one.value, of[4]) for one, of in both])
+        row, on_queued = self._journal.make_row(journaled)
         batch.append(row)
         return partial(self._queued, toggles, on_queued)
 

@@ -181,7 +181,6 @@ def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
     return MinAcks(count, among)
 
 
-@lru_cache
 def min_acks_outside_move(
     quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool
 ) -> int | None:
@@ -191,7 +190,7 @@ def min_acks_outside_move(
     """
     if nodes_share_machines and quorum.node_confirms > 1:
         return None
-    return max(requirement.count for requirement in _requirements(quorum))
+    return quorum.sufficient_primaries
 
 
 def scaled_quorum(needed: int, nodes: int, n: int) -> int:

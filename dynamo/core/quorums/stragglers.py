@@ -137,7 +137,8 @@ class ProbeLog:
     def record_reply(self, node: NodeId, now_s: float) -> None:
         """Record a successful probe, which clears the node of all suspicion."""
         del self.overdue[node]
-        replies = self._replies.setdefault(node, deque(maxlen=_ROUND_TRIPS_KEPT))
+        if (replies := self._replies.get(node)) is None:
+            replies = self._replies[node] = deque(maxlen=_ROUND_TRIPS_KEPT)
         while replies and replies[0].received_s < now_s - _ROUND_TRIP_AGE_S_MAX:
             replies.popleft()
         replies.append(_Reply(self.sent_s[node], now_s))

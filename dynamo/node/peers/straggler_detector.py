@@ -92,6 +92,8 @@ class StragglerDetector:
         if not self.is_hedging:
             return config.replica_timeout_s
         busy_s = _BUSY_ROUND_TRIPS * self._heartbeats.fastest_peer_s - config.hedge_delay_s
+        if busy_s <= config.hedge_delay_s <= config.replica_timeout_s:
+            return config.hedge_delay_s
         return min(max(config.hedge_delay_s, busy_s), config.replica_timeout_s)
 
     @property

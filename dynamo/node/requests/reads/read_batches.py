@@ -164,7 +164,7 @@ class ReadBatches:
         """Read the copies that this node holds, and ask the peers for the rest."""
         me, questions, agreed = self._ctx.me, [], []
         own = [read.request.encoded for read in reads if read.choice.source == me]
-        copies = self._replica.own_copies(own, [False] * len(own))
+        copies = self._replica.own_copies(own, [False] * len(own)) if own else []
         # If a read also asks peers for their clocks, they report stalled writes instead.
         if own and not all(map(_CLOCK_REPLICAS, reads)) and self._senders.stragglers.is_hedging:
             self._replica.skip_stalled(own, copies)
