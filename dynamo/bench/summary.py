@@ -158,14 +158,18 @@ def _summarize_operation(answers: OperationTally, duration_s: float) -> Operatio
     )
 
 
+def nearest_rank(count: int, percent: float) -> int:
+    """The position of a percentile among `count` sorted values, counted from 1."""
+    return ceil(round(count * percent / 100, 6))  # 99.9% of 1000 is not exact in floats
+
+
 def _summarize_latencies(counts: Mapping[int, int]) -> BenchLatencies:
     latencies_us = sorted(counts)
     up_to = list(accumulate(counts[latency_us] for latency_us in latencies_us))
     total = up_to[-1]
 
     def percentile_ms(percent: float) -> float:
-        rank = ceil(round(total * percent / 100, 6))  # 99.9 % of 1000 is not exact in floats
-        return latencies_us[bisect_left(up_to, rank)] / 1000
+        return latencies_us[bisect_left(up_to, nearest_rank(total, percent))] / 1000
 
     return BenchLatencies(
         mean_ms=sum(latency_us * count for latency_us, count in counts.items()) / total / 1000,

@@ -14,12 +14,14 @@ first warmed up until its CPU per request stands still, since its compiler takes
     lone-put, lone-get      the same with one client
     warm, cold              48 clients with YCSB's workload A on all keys. The data files are in the
                             page cache when a run begins, or none of them is
+    sweep                   the warm load on all nodes, in one long run at each of `--rates`.
+                            `--chart` draws its p99
     calm, paused, killed    the warm load at a fixed rate on all nodes but one, which is healthy,
                             paused for the middle third of a run, or killed after the first third
     disk                    the data files, before and after each store's own full compaction
 
-The fixed-rate lines use five nodes, so that some requests arrive at a node that is not a replica of
-their key. The other lines use a separate cluster of three nodes. `--nodes` overrides both sizes.
+`calm`, `paused` and `killed` use five nodes, so that some requests arrive at a node that is not a
+replica of their key. The other lines use three nodes. `--nodes` overrides both sizes.
 
 Our CPU time includes the checkpoint after a run. Cassandra's includes only the flushes and
 compactions that fall into the run. Percentiles are those of the answered requests.
@@ -44,6 +46,7 @@ from tests.benchmarks import store_loads as loads
 from tests.benchmarks.cassandra_store import VERSION, cassandra_cluster, fetch_jars
 from tests.benchmarks.figures import tell
 from tests.benchmarks.http_store import dynamo_cluster
+from tests.benchmarks.load_chart import draw_p99_by_load
 from tests.benchmarks.socket_load import zipfian_mix
 from tests.benchmarks.store_loads import CLIENTS, FAULTS
 from tests.support.processes import free_base_port
@@ -55,6 +58,7 @@ TITLES = {
     "lone-get": "GET, one client",
     "warm": f"mixed load, {CLIENTS} clients, warm",
     "cold": f"mixed load, {CLIENTS} clients, cold",
+    "sweep": "",
     "calm": "all nodes are well",
     "paused": "one node is paused",
     "killed": "one node is killed",
@@ -75,12 +79,13 @@ class Comparison:
     def __init__(self, ours, cassandra, options):
         self._stores = ours, cassandra
         self._options = options
-        self._closed_loop, self._open_loop, self._disk = {}, {}, {}
+        self._closed_loop, self._open_loop, self._disk, self.sweep = {}, {}, {}, {}
 
     def tables(self):
         found = (
             tables.closed_loop_table(self._closed_loop),
             tables.open_loop_table(self._open_loop, self._options.rate),
+            tables.sweep_table(self.sweep),
             tables.disk_table(self._disk),
         )
         return "\n".join(filter(None, found))
@@ -100,8 +105,10 @@ class Comparison:
             self._warm_up(timed, load_s)
         for number in rounds:
             for line in timed:
-                if line not in FAULTS:
+                if line not in (*FAULTS, "sweep"):
                     self._run_in_turns(self._closed_loop, line, number)
+        if "sweep" in lines:
+            self._run_sweep()
         for line in timed:
             for number in rounds if line in FAULTS else ():
                 self._run_in_turns(self._open_loop, line, number)
@@ -183,6 +190,19 @@ class Comparison:
             return loads.run_with_fault(store, line, requests, options.rate)
         return loads.run_load(store, CLIENTS, store.nodes, requests)
 
+    def _run_sweep(self):
+        ours, options = self._stores[0], self._options
+        for rate in options.rates:
+            requests = loads.mixed_requests(options.keys, options.sweep_requests, f"sweep {rate}")
+            checkpoints, both = ours.checkpoint_count(), []
+            for store in self._stores:
+                loads.make_warm(store, requests)
+                clients = loads.OPEN_LOOP_CLIENTS
+                both.append([loads.run_load(store, clients, store.nodes, requests, rate=rate)])
+            self.sweep[rate] = both
+            tell(tables.sweep_table({rate: both}).splitlines()[-1])
+            tell(f"{ours.name}: {ours.checkpoint_count() - checkpoints:.1f} checkpoints per node")
+
     def _measure_disks(self):
         before, after = [], []
         for store in self._stores:
@@ -202,7 +222,10 @@ def _parse_options():
     parser.add_argument("--directory", type=Path, help="keeps the loaded stores for later runs")
     parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
     parser.add_argument("--nodes", type=int, choices=(3, 5), help="the cluster size for all lines")
+    parser.add_argument("--rates", type=int, nargs="+", default=[500, 1000, 2000, 3000, 4000])
+    parser.add_argument("--chart", type=Path, metavar="PNG")
     numbers = (
+        parser.add_argument("--sweep-requests", type=int, default=60_000, help="at each rate"),
         parser.add_argument("--keys", type=int, default=1_000_000),
         parser.add_argument("--rounds", type=int, default=tables.P999_RUNS_MIN),
         parser.add_argument("--round-s", type=float, default=5.0, help="of a run on 5,000 keys"),
@@ -212,10 +235,12 @@ def _parse_options():
         parser.add_argument("--warm-s-max", type=float, default=900.0),
     )
     options = parser.parse_args()
-    if min(getattr(options, number.dest) for number in numbers) <= 0:
+    if min(*options.rates, *(getattr(options, number.dest) for number in numbers)) <= 0:
         parser.error("all numbers must be above 0")
     if not TITLES.keys() >= {*options.lines}:
         parser.error(f"the lines are {', '.join(TITLES)}")
+    if options.chart and "sweep" not in options.lines:
+        parser.error("--chart requires the line sweep")
     return options
 
 
@@ -239,6 +264,12 @@ def compare(directory, nodes, lines, options):
         finally:  # a failure keeps the lines before it
             tell(f"\nThis store; Cassandra {VERSION}. {options.keys:,} keys, {nodes} nodes.\n")
             tell(comparison.tables())
+    if options.chart and comparison.sweep:
+        p99_ms = {
+            rate: [tables.pooled(runs).percentile_ms(99) for runs in both]
+            for rate, both in comparison.sweep.items()
+        }
+        draw_p99_by_load(p99_ms, (ours.name, f"Cassandra {VERSION}"), nodes, options.chart)
 
 
 def main():

@@ -24,7 +24,7 @@ from itertools import islice
 from pathlib import Path
 
 from dynamo.local.cluster import LocalCluster
-from tests.benchmarks.figures import tell
+from tests.benchmarks.figures import percentile, tell
 from tests.benchmarks.slow_disk import delayed_reads
 from tests.support.processes import free_base_port
 
@@ -120,8 +120,7 @@ async def compare_cached(ports, paths, turns):
         for latencies, others in zip(found.values(), loads, strict=True):
             latencies += await latencies_ms(ports[0], cached, others)
     for name, latencies in found.items():
-        cuts = statistics.quantiles(latencies, n=100)
-        figures = f"p50 {cuts[49]:.2f} ms, p90 {cuts[89]:.2f} ms, p99 {cuts[98]:.2f} ms"
+        figures = ", ".join(f"p{at} {percentile(latencies, at):.2f} ms" for at in (50, 90, 99))
         tell(f"{len(latencies):,} cached GETs {name}: {figures}")
 
 

@@ -5,12 +5,18 @@ import re
 import sys
 from pathlib import Path
 
+from dynamo.bench.summary import nearest_rank
 from tests.support.processes import dynamo
 
 
 def tell(line):
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
+
+
+def percentile(values, percent):
+    """The nearest-rank percentile, as `dynamo bench` calculates it."""
+    return sorted(values)[nearest_rank(len(values), percent) - 1]
 
 
 def memory_mb(pid):

@@ -13,6 +13,8 @@ from http.client import HTTPConnection
 
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_check import DATA_FILE
+from dynamo.storage.disk.log.frames import BLOCK_BYTES, SALT_BYTES
+from dynamo.storage.disk.log.log_files import LOG_FILES
 from tests.benchmarks.socket_load import (
     LOAD_TRIES_MAX,
     REPLY_S_MAX,
@@ -98,6 +100,13 @@ class DynamoStore(HttpStore):
     def data_files(self):
         return list(self._cluster.data_dir.rglob(DATA_FILE))
 
+    def checkpoint_count(self):
+        """The mean number of checkpoints per node so far. Each one starts a new log generation."""
+        return sum(
+            max(_log_generation(path.with_name(name)) for name in LOG_FILES)
+            for path in self.data_files()
+        ) / len(self.nodes)
+
     def _load_page(self, keys, first):
         rows = [
             {"key": f"k{key}", "value": value_of(key).decode(), "content_type": "application/json"}
@@ -112,6 +121,12 @@ class DynamoStore(HttpStore):
                 if (answer := link.getresponse().read()).startswith(b'{"failed":0,'):
                     return
         raise SystemExit(f"{self.name} keeps refusing writes: {answer[-200:]!r}")
+
+
+def _log_generation(path):
+    with path.open("rb") as log:
+        log.seek(BLOCK_BYTES + SALT_BYTES)
+        return int.from_bytes(log.read(8))
 
 
 @contextmanager

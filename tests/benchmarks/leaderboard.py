@@ -14,14 +14,13 @@ import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from statistics import quantiles
 
 import uvloop
 
 from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster
-from tests.benchmarks.figures import memory_mb, tell
+from tests.benchmarks.figures import memory_mb, percentile, tell
 from tests.benchmarks.long_joins import scores
 from tests.conformance.redis.real_server import redis_server
 from tests.support.processes import dynamo, free_base_port
@@ -128,7 +127,7 @@ class Leaderboard:
         async with self.step("used"):
             for is_large in (False, True) * 3:
                 taken_ms[is_large] += await self.times_of_get_ms(is_large)
-        small, large = (quantiles(some, n=100)[-1] for some in taken_ms.values())
+        small, large = (percentile(some, 99) for some in taken_ms.values())
         tell(f"p99 of GET: {small:.1f} ms beside small keys, {large:.1f} ms beside the large one")
         await nodes["n3"].stop()
         await nodes["n3"].restart(wiped=True)

@@ -31,7 +31,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from statistics import quantiles
 
 from chaos.simulation.loop import simulate
 from dynamo.bench.report import describe_interpreter
@@ -46,7 +45,7 @@ from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import Tasks
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
-from tests.benchmarks.figures import bench, tell
+from tests.benchmarks.figures import bench, percentile, tell
 from tests.support.processes import eventually, free_base_port
 
 SHARE_OF_FOURTH = 3 / 4
@@ -83,15 +82,15 @@ class Foreground:
                 if task.done():
                     break
                 group.create_task(self._request(min(due_s, time.monotonic()), taken_ms, failures))
-        percent = quantiles(taken_ms, n=100, method="inclusive")
         ticks = _cpu_ticks() - ticks_before
         tell(
             f"{phase}: {time.monotonic() - began_s:.1f} s, {len(taken_ms)} requests,"
-            f" {len(failures)} failed; p50 {percent[49]:.1f} ms, p99 {percent[98]:.1f} ms,"
+            f" {len(failures)} failed; p50 {percentile(taken_ms, 50):.1f} ms,"
+            f" p99 {percentile(taken_ms, 99):.1f} ms,"
             f" max {max(taken_ms):.1f} ms; CPU idle {ticks['idle'] / ticks.total():.0%},"
             f" stolen {ticks['steal'] / ticks.total():.0%}"
         )
-        return percent[98]
+        return percentile(taken_ms, 99)
 
     async def _request(self, since_s, taken_ms, failures):
         key = str(self._rng.randrange(FOREGROUND_KEYS))

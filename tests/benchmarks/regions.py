@@ -6,7 +6,6 @@ python -m tests.benchmarks.regions [--keys 100000] [--rate 300] [--duration-s 15
 import argparse
 import asyncio
 import os
-import statistics
 import sys
 import tempfile
 import time
@@ -17,7 +16,7 @@ from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import DelayProxy
-from tests.benchmarks.figures import bench, tell
+from tests.benchmarks.figures import bench, percentile, tell
 from tests.cluster.regions import share, status_of, sync_barrier, two_regions
 from tests.support.processes import free_base_port
 from tests.support.redis_client import connected
@@ -66,7 +65,7 @@ async def incr_p99_ms(cluster, database: int, duration_s: float) -> float:
             await client.pipeline(("INCR", f"k{len(took_ms) % 1000}"))
             took_ms.append(1000 * (time.monotonic() - began_s))
             await asyncio.sleep(0.003)
-    return statistics.quantiles(took_ms, n=100)[98]
+    return percentile(took_ms, 99)
 
 
 async def lag_and_bytes(regions, load) -> None:
@@ -87,7 +86,7 @@ async def lag_and_bytes(regions, load) -> None:
         await asyncio.sleep(0.05)
     await writing
     busy_ms = [lag_ms for lag_ms in lags_ms if lag_ms]
-    middle, p99 = (statistics.quantiles(busy_ms, n=100, method="inclusive")[at] for at in (49, 98))
+    middle, p99 = (percentile(busy_ms, at) for at in (50, 99))
     tell(f"lag, with the way back: median {middle:.0f} ms, p99 {p99:.0f} ms")
     each = (await link_bytes(regions) - before) / (load["rate"] * load["duration_s"])
     tell(f"bytes on the link for a PUT of 1 KiB: {each:,.0f}")

@@ -17,11 +17,12 @@ from bisect import bisect
 from collections import deque
 from functools import cache, lru_cache
 from itertools import accumulate
-from math import ceil, inf, nan
+from math import inf, nan
 from random import Random
 from typing import NamedTuple
 
 from dynamo.bench.schedule import PlannedRequest
+from tests.benchmarks.figures import percentile
 
 VALUE_BYTES = 1024
 REPLY_S_MAX = 30.0
@@ -75,7 +76,7 @@ class Outcome(NamedTuple):
     def percentile_ms(self, percent):
         if not self.latencies_s:
             return nan
-        return 1e3 * self.latencies_s[ceil(len(self.latencies_s) * percent / 100) - 1]
+        return 1e3 * percentile(self.latencies_s, percent)
 
 
 class _Pending(NamedTuple):

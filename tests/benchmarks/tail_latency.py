@@ -1,9 +1,10 @@
 """Measures the latency tail of a healthy cluster, and shows what coincides with slow requests.
 
-    python -m tests.benchmarks.tail_latency [--nodes 5] [--timeline | --against 'OLD_DYNAMO']
+    python -m tests.benchmarks.tail_latency [--loads 30 60 80] [--timeline | --against 'OLD_DYNAMO']
 
 Half of the requests are reads, and keys are uniform. They go to all nodes at a fixed rate, and
 latency counts from when a request was due. Linux only, on an otherwise idle machine.
+`--loads` replaces `--rate` with percentages of the peak throughput, which is measured first.
 
 Before each run, a control measures the machine alone: one process per node appends to a file and
 syncs it, as often as a node does. Its tail is the floor for the latency of writes.
@@ -13,6 +14,7 @@ With `--against`, runs of another build alternate with those of this one.
 """
 
 import argparse
+import gc
 import os
 import shlex
 import sys
@@ -21,6 +23,7 @@ import time
 from bisect import bisect
 from collections import Counter, defaultdict
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
 from itertools import accumulate
 from math import ceil
 from pathlib import Path
@@ -30,14 +33,15 @@ from typing import NamedTuple
 from dynamo.bench.cpu import rss_bytes
 from dynamo.bench.schedule import PlannedRequest
 from dynamo.local.node_process import COMMAND
-from tests.benchmarks.figures import tell
+from tests.benchmarks.figures import percentile, tell
 from tests.benchmarks.http_store import dynamo_cluster
 from tests.benchmarks.socket_load import Clients
 from tests.benchmarks.store_loads import OPEN_LOOP_CLIENTS, REPLICAS, living_cpu_s, rest
 from tests.support.processes import free_base_port
 
 BLOCK = bytes(4096)
-SLOWEST_SHARE = 0.01
+SLOWEST_SHARE = 0.001
+PEAK_S = 20.0
 
 
 class Answer(NamedTuple):
@@ -47,10 +51,9 @@ class Answer(NamedTuple):
 
 
 def describe(latencies_s):
-    ordered = sorted(latencies_s)
     return ", ".join(
-        f"{name} {1e3 * ordered[ceil(len(ordered) * share) - 1]:.1f}"
-        for name, share in (("median", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("max", 1))
+        f"{name} {1e3 * percentile(latencies_s, percent):.1f}"
+        for name, percent in (("median", 50), ("p99", 99), ("p99.9", 99.9), ("max", 100))
     )
 
 
@@ -71,8 +74,8 @@ def append_and_sync(path, rate, duration_s):
     return latencies_s
 
 
-def run_control(directory, options):
-    rate = options.rate / 2 * REPLICAS / options.nodes
+def run_control(directory, request_rate, options):
+    rate = request_rate / 2 * REPLICAS / options.nodes
     with ProcessPoolExecutor(options.nodes) as processes:
         runs = [
             processes.submit(append_and_sync, directory / f"control-{n}", rate, options.control_s)
@@ -88,22 +91,46 @@ def written_bytes(directory):
     return 512 * int(counters.split()[6])
 
 
-def run_load(name, command, directory, options):
-    rng, answers = Random(1), []
-    requests = iter(lambda: PlannedRequest(rng.random() < 0.5, rng.randrange(options.keys)), None)
+def uniform_mix(keys):
+    rng = Random(1)
+    return iter(lambda: PlannedRequest(rng.random() < 0.5, rng.randrange(keys)), None)
 
-    def record(request, due_s, latency_s):
-        answers.append(Answer(due_s, latency_s, request.is_write))
 
+@contextmanager
+def loaded_cluster(command, directory, options):
     port = free_base_port(options.nodes)
     with dynamo_cluster(directory / "cluster", port, command, options.nodes) as store:
         store.load(options.keys)
         rest(store)
+        yield store
+
+
+def measure_peak_rate(options):
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        loaded_cluster(COMMAND, Path(scratch), options) as store,
+        Clients(store, OPEN_LOOP_CLIENTS, store.nodes) as clients,
+    ):
+        outcome = clients.run(uniform_mix(options.keys), duration_s=PEAK_S)
+    rate = len(outcome.latencies_s) / outcome.duration_s
+    tell(f"peak: {rate:,.0f} requests/s, {len(outcome.failures)} failed")
+    return rate
+
+
+def run_load(name, command, directory, rate, options):
+    requests, answers = uniform_mix(options.keys), []
+
+    def record(request, due_s, latency_s):
+        answers.append(Answer(due_s, latency_s, request.is_write))
+
+    with loaded_cluster(command, directory, options) as store:
+        checkpoints = store.checkpoint_count()
         cpu_s, disk_bytes = living_cpu_s(store), written_bytes(directory)
         with Clients(store, OPEN_LOOP_CLIENTS, store.nodes) as clients:
             outcome = clients.run(
-                requests, duration_s=options.duration_s, rate=options.rate, on_answer=record
+                requests, duration_s=options.duration_s, rate=rate, on_answer=record
             )
+        checkpoints = store.checkpoint_count() - checkpoints
         memory_bytes = max(map(rss_bytes, store.pids))
         rest(store)  # includes the last checkpoint, so that postponing work gains nothing
         cpu_s, disk_bytes = living_cpu_s(store) - cpu_s, written_bytes(directory) - disk_bytes
@@ -113,7 +140,8 @@ def run_load(name, command, directory, options):
     tell(
         f"{name}: {len(outcome.failures)} failed, {1e6 * cpu_s / len(answers):.0f} µs of CPU per"
         f" request, {disk_bytes / len(writes):.0f} bytes written per PUT,"
-        f" {memory_bytes / 2**20:.0f} MiB in the largest node"
+        f" {memory_bytes / 2**20:.0f} MiB in the largest node,"
+        f" {checkpoints:.1f} checkpoints per node"
     )
     return answers
 
@@ -126,7 +154,7 @@ def attribute(answers, timelines):
             start_s, end_s, name = line.split(" ", 2)
             if began_s <= float(end_s) and float(start_s) <= max(answers).due_s:
                 events[name].append((float(start_s), float(end_s)))
-    slowest = sorted(answers, key=lambda one: -one.latency_s)[: int(len(answers) * SLOWEST_SHARE)]
+    slowest = sorted(answers, key=lambda one: -one.latency_s)[: ceil(len(answers) * SLOWEST_SHARE)]
     overlaps, by_second = Counter(), defaultdict(Counter)
     for name, spans in events.items():
         spans.sort()
@@ -138,11 +166,11 @@ def attribute(answers, timelines):
             if started and latest_ends_s[started - 1] >= middle_s:
                 overlaps[name] += 1
                 by_second[int(one.due_s - began_s)][name] += 1
-    tell(f"\n{'event':42}{'count':>7}{'max ms':>8}{'share of the slowest 1%':>25}")
+    tell(f"\n{'event':42}{'count':>7}{'max ms':>8}{'share of the slowest 0.1%':>27}")
     for name in sorted(events, key=lambda name: -overlaps[name]):
         longest_ms = 1e3 * max(end_s - start_s for start_s, end_s in events[name])
         share = overlaps[name] / len(slowest)
-        tell(f"{name:42}{len(events[name]):7}{longest_ms:8.1f}{share:25.0%}")
+        tell(f"{name:42}{len(events[name]):7}{longest_ms:8.1f}{share:27.0%}")
     tell("\nsecond  slow requests  max ms  events")
     counts = Counter(int(one.due_s - began_s) for one in slowest)
     for second, count in sorted(counts.most_common(12)):
@@ -157,7 +185,9 @@ def main():
     )
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--keys", type=int, default=20_000)
-    parser.add_argument("--rate", type=float, default=500.0)
+    load = parser.add_mutually_exclusive_group()
+    load.add_argument("--rate", type=float, default=500.0)
+    load.add_argument("--loads", type=float, nargs="+", metavar="PERCENT")
     parser.add_argument("--duration-s", type=float, default=120.0)
     parser.add_argument("--control-s", type=float, default=10.0, help="0 skips the control")
     parser.add_argument("--rounds", type=int, default=1)
@@ -165,20 +195,26 @@ def main():
     mode.add_argument("--timeline", action="store_true")
     mode.add_argument("--against", type=shlex.split, metavar="COMMAND")
     options = parser.parse_args()
+    gc.disable()  # a collection in the load generator would count as latency
     builds = {"other build": options.against} if options.against else {}
     builds["this build"] = COMMAND
-    for _ in range(options.rounds):
+    rates = [options.rate]
+    if options.loads:
+        peak_rate = measure_peak_rate(options)
+        rates = [peak_rate * percent / 100 for percent in options.loads]
+    for rate in rates * options.rounds:
+        tell(f"\n{rate:,.0f} requests/s")
         for name, command in builds.items():
             with tempfile.TemporaryDirectory() as scratch:
                 directory = Path(scratch)
                 if options.control_s:
-                    run_control(directory, options)
+                    run_control(directory, rate, options)
                 if options.timeline:
                     (timelines := directory / "timelines").mkdir()
                     traced = [sys.executable, "-m", "tests.benchmarks.traced_node", str(timelines)]
-                    attribute(run_load(name, traced, directory, options), timelines)
+                    attribute(run_load(name, traced, directory, rate, options), timelines)
                 else:
-                    run_load(name, command, directory, options)
+                    run_load(name, command, directory, rate, options)
 
 
 if __name__ == "__main__":
