@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from dynamo.core.encoding.codec import latest_stored_expiry_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
@@ -88,7 +90,7 @@ def _fetch_and_handle(
         # A large state gets a longer deadline. For its own request this node extends it here. A
         # peer is only told the size, and extends the deadline when it asks for the parts.
         if is_own:
-            asked = asked._replace(deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
+            asked = replace(asked, deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
         elif size_bytes > LARGE_BYTES and not request.version_only:
             asked.respond(LargeCopyReply(size_bytes))
             return
