@@ -8,6 +8,7 @@ from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
+from msgspec import structs
 from msgspec.structs import replace
 
 from dynamo.core.encoding.codec import decode_context, encode_siblings
@@ -146,7 +147,7 @@ class RegionRequestHandler(Part):
 
             if not self._local.config.may_replicate_keys(origin, region, keys):
                 raise self._not_shared_error()
-            handler(request, asked._replace(respond=respond))
+            handler(request, structs.replace(asked, respond=respond))
 
         return guarded
 

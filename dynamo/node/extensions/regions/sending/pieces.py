@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from mmh3 import mmh3_x64_128_digest as checksum_of
+from msgspec import structs
 from msgspec.structs import replace
 
 from dynamo.core.ids import NodeId
@@ -251,7 +252,7 @@ class RegionStateAssembler(Part):
             asked.respond(LargeStateProgress(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        store_states_from_region(ctx, self._services, page, asked._replace(respond=stored))
+        store_states_from_region(ctx, self._services, page, structs.replace(asked, respond=stored))
 
     def _begin(self, piece: RegionPutPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
