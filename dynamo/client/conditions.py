@@ -29,7 +29,8 @@ def condition_headers(
         if_match = (if_match.etag or UnknownETag()) if if_match.exists else ""
     if isinstance(if_match, UnknownETag):
         raise BadRequest(
-            "if_match is an empty ETag, as in results of get_many and get_each; use get instead"
+            "if_match is an empty ETag, as in results of get_many and get_each from nodes older"
+            " than 0.8.0; use get instead"
         )
     if if_match == "":
         if_match, if_none_match = None, True

@@ -30,7 +30,7 @@ AbsentETag = str
 
 
 class UnknownETag(str):
-    """The empty ETag of an existing key in a bulk read, which `if_match` rejects."""
+    """Replaces the ETag that nodes before 0.8.0 omit from bulk reads. `if_match` rejects it."""
 
     __slots__ = ()
 
@@ -75,7 +75,7 @@ class Found(Generic[T]):
             It can also be None if the key was deleted or has expired. A delete with `context=None`
             removes even a value written after this read, so pass `if_match=found` instead.
         etag: The version to pass as `if_match`. For a missing key it is empty, and requires that
-            the key is still missing. Bulk reads return an empty ETag that `if_match` rejects.
+            the key is still missing.
         reached_primary: False if only stand-ins responded. They store only what was written while
             the primaries were unreachable, so a key that they report as missing may exist.
         resolve: The function that merges siblings for `value`.

@@ -42,6 +42,7 @@ def make_bulk_read_call(
             siblings=tuple(map(_value_of, siblings)),
             ttls_s=tuple([sibling.ttl_s for sibling in siblings]),
             context=None if result.context is None else Context(result.context),
+            etag=result.etag,
             reached_primary=result.primaries != 0,
             resolve=resolve,
             codec=codec,

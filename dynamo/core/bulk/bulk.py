@@ -122,6 +122,7 @@ class BulkResult(Struct, omit_defaults=True, gc=False):
     status: int = 0
     values: list[BulkSibling] | None = None
     context: bytes | None = None
+    etag: str | None = None
     primaries: int | None = None
     ttl_s: float | None = None
     error: str | None = None

@@ -53,12 +53,15 @@ class ObjectView(msgspec.Struct, frozen=True):
         if not self.exists:
             return ResourceState(False, "", 0, contexts)
         newest_ms = max(value.modified_at_ms for _, value in self.values)
+        return ResourceState(True, self.etag(), newest_ms, contexts)
+
+    def etag(self) -> str:
+        """The ETag of an existing key, without quotes."""
         if len(self.values) == 1:
-            return ResourceState(True, etag_of_dot(self.values[0][0]), newest_ms, contexts)
+            return etag_of_dot(self.values[0][0])
         # The ETag includes the count of expired values, since expiry changes the response but not
         # the context. It uses the context without the key's hash, so an upgrade does not change it.
-        tag = etag_of_siblings(encoded_context_of(self.state) + bytes(self.expired))
-        return ResourceState(True, tag, newest_ms, contexts)
+        return etag_of_siblings(encoded_context_of(self.state) + bytes(self.expired))
 
     def refuse_if_absence_unconfirmed(self, conflicts: Conflicts) -> None:
         """Refuse a conditional write that could hide a value on the unreachable primaries.

@@ -235,6 +235,7 @@ def _render_found(result: BulkResult, view: ObjectView) -> None:
     if view.exists:
         values, now_ms = with_datatype_rendered(view).values, view.now_ms
         result.status = 200 if len(values) == 1 else 300
+        result.etag = view.etag()
         result.values = [bulk_sibling_of(value, value.left_ms(now_ms)) for _, value in values]
     if view.is_from_stand_ins:
         result.primaries = 0

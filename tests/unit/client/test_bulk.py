@@ -3,9 +3,20 @@
 import json
 from contextlib import asynccontextmanager
 
+import msgspec
 import pytest
 
-from dynamo import JSON, BulkError, Client, Conflict, Put, QuorumError, Session, Value
+from dynamo import (
+    JSON,
+    BulkError,
+    Client,
+    ConditionFailed,
+    Conflict,
+    Put,
+    QuorumError,
+    Session,
+    Value,
+)
 from dynamo.client.bulk import pages
 from dynamo.client.errors import Refused, Unsupported
 from dynamo.core.bulk.bulk import BYTES_MAX
@@ -139,3 +150,26 @@ async def test_older_node_raises_unsupported():
         with pytest.raises(BulkError) as failed:
             await client.bucket("b").put_many({"a": b""})
     assert (type(failed.value.errors[0]), failed.value.definite) == (Unsupported, True)
+
+
+@pytest.mark.parametrize("siblings", [1, 2])
+async def test_serialized_bulk_etag_is_a_valid_condition(siblings):
+    async with real() as client:
+        bucket = client.bucket("b")
+        await bucket.set_properties({"allow_mult": True})
+        for number in range(siblings):
+            await bucket.put("k", b"%d" % number)
+        [found] = await bucket.get_many(["k"])
+        etag = msgspec.json.decode(msgspec.json.encode(found.etag))
+        assert etag == (await bucket.get("k")).etag
+        await bucket.delete("k", if_match=etag)
+        with pytest.raises(ConditionFailed):
+            await bucket.put("k", b"again", if_match=etag)
+
+
+async def test_bulk_result_of_older_node_is_rejected_as_a_condition():
+    without_etag = answers({"key": "k", "status": 200, "values": [{"value": "v"}]})
+    async with node(without_etag) as one, Client([one.url]) as client:
+        [found] = await client.bucket("b").get_many(["k"])
+        with pytest.raises(BadRequest, match="use get instead"):
+            await client.bucket("b").put("k", b"new", if_match=found.etag)

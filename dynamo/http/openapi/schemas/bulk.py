@@ -33,6 +33,7 @@ _MEANINGS: Final = {
     "modified_at_ms": "When the value was written, in milliseconds since the Unix epoch.",
     "status": ("The HTTP status that a request for this key alone would have returned."),
     "values": "The value if the status is 200, or all siblings if it is 300.",
+    "etag": "The ETag of a key that was found, without quotes.",
     "primaries": (
         "Present if only stand-ins responded, in which case a missing object may still exist."
     ),
