@@ -117,7 +117,7 @@ class QuorumTrace:
         coordinator: The node that coordinated the request.
         version: A tag that identifies the version that was read or written, or "" if there is none.
         met_ms: The time until the quorum was met, or None if it was not met. An untraced request
-            returns at this point.
+            returns then, or when the value that it reads arrives.
         took_ms: The time until the last node replied or the coordinator stopped waiting.
         replicas: The nodes that were contacted, in order.
         repairs: The stale primaries that received a read repair.

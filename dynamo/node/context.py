@@ -24,6 +24,19 @@ It bounds the work that peers can cause on this node, mostly by forwarding reque
 """
 
 
+@dataclass(slots=True)
+class RepairSwitches:
+    """Which repair mechanisms are enabled now. The settings provide the initial values.
+
+    The chaos lab changes them while the node runs, so they must be read at each use. A switch only
+    postpones repairs: hints are still stored, and a node that lost its disk is still rebuilt.
+    """
+
+    hinted_handoff: bool
+    read_repair: bool
+    anti_entropy: bool
+
+
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False, eq=False)
 class NodeContext:
     """The settings, clocks, randomness, tasks and counters of one node.
@@ -39,6 +52,7 @@ class NodeContext:
     me: NodeId
     cluster: ClusterConfig
     config: NodeConfig
+    repairs: RepairSwitches
     frame_bytes_max: int
 
     clock_s: Callable[[], float]
@@ -75,6 +89,7 @@ def new_context(
         me=NodeId(config.node_id),
         cluster=cluster,
         config=config,
+        repairs=RepairSwitches(config.hinted_handoff, config.read_repair, config.anti_entropy),
         frame_bytes_max=frame_bytes_max,
         clock_s=loop.time,
         wall_ms=wall_ms,

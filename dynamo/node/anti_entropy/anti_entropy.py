@@ -79,6 +79,7 @@ class AntiEntropy(Part):
         self._pacer = ctx.pacer
         self._counters = ctx.counters
         self._rng = ctx.rng
+        self._switches = ctx.repairs
         self._is_serving = is_serving
         self._interval_s = ctx.config.anti_entropy_interval_s
         self._call_timeout_s = ctx.config.replica_timeout_s
@@ -96,6 +97,10 @@ class AntiEntropy(Part):
 
     async def sync_with_next_peer(self) -> None:
         """Sync with the next peer. If no other peer is due, wait for the interval or an event."""
+        if not self._switches.anti_entropy:
+            self._reachable.clear()  # so that every peer is compared once it is enabled
+            await asyncio.sleep(self._interval_s)
+            return
         if self._answers.catch_up_tracker.is_active:
             self._reachable.clear()  # so that every peer is compared once the bulk data has arrived
             await asyncio.sleep(QUIET_S)
@@ -168,6 +173,8 @@ class AntiEntropy(Part):
             pages = comparison.find_differences()
             async with contextlib.aclosing(pages):
                 async for page in pages:
+                    if not self._switches.anti_entropy:
+                        return True
                     current = [one for one in page if not self._objects.is_flushed(one.key)]
                     await self._repair_all(peer, current)
                     room -= len(page)

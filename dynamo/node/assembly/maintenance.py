@@ -172,9 +172,8 @@ class MaintenanceJobs:
             self.orphans,
             self.expired,
             SpaceReclaimer(ctx, stores, is_serving, hint_expiry, victims, replacing),
+            self.anti_entropy,
         ]
-        if config.anti_entropy:
-            self.parts.append(self.anti_entropy)
         if config.tombstone_collection:
             backlog = ExpiredBacklogReclaimer(
                 victims,

@@ -132,7 +132,7 @@ class Handoff(Part):
         self._tasks = ctx.tasks
         self._counters = ctx.counters
         self._serving = is_serving
-        self._delivers = ctx.config.hinted_handoff
+        self._switches = ctx.repairs
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._active_targets: set[NodeId] = set()
@@ -150,7 +150,7 @@ class Handoff(Part):
     async def start_deliveries(self) -> None:
         """Start all possible deliveries. Then wait for the interval or until a node returns."""
         self._wake.clear()
-        if self._delivers:
+        if self._switches.hinted_handoff:
             for target in sorted(self._hints.counts_by_target()):
                 self._begin(target)
         await wait_for_event(self._wake, self._interval_s)
@@ -203,7 +203,7 @@ class Handoff(Part):
         delivered = 0
         after = began_after = self._next.pop(target, 0)
         try:
-            while True:
+            while self._switches.hinted_handoff:
                 limit = IDLE_BATCH if self._pacer.is_load_light else BATCH
                 rows = await self._steps.run(self._hints.rows, target, after, limit)
                 if not rows and not began_after:
@@ -291,7 +291,7 @@ class Handoff(Part):
             while row := await self._steps.run(next, rows, None):
                 await self._pacer.admit(1 / UNIT_HINTS)
                 await asyncio.sleep(0)  # the pacer may admit many at once
-                if not self._can_deliver(target):
+                if not (self._switches.hinted_handoff and self._can_deliver(target)):
                     return
                 try:
                     await self._deliver_with_chunks(target, row.key)

@@ -110,7 +110,7 @@ class HintExpiry(Part):
         self._tasks = ctx.tasks
         self._clock_s = ctx.clock_s
         self._wall_ms = ctx.wall_ms
-        self._delivers = ctx.config.hinted_handoff
+        self._switches = ctx.repairs
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._age = HintAgeCutoff(ctx.config.hint_age_s_max)
@@ -168,7 +168,9 @@ class HintExpiry(Part):
         if row.hinted_at_ms < before_ms:
             return True
         # A hint that is being delivered frees its space anyway.
-        return is_full and not (self._delivers and row.target in self._view.reachable)
+        return is_full and not (
+            self._switches.hinted_handoff and row.target in self._view.reachable
+        )
 
     async def _expire_some(self, rows: Sequence[HintRow], *, is_urgent: bool = False) -> None:
         """Drop some hints, if other nodes have their writes."""
@@ -179,7 +181,7 @@ class HintExpiry(Part):
         await asyncio.sleep(0)  # the pacer may admit many at once, and other tasks must run too
         outcomes = await asyncio.gather(
             *(
-                self._expire(row, others, sends=self._delivers and not is_urgent)
+                self._expire(row, others, sends=self._switches.hinted_handoff and not is_urgent)
                 for row, others in asked
             ),
             return_exceptions=True,

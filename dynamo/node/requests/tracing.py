@@ -315,12 +315,13 @@ class TraceRecorder:
         self._summary = replace(self._summary, primaries=primaries, skipped=skipped, needed=needed)
 
     def record_quorum_met(self) -> None:
-        """Record the time at which the quorum was met."""
-        self._summary = replace(self._summary, met_ms=_ms(self._elapsed_s))
+        """Record the time at which the quorum was first met."""
+        if self._summary.met_ms is None:
+            self._summary = replace(self._summary, met_ms=_ms(self._elapsed_s))
 
     def record_quorum_lost(self) -> None:
         """Record the time at which the quorum became impossible, or the request timed out."""
-        self._summary = replace(self._summary, lost_ms=_ms(self._elapsed_s))
+        self._summary = replace(self._summary, met_ms=None, lost_ms=_ms(self._elapsed_s))
 
     def record_version(self, clock: bytes, term: int | None = None) -> None:
         """Record the clock of the version that was read or written, and a write's Paxos term."""
@@ -366,6 +367,8 @@ class TraceRecorder:
                 note.set_failure(reply)
             else:
                 note.set_clock(clock)
+        if not clock:  # the node no longer counts towards the quorum
+            self._summary = replace(self._summary, met_ms=None)
         self._end(self._fetches[node])
 
     def record_relay_request(self, primary: NodeId, relay: NodeId) -> None:

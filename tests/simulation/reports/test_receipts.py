@@ -483,3 +483,15 @@ def test_stored_write_reports_unknown_outcome_on_malformed_reply(
         assert sum(copy is not None for copy, _ in held(world, key).values()) == 3
 
     in_world(1, FIVE, scenario)
+
+
+def test_quorum_is_met_at_the_second_reply_even_if_the_value_arrives_later() -> None:
+    async def scenario(world: World) -> None:
+        await world.start_all()
+        for number in range(8):
+            for node in world.names:
+                for request in (write, read):
+                    trace, _ = await request(world, node, key_of(f"k{number}"))
+                    assert trace.met_ms == sorted(one.took_ms for one in trace.replicas)[1]
+
+    in_world(1, FIVE, scenario)

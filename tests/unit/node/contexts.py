@@ -3,7 +3,7 @@
 from dataclasses import fields
 from types import SimpleNamespace
 
-from dynamo.node.context import NodeContext
+from dynamo.node.context import NodeContext, RepairSwitches
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.settings.schema import ClusterConfig, NodeConfig
@@ -16,6 +16,9 @@ def node_context(**given):
         for settings in (NodeConfig, ClusterConfig)
     )
     usual = {"config": config, "cluster": cluster, "counters": Counters(), "wall_ms": lambda: 0}
+    usual["repairs"] = RepairSwitches(
+        config.hinted_handoff, config.read_repair, config.anti_entropy
+    )
     return NodeContext(**dict.fromkeys(NodeContext.__slots__) | usual | given)
 
 

@@ -52,7 +52,8 @@ _ACCOUNT: Final = object_schema(
     {"coordinator": NODE, "replicas": _asked_nodes_schema("The contacted nodes, in order.")},
     version=described_schema("An identifier of the version that was read or stored.", TEXT),
     met_ms=described_schema(
-        "The time until the quorum was met, which is when an untraced request would have returned.",
+        "The time until the quorum was met. An untraced request returns then, or when the value"
+        " that it reads arrives.",
         NUMBER,
     ),
     took_ms=_MS,

@@ -65,7 +65,7 @@ class BackgroundReadRepair:
             expected = self._open[node] = {}
             if self._timer is None:
                 self._timer = self._ctx.loop.call_later(DELAY_S, self._send_all)
-        if self._ctx.config.read_repair:
+        if self._ctx.repairs.read_repair:
             expected[key] = clock, n
             if len(expected) >= KEYS_MAX:
                 self._send(node)

@@ -130,7 +130,7 @@ class SlowPathRead:
         self._awaits_object = True
         self._fetch_is_late = False
         self._object_timer: asyncio.TimerHandle | None = None
-        self._repairs = ctx.config.read_repair
+        self._repairs = ctx.repairs.read_repair
         self._repair_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
         self.done: asyncio.Future[Siblings] = ctx.loop.create_future()
 
@@ -245,16 +245,20 @@ class SlowPathRead:
             if verdict is not QuorumVerdict.PENDING and self._awaits_primaries(verdict):
                 return
             if verdict is QuorumVerdict.MET:
-                known = self._merged_state()
-                if known is not None:
-                    if self._trace_recorder is not None:
-                        self._trace_recorder.record_quorum_met()
-                        self._trace_recorder.record_version(clock_of(encode_siblings(known)))
+                if self._trace_recorder is not None:
+                    self._finish_traced(self._trace_recorder)
+                elif (known := self._merged_state()) is not None:
                     self.done.set_result(known)
             elif verdict is QuorumVerdict.LOST:
                 self._give_up()
         if self._repairs and self._copies.differ and self._tally.all_replied:
             self._repair_primaries()
+
+    def _finish_traced(self, recorder: TraceRecorder) -> None:
+        recorder.record_quorum_met()  # the value may arrive after the replies that meet the quorum
+        if (known := self._merged_state()) is not None:
+            recorder.record_version(clock_of(encode_siblings(known)))
+            self.done.set_result(known)
 
     def _awaits_primaries(self, verdict: QuorumVerdict) -> bool:
         """Whether the read has a result, but the majority rule holds it back."""
