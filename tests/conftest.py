@@ -167,6 +167,14 @@ def _is_further_seed(item):
     return False
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    report = yield
+    if report.failed and SEARCH.is_thorough:
+        report.sections.append(("replay", f"pytest --thorough --seed {SEARCH.seed}"))
+    return report
+
+
 def pytest_runtest_setup(item):
     random.seed(f"{SEARCH.seed} {item.nodeid}")
 

@@ -75,10 +75,21 @@ class Invariants:
         reads |= isinstance(workload, HttpSet | RedisString)
         return reads and not history.primaries & self._fault.responsive_from(request.node)
 
+    def _was_preempted(self, workload, history, request):
+        """Whether a Paxos write lost its term at a coordinator that was slow to reach its peers."""
+        if not self._fault.only_delays_messages or "coordinator changed" not in request.error:
+            return False
+        return any(
+            len(history.primaries & self._fault.responsive_from(target)) < MAJORITY
+            for _, target in self._hops(workload, history, request)
+        )
+
     def _exemption(self, workload, history, request):
         """Why the guarantee does not cover a request, or None if it does."""
         fault = self._fault
         responsive = history.primaries & fault.responsive_from(request.node)
+        if self._was_preempted(workload, history, request):
+            return "coordinator without a majority was replaced"
         if request.ended_s < fault.began_s or responsive == history.primaries:
             return None
         if workload.needs_majority and len(responsive) < MAJORITY:

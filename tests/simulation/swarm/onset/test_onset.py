@@ -48,6 +48,12 @@ def test_consistent_read_is_retried_if_its_coordinator_becomes_unreachable():
     assert not result.violations, str(result)
 
 
+@pytest.mark.slow
+def test_replacing_a_coordinator_with_slow_links_is_safe():
+    result = follow(1798775844000, OnsetPlan(fault="delay_links"))
+    assert not result.violations, str(result)
+
+
 def test_seeds_cover_every_fault_with_and_without_clock_skew():
     seeds = [*filter(has_onset, range(6000))]
     assert not any(has_guards(seed) or has_outages(seed) for seed in seeds)
