@@ -26,6 +26,7 @@ from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import LinkEffect, all_links
+from chaos.faults.switches import MECHANISMS, Switches
 from dynamo.errors import DynamoError
 from dynamo.local.server_process import ProcessState
 
@@ -59,6 +60,7 @@ class Cluster(ABC):
         self.clients = clients
         self.counts = Counter[str]()
         self._clock_s = clock_s
+        self._switches: Switches = {}
         self._applied: dict[str, NodeFaults] = {}
         self._requested: dict[str, NodeFaults] = {}
         self._wiped = set[str]()  # wiped nodes that have not been seen serving since
@@ -84,6 +86,21 @@ class Cluster(ABC):
         """End a fault. See `apply_faults` for errors."""
         self.faults.end_by_key(key)
         return await self.apply_faults()
+
+    def switch_repairs(self, changes: Switches) -> None:
+        """Enable or disable repair mechanisms on all nodes, including those that start later.
+
+        Raises:
+            SettingError: the nodes do not support switches.
+        """
+        switches = {**self._switches, **changes}
+        self._apply_switches(switches)
+        self._switches = switches
+
+    @property
+    def repairs(self) -> Switches:
+        """Whether each repair mechanism is enabled, by its switch or else by the settings."""
+        return {name: self._switches.get(name, self._is_configured(name)) for name in MECHANISMS}
 
     async def recover(self) -> None:
         """End all faults, start all nodes, and wait until the replicas have converged."""
@@ -211,7 +228,7 @@ class Cluster(ABC):
         await self._wait_until_clear(why_unnoticed)
 
     async def wait_for_handoff(self) -> None:
-        """Wait until the faults are noticed, and all hints for reachable nodes are delivered."""
+        """Wait until the faults are noticed, and all deliverable hints are delivered."""
 
         async def why_undelivered() -> str:
             state = self.state()
@@ -222,7 +239,8 @@ class Cluster(ABC):
             return ""
 
         await self.wait_until_faults_noticed()
-        await self._wait_until_clear(why_undelivered)
+        if self.repairs["hinted_handoff"]:
+            await self._wait_until_clear(why_undelivered)
 
     async def wait_until_replicas_equal(self) -> None:
         """Wait until all replicas are equal."""
@@ -270,6 +288,14 @@ class Cluster(ABC):
 
         Returns "" if the fault is supported.
         """
+
+    @abstractmethod
+    def _is_configured(self, mechanism: str) -> bool:
+        """Whether the nodes' settings enable a repair mechanism."""
+
+    @abstractmethod
+    def _apply_switches(self, switches: Switches) -> None:
+        """Make these switches override the settings of all present and future nodes."""
 
     @abstractmethod
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> TimeBounds | None:

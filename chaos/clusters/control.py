@@ -16,7 +16,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -24,13 +23,16 @@ from msgspec import structs
 
 from chaos.clusters.cluster_state import ClusterState
 from chaos.clusters.local.ports import HOST, free_base_port
+from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.conflicts import describe_conflicts
 from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster
+from chaos.clusters.rebalancing import Primaries, Rebalancing
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import Link
+from chaos.faults.switches import Switches, command_word, describe_mechanisms, describe_switches
 from dynamo.client.client import Client
 from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import NO_LOGIN
@@ -38,9 +40,9 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import ask_for_removed_nodes
-from dynamo.settings.schema import NodeConfig
 
 _LOCK_WAIT_S_MAX: Final = 60.0
+_IN_FLIGHT_S_MAX: Final = 2.0  # for writes and repairs that are already on their way
 _HISTORY_MAX: Final = 50
 _UNCOUNTED_KINDS: Final = {"wipe", "old-disk", "pause"}
 _REPAIR_FIGURES: Final = (
@@ -64,6 +66,8 @@ class ClusterControl:
     Attributes:
         history: the latest operations, each as its shell command and its result line.
         observer: queries the running nodes directly, bypassing the proxies.
+        proxy_name: the server that carries the links, such as "Toxiproxy".
+        last_rebalancing: the replicas that the latest `add` or `leave` moved.
     """
 
     def __init__(
@@ -99,9 +103,8 @@ class ClusterControl:
             fresh=fresh,
             for_tests=for_tests,
             say=say_progress,
-            adjust=self._without_disabled_repairs,
         )
-        self._disabled_repairs: Collection[str] = ()
+        self.last_rebalancing: Rebalancing | None = None
         self._for_tests = for_tests
         self._say = say
         self._stack = AsyncExitStack()
@@ -111,7 +114,7 @@ class ClusterControl:
 
     async def __aenter__(self) -> Self:
         self._proxied = await self._stack.enter_async_context(self._cluster_context)
-        self._local, self._mesh, self.observer = self._proxied
+        self._local, self._mesh, self.observer, self.proxy_name = self._proxied
         self._cluster = self._proxied.make_cluster()
         return self
 
@@ -150,6 +153,16 @@ class ClusterControl:
     def current_state(self) -> ClusterState:
         """The current state of each node, and the active faults."""
         return self._cluster.state()
+
+    @property
+    def repairs(self) -> Switches:
+        """Whether each repair mechanism is enabled."""
+        return self._cluster.repairs
+
+    def describe_disabled_repairs(self) -> list[str]:
+        """A sentence that names the disabled repair mechanisms, if there are any."""
+        names = [name for name, is_enabled in self.repairs.items() if not is_enabled]
+        return [f"{describe_mechanisms(names, is_enabled=False).capitalize()}."] if names else []
 
     async def describe(self) -> str:
         """Describe in one line the active faults, and where quorums can still be reached."""
@@ -222,6 +235,8 @@ class ClusterControl:
             }
             faults.end_kinds()
             description = await self._repair(self.nodes, reports_conflicts=False)
+            if not self.repairs["anti_entropy"]:
+                await self._require_equal_replicas(description)
             await self._cluster.wait_until_replicas_equal()
             after = await self.observer.read_stats(self.nodes.keys() - uncounted)
             by_trees, by_reads = (
@@ -234,6 +249,33 @@ class ClusterControl:
                 f" by anti-entropy and {by_reads} by read repair. {conflicts}",
             )
 
+    async def _require_equal_replicas(self, description: str) -> None:
+        """Raise `ClusterError` promptly if replicas differ and no background job will fix that."""
+        nodes = list(self.nodes)
+
+        async def are_rebuilt() -> bool:
+            return not await self.observer.find_refilling_nodes(nodes)
+
+        async def are_equal() -> bool:
+            return await self.observer.has_equal_trees(nodes[0])
+
+        is_rebuilt = await wait_until(are_rebuilt, within_s=self._cluster.wait_s_max)
+        if is_rebuilt and not await wait_until(are_equal, within_s=_IN_FLIGHT_S_MAX):
+            raise ClusterError(
+                f"{description} Some replicas still differ; enable anti-entropy to repair them."
+            )
+
+    async def switch_repairs(self, mechanisms: Collection[str], *, is_enabled: bool) -> str:
+        """Enable or disable repair mechanisms. Enabling hinted handoff waits for the hints."""
+        async with self._one_at_a_time():
+            await self._poll_delivered_hints()
+            self._cluster.switch_repairs(dict.fromkeys(mechanisms, is_enabled))
+            lines = [f"{describe_switches(self.repairs).capitalize()}."]
+            if is_enabled and "hinted_handoff" in mechanisms:
+                lines += await self._wait_for_hints()
+            words = ["enable" if is_enabled else "disable", *map(command_word, mechanisms)]
+            return self._record(" ".join(words), " ".join(lines))
+
     async def reset(self, disabled_repairs: Collection[str] = ()) -> str:
         """Reset a test cluster to its initial state: no faults, no data, the original members.
 
@@ -243,15 +285,11 @@ class ClusterControl:
         assert self._for_tests
         async with self._one_at_a_time(asks_nodes=False):
             self._cluster, self._added = self._proxied.make_cluster(), 0
-            self._disabled_repairs = disabled_repairs
+            self._cluster.switch_repairs(dict.fromkeys(disabled_repairs, False))
             await self._mesh.reset()
             await reset_cluster(self._local)
             await self._cluster.wait_until_faults_noticed()
             return "The cluster is healed and empty."
-
-    def _without_disabled_repairs(self, config: NodeConfig) -> NodeConfig:
-        settings: dict[str, Any] = dict.fromkeys(self._disabled_repairs, False)
-        return replace(config, **settings)
 
     # -- members ---------------------------------------------------------------------------------
 
@@ -263,36 +301,37 @@ class ClusterControl:
                 raise SettingError(
                     f"at most {ADDED_NODES_MAX} nodes can be added in one run; restart to add more"
                 )
-            before = len(self.nodes)
+            before, old_primaries = len(self.nodes), await self._read_primaries()
             try:
                 [node] = await self._local.add_nodes()
             finally:
                 self._added += len(self.nodes) - before
-            await self._wait_for_move()
+            moved = await self._wait_for_move(old_primaries)
             primaries = await self.observer.read_partition_primaries(node.name)
             share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
             url = self.url(node.name)
             description = (
                 f"{node.name} has joined at {url} and is a primary for {share} partitions."
             )
-            return self._record("add", description)
+            return self._record("add", f"{description} {moved}")
 
     async def leave(self, nodes: str) -> str:
         """Decommission nodes: they hand over their ring partitions and then exit."""
         async with self._one_at_a_time():
             names = [node.name for node in self._named(nodes)]
             self._require_no_faults()
+            old_primaries = await self._read_primaries()
             async with self._serving[0].client(self._cluster.wait_s_max) as client:
                 try:
                     plan = await client.plan_changes({"leave": names})
                 except DynamoError as error:
                     raise SettingError(f"{nodes} cannot leave: {error}") from error
                 await client.commit_plan(str(plan["plan"]))
-            await self._wait_for_move()
+            moved = await self._wait_for_move(old_primaries)
             description = (
                 f"{','.join(names)} left, and {','.join(self.nodes)} now hold all partitions."
             )
-            return self._record(f"leave {nodes}", description)
+            return self._record(f"leave {nodes}", f"{description} {moved}")
 
     def _require_no_faults(self) -> None:
         if faults := self.current_state().describe_faults():
@@ -301,13 +340,20 @@ class ClusterControl:
                 " start first"
             )
 
-    async def _wait_for_move(self) -> None:
+    async def _read_primaries(self) -> Primaries:
+        return await self.observer.read_partition_primaries(self._serving[0].name)
+
+    async def _wait_for_move(self, old_primaries: Primaries) -> str:
+        """Wait for rebalancing to finish, and describe how much data it moved."""
+        self.last_rebalancing = None
         ON_CHANGE_APPLIED.get()()
         try:
             await self._local.wait_until_settled()
         except StartupError as error:
             raise ClusterError(f"the membership change is still in progress: {error}") from error
         await self._cluster.wait_until_faults_noticed()
+        self.last_rebalancing = Rebalancing.between(old_primaries, await self._read_primaries())
+        return self.last_rebalancing.summary
 
     # -- helpers for all fault and repair methods ------------------------------------------------
 
@@ -354,7 +400,7 @@ class ClusterControl:
 
         Returns one line that describes the faults, the hints and, if no network partition remains,
         the keys with siblings. The search for those keys triggers read repair, so it is skipped if
-        a test has disabled a repair mechanism to observe stale replicas. The nodes in `also` are
+        a repair mechanism has been disabled to observe stale replicas. The nodes in `also` are
         restarted even if they exited unexpectedly.
         """
         try:
@@ -362,24 +408,27 @@ class ClusterControl:
         finally:
             await self._cluster.apply_faults(also)
         ON_CHANGE_APPLIED.get()()
-        if "hinted_handoff" in self._disabled_repairs:
-            await self._cluster.wait_until_faults_noticed()
-        else:
-            await self._cluster.wait_for_handoff()
-        state = self.current_state()
-        delivered = await self._poll_delivered_hints()
-        lines = [
+        hints = await self._wait_for_hints()
+        state, disabled = self.current_state(), self.describe_disabled_repairs()
+        links = (
             await self.describe() if state.describe_faults() else "All nodes can reach each other."
-        ]
-        lines.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
-        held = [
-            sum((await self.observer.count_hints(node)).values()) for node in state.serving_nodes
-        ]
-        if waiting := sum(held):
-            lines.append(f"{pluralize(waiting, 'hint is', 'hints are')} still pending.")
-        if reports_conflicts and not self._disabled_repairs and len(state.split_sides) == 1:
+        )
+        lines = [links, *hints, *disabled]
+        if reports_conflicts and disabled:
+            lines.append("Replicas may be stale, and were not checked for conflicts.")
+        elif reports_conflicts and len(state.split_sides) == 1:
             lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))
         return " ".join(lines)
+
+    async def _wait_for_hints(self) -> list[str]:
+        """Wait for hinted handoff if it is enabled, and report the delivered and pending hints."""
+        await self._cluster.wait_for_handoff()
+        delivered = await self._poll_delivered_hints()
+        lines = [f"{pluralize(delivered, 'hint was', 'hints were')} delivered."]
+        held = [await self.observer.count_hints(node.name) for node in self._serving]
+        if waiting := sum(sum(counts.values()) for counts in held):
+            lines.append(f"{pluralize(waiting, 'hint is', 'hints are')} still pending.")
+        return lines
 
     async def _poll_delivered_hints(self) -> int:
         """Return how many hints the serving nodes have delivered since each was last polled.

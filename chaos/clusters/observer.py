@@ -209,9 +209,10 @@ class Observer:
         is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
         if is_left or len(figures) < len(nodes):
             return False
-        return all([await self._has_equal_trees(node) for node in first_node_of_each_region(nodes)])
+        return all([await self.has_equal_trees(node) for node in first_node_of_each_region(nodes)])
 
-    async def _has_equal_trees(self, node: str) -> bool:
+    async def has_equal_trees(self, node: str) -> bool:
+        """Whether all primaries in this node's cluster respond, and have equal hash trees."""
         with suppress(DynamoError):
             report = await self.client(node).divergence(keys_max=1)
             partitions = cast("Sequence[Mapping[str, object]]", report["partitions"])

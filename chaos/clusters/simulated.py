@@ -14,6 +14,7 @@ from chaos.errors import NodeLost
 from chaos.faults import links
 from chaos.faults.fault import Fault
 from chaos.faults.links import LinkEffect, Stream, Toxic, ToxicKind
+from chaos.faults.switches import Switches
 from chaos.simulation import front_ends
 from chaos.simulation.links import Cut
 from chaos.simulation.world import Machine, World, until
@@ -75,6 +76,12 @@ class SimulatedCluster(Cluster):
 
     def _machine(self, node: str) -> Machine:
         return self._world.machines[NodeId(node)]
+
+    def _is_configured(self, mechanism: str) -> bool:
+        return bool(getattr(self._world.options.settings, mechanism))
+
+    def _apply_switches(self, switches: Switches) -> None:
+        self._world.switch_repairs(switches)
 
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> None:
         before, self._effect = self._effect, effect

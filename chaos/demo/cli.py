@@ -207,6 +207,25 @@ def recover() -> None:
     """End all faults, and wait for the replicas to converge."""
 
 
+@demo.command(epilog=_examples("disable", "disable hinted-handoff anti-entropy"))
+@click.argument("mechanisms", nargs=-1)
+def disable() -> None:
+    """Disable repair mechanisms on all nodes.
+
+    MECHANISMS are hinted-handoff, read-repair and anti-entropy; the default is all three. They
+    remain disabled until you run `enable` or restart the demo.
+    """
+
+
+@demo.command(epilog=_examples("enable", "enable read-repair"))
+@click.argument("mechanisms", nargs=-1)
+def enable() -> None:
+    """Enable repair mechanisms on all nodes.
+
+    MECHANISMS are hinted-handoff, read-repair and anti-entropy; the default is all three.
+    """
+
+
 @demo.command(epilog=_examples("add"))
 def add() -> None:
     """Add a node, and wait for rebalancing to finish."""

@@ -12,6 +12,7 @@ from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
+from chaos.faults.switches import MECHANISMS, ScheduledSwitches
 from dynamo.core.support.typos import probably_meant_name
 
 TEMPLATE: Final = """\
@@ -75,6 +76,7 @@ _PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="an integer between
 _Percent = Annotated[float, Meta(ge=0, le=100, description="a number between 0 and 100, without %")]
 _Seconds = Annotated[float, Meta(ge=0, le=600, description="a number of seconds between 0 and 600")]
 _Switch = Annotated[bool, Meta(description="true or false")]
+_OptionalSwitch = Annotated[bool | None, Meta(description="true or false")]
 _Text = Annotated[str, Meta(max_length=1000, description="a string of at most 1000 characters")]
 _Nodes = Annotated[tuple[str, ...], Meta(description='a list such as ["n1", "n2"]')]
 _Words = Annotated[tuple[str, ...], Meta(description="a list of strings")]
@@ -112,9 +114,25 @@ class FaultTable(Struct, frozen=True):
     trigger: _Text = "any"
 
 
+class SwitchTable(Struct, frozen=True):
+    """A `[[switches]]` table: the repair mechanisms to enable or disable at `at_s`."""
+
+    at_s: _Seconds = 0
+    hinted_handoff: _OptionalSwitch = None
+    read_repair: _OptionalSwitch = None
+    anti_entropy: _OptionalSwitch = None
+
+    @property
+    def scheduled(self) -> ScheduledSwitches:
+        """The time, and the switches that the table sets."""
+        given = [name for name in MECHANISMS if getattr(self, name) is not None]
+        return ScheduledSwitches(self.at_s, {name: getattr(self, name) for name in given})
+
+
 class NodeSettings(Struct, frozen=True, omit_defaults=True):
     """The table `[settings]`: settings of every node, with the lab's defaults."""
 
+    hinted_handoff: _Switch = True
     read_repair: _Switch = True
     anti_entropy: _Switch = True
     replica_timeout_s: Annotated[
@@ -179,6 +197,7 @@ class ExperimentFile(Struct, frozen=True):
     nodes: Annotated[int, Meta(ge=N, le=12, description=f"an integer between {N} and 12")] = 5
     load: Load = Load()
     settings: NodeSettings = NodeSettings()
+    switches: tuple[SwitchTable, ...] = ()
     members: MembersTable = MembersTable()
     clients: _Nodes = ()
     before_s: _Seconds = 2.0
@@ -212,6 +231,7 @@ _PLACES: Final[Mapping[type[Struct], str]] = {
     FaultTable: "in [[faults]]",
     Quorum: "in [[quorums]]",
     NodeSettings: "in [settings]",
+    SwitchTable: "in [[switches]]",
     MembersTable: "in [members]",
     Limits: "in expect = { ... } of [[quorums]]",
 }
@@ -229,6 +249,7 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
             raise SettingError(f"[[faults]] number {number}: `{fault}` has no effect")
         if timed.trigger != "any" and fault.kind != "kill":
             raise SettingError(f"[[faults]] number {number}: trigger is valid only for kill faults")
+    _validate_switches(file)
     try:
         parse_groups(file.clients, file.names)
     except SettingError as error:
@@ -263,6 +284,18 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
         if mistake := _mistake_in(quorum, file, len(staying)) or repeats:
             raise SettingError(f"[[quorums]] number {index + 1}: {mistake}")
     return file
+
+
+def _validate_switches(file: ExperimentFile) -> None:
+    seen = set()
+    for number, table in enumerate(file.switches, start=1):
+        where, (at_s, switches) = f"[[switches]] number {number}", table.scheduled
+        if not switches:
+            raise SettingError(f"{where}: set at least one of {', '.join(MECHANISMS)}")
+        for name in switches:
+            if (at_s, name) in seen:
+                raise SettingError(f"{where}: {name} is already set at {at_s:g} s; change at_s")
+            seen.add((at_s, name))
 
 
 def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:

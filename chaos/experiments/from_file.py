@@ -32,6 +32,7 @@ from chaos.faults.fault import parse_groups
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import KillTrigger, ScheduledFault
+from chaos.faults.switches import ScheduledSwitches, describe_switches
 from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
@@ -128,7 +129,8 @@ class FileExperiment(Experiment):
             clients=clients_for_sides(
                 {s: [n for n in of if n not in down] or of for s, of in sides.items()}
             ),
-            node=msgspec.to_builtins(file.settings),
+            node=msgspec.to_builtins(msgspec.structs.replace(file.settings, hinted_handoff=True)),
+            switches=_schedule_switches(file),
             load=[
                 LoadSpec(
                     workload=_WORKLOADS[one.workload],
@@ -165,6 +167,7 @@ def _plan_baseline(plan: TrialPlan) -> TrialPlan:
         title="baseline without faults",
         cut="",
         faults=(),
+        switches=(),
         change=None,
         calm_s=plan.expected_s - AROUND_S,
     )
@@ -192,7 +195,11 @@ def build_experiment(
         "hypothesis": " ".join(f"W{one[1:]}." for one in expected)
         or "The file has no expectations.",
         "faults": " ".join(
-            [*(_caption(file, one) for one in file.faults), *_describe_change(file)]
+            [
+                *(_caption(file, one) for one in file.faults),
+                *_describe_change(file),
+                *_describe_switches(file),
+            ]
         ),
         "expect": [expectation for expectation, is_wanted in expectations.items() if is_wanted],
         "safety": [],
@@ -226,6 +233,22 @@ def _describe_change(file: ExperimentFile) -> list[str]:
     when = "Just before the faults" if file.members.before_faults else "Meanwhile"
     clauses = [f"{join_words(nodes)} {verb}" for verb, nodes in changes.items() if nodes]
     return [f"{when}, an operator lets {join_words(clauses)}."] if clauses else []
+
+
+def _schedule_switches(file: ExperimentFile) -> list[ScheduledSwitches]:
+    """The file's switches in chronological order.
+
+    The setting `hinted_handoff` becomes a switch too, since no hint may remain after a trial.
+    """
+    switches = [table.scheduled for table in file.switches]
+    if not file.settings.hinted_handoff:
+        switches.insert(0, ScheduledSwitches(0, {"hinted_handoff": False}))
+    return sorted(switches, key=lambda one: one.at_s)
+
+
+def _describe_switches(file: ExperimentFile) -> list[str]:
+    lines = [f"At {at_s:g} s, {describe_switches(one)}." for at_s, one in _schedule_switches(file)]
+    return [*lines, "All repair mechanisms are enabled when the load ends."] if lines else []
 
 
 def _caption(file: ExperimentFile, timed: FaultTable) -> str:

@@ -18,7 +18,7 @@ import contextlib
 import math
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -208,6 +208,7 @@ class World:
         self.machines = {name: Machine(name) for name in names}
         self.region_wire: Callable[[Wire], RegionWire] = PlainRegionWire
         self._seed = seed
+        self._repair_switches: dict[str, bool] = {}
         self.network: Network = (
             beside.network
             if beside
@@ -291,6 +292,7 @@ class World:
                 frame_bytes_max=self.options.frame_bytes_max,
                 planner=_SlowPlanner(self.options.planning_s),
             )
+            self._apply_repair_switches(machine)
             machine.api = Api(machine.node)
             machine.node.view.on_placement.append(lambda: self._note_placement(machine))
             await machine.node.start()
@@ -304,6 +306,17 @@ class World:
             machine.gave_up = str(error)
         else:
             process.spawn(self._serve(machine))
+
+    def switch_repairs(self, switches: Mapping[str, bool]) -> None:
+        """Set these fields of `RepairSwitches` on every node, now and whenever one starts."""
+        self._repair_switches.update(switches)
+        for machine in self.machines.values():
+            self._apply_repair_switches(machine)
+
+    def _apply_repair_switches(self, machine: Machine) -> None:
+        if machine.node is not None:
+            for name, is_enabled in self._repair_switches.items():
+                setattr(machine.node.ctx.repairs, name, is_enabled)
 
     def _note_placement(self, machine: Machine) -> None:
         assert machine.node is not None

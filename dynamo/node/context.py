@@ -15,6 +15,7 @@ from dynamo.node.deadlines import Deadlines
 from dynamo.node.pacing import Pacer
 from dynamo.node.stats import Counters, Stats
 from dynamo.node.tasks import Tasks
+from dynamo.settings import repair_switches
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 TASKS_MAX: Final = 10_000
@@ -22,19 +23,6 @@ TASKS_MAX: Final = 10_000
 
 It bounds the work that peers can cause on this node, mostly by forwarding requests.
 """
-
-
-@dataclass(slots=True)
-class RepairSwitches:
-    """Which repair mechanisms are enabled now. The settings provide the initial values.
-
-    The chaos lab changes them while the node runs, so they must be read at each use. A switch only
-    postpones repairs: hints are still stored, and a node that lost its disk is still rebuilt.
-    """
-
-    hinted_handoff: bool
-    read_repair: bool
-    anti_entropy: bool
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False, eq=False)
@@ -52,7 +40,7 @@ class NodeContext:
     me: NodeId
     cluster: ClusterConfig
     config: NodeConfig
-    repairs: RepairSwitches
+    repairs: repair_switches.RepairSwitches
     frame_bytes_max: int
 
     clock_s: Callable[[], float]
@@ -89,7 +77,9 @@ def new_context(
         me=NodeId(config.node_id),
         cluster=cluster,
         config=config,
-        repairs=RepairSwitches(config.hinted_handoff, config.read_repair, config.anti_entropy),
+        repairs=repair_switches.make_switches(
+            config.hinted_handoff, config.read_repair, config.anti_entropy
+        ),
         frame_bytes_max=frame_bytes_max,
         clock_s=loop.time,
         wall_ms=wall_ms,

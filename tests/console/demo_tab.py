@@ -1,5 +1,7 @@
 """A tab on the demo's page."""
 
+import re
+
 from playwright.async_api import expect
 
 from tests.console.browser import Tab
@@ -18,6 +20,8 @@ class DemoTab(Tab):
     async def do(self, *buttons):
         """Click each button, and wait until its command has ended."""
         for name in buttons:
+            if fault := re.fullmatch(r"(?:kill|pause|wipe|fill-disk|heal) (n\d+)", name):
+                await self.click(f"Faults of {fault[1]}")
             await self.click(name)
             await self.idle()
 
@@ -33,6 +37,12 @@ class DemoTab(Tab):
         async with self.page.expect_response("**/page/key") as response:
             await self.do(button)
         return (await (await response.value).json())["trace"]
+
+    async def switch(self, name, *, is_enabled):
+        control = self.page.get_by_role("switch", name=name)
+        await control.click()
+        await self.idle()
+        await expect(control).to_be_checked(checked=is_enabled)
 
     def row(self, node):
         return self.page.locator(f"tr:has(th .chip:text-is('{node}'))")

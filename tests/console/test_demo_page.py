@@ -1,4 +1,4 @@
-"""The demo's page in Chromium, on one demo of five nodes. Each test leaves it whole."""
+"""The demo's page in Chromium, on one demo of five nodes. Each test leaves it healthy."""
 
 import asyncio
 import os
@@ -24,6 +24,7 @@ from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, choose_keys
 from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
+from chaos.faults.switches import MECHANISMS
 from tests.console import demo_scenes
 from tests.console.accessibility import CHECK, WCAG
 from tests.console.demo_tab import FULL_HD, LAPTOP, SMALL, DemoTab
@@ -32,6 +33,9 @@ from tests.support.processes import free_base_port
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]
 
 SIDES = ["n1", "n2"], ["n3", "n4", "n5"]
+OVERFLOWING = """all => all
+    .filter(one => one.scrollHeight > one.clientHeight + 1 || one.scrollWidth > one.clientWidth + 1)
+    .map(one => one.className || one.tagName)"""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
@@ -49,6 +53,8 @@ async def tab(page, demo):
     await tab.open()
     yield tab
     await tab.leave()
+    if not all(demo.cluster.repairs.values()):
+        await demo.cluster.switch_repairs(MECHANISMS, is_enabled=True)
     if demo.cluster.current_state().describe_faults():
         await demo.cluster.start()
         await demo.cluster.heal()
@@ -446,3 +452,81 @@ async def test_page_api_returns_400_with_error_for_invalid_requests(tab):
     ]:
         answer = await post(tab, path, **body)
         assert (answer.status, list(await answer.json())) == (400, ["error"]), body
+
+
+async def watch_new_key(tab, key):
+    """Watch a key, and return its primaries."""
+    await post(tab, "watch", bucket="carts", key=key)
+    await tab.shows(f"carts/{key}", ".place")
+    return await tab.page.locator(".place .chips").first.locator(".chip").all_inner_texts()
+
+
+@pytest.mark.parametrize("mechanism", ["Hinted handoff", "Read repair", "Anti-entropy"])
+async def test_replica_stays_stale_until_one_mechanism_is_enabled(tab, demo, mechanism):
+    writer, _, stale = await watch_new_key(tab, mechanism)
+    await tab.do(f"kill {stale}")  # it must follow the switches that are set while it is down
+    for name in MECHANISMS.values():
+        await tab.switch(name, is_enabled=False)
+    await tab.send("Put", writer, value="tea")
+    await tab.do(f"start {stale}")
+    await tab.shows("still pending", ".terminal")
+    assert not (await tab.send("Get", stale))["read"].get("repairs")
+    if mechanism == "Read repair":  # neither the page's polling nor Heal may trigger it
+        await tab.switch(mechanism, is_enabled=True)
+        await tab.do("Heal")
+    for _ in range(3):
+        await tab.page.wait_for_event("response", lambda one: one.url.endswith("/page/state"))
+    await expect(tab.row(stale)).to_contain_text("stale")
+    await expect(tab.row(stale)).not_to_contain_text("tea")
+
+    if mechanism == "Read repair":
+        await tab.do("Get")
+    else:
+        await tab.switch(mechanism, is_enabled=True)
+    await expect(tab.row(stale)).to_contain_text("tea", timeout=30_000)
+    await expect(tab.row(stale)).not_to_contain_text("stale")
+    await expect(tab.page.locator(".hint")).to_have_count(0 if mechanism == "Hinted handoff" else 1)
+
+
+async def test_page_names_the_proxy_and_links_to_the_console(tab, demo):
+    await tab.shows(re.compile("dynamo demo.*(Toxiproxy|built-in relay)"), ".identity")
+    async with tab.page.expect_popup() as opened:
+        await tab.page.get_by_role("link", name="Console").click()
+    console = await opened.value
+    await expect(console.locator("main")).to_contain_text("n5")
+    await console.close()
+
+
+async def test_page_fits_a_laptop_after_two_restarts_and_a_join(page, tmp_path):
+    """Uses its own demo, because a join changes the placement."""
+    async with start_demo(tmp_path / "data", base_port=free_base_port(12)) as demo:
+        tab = DemoTab(page, demo.url)
+        await post(tab, "load", paused=True)
+        await tab.open()
+        await page.set_viewport_size(LAPTOP)
+        await tab.send("Put", "n5", value="jam")
+        await demo.cluster.switch_repairs(MECHANISMS, is_enabled=False)
+        await tab.do("kill n2")
+        for value in ("jam, milk", "jam, milk, tea"):
+            await tab.do("kill n5", "start n5", "Get")
+            await tab.send("Put", "n5", value=value)
+        await tab.shows("--context", ".terminal code")
+        assert await page.locator(".terminal, .terminal code").evaluate_all(OVERFLOWING) == []
+        await tab.do("start n2")
+        old, new = (tab.row(node).locator(".clock .chip") for node in ("n2", "n5"))
+        await expect(new).to_have_count(3)
+        assert await old.inner_text() in await new.all_inner_texts()
+
+        await tab.do("Add a node")
+        await tab.shows("moved 32 of 192 replicas, about 17%", ".rebalancing")
+        titles = await page.locator(".moved title").all_text_contents()
+        primaries = await demo.cluster.observer.read_partition_primaries("n6")
+        assert [int(re.fullmatch(r"Partition (\d+): n[1-5] → n6", one)[1]) for one in titles] == [
+            partition for partition, nodes in enumerate(primaries) if "n6" in nodes
+        ]
+        assert await page.locator("html, .rows, .sides, .terminal").evaluate_all(OVERFLOWING) == []
+        read = (await tab.send("Get", "n6"))["read"]  # the new node follows the switches too
+        assert len({one["version"] for one in read["replicas"]}) == 2
+        assert not read.get("repairs")
+        await tab.leave()
+        assert tab.errors == []

@@ -178,3 +178,17 @@ async def test_random_subcommands_do_not_lose_acknowledged_writes(demo, request)
         assert acknowledged <= {(key, value) async for key, one in read for value in one.values}
     for log in cluster.data_dir.glob("n*/log"):
         assert not re.findall("Traceback.*", log.read_text(), re.S)
+
+
+async def test_recover_reports_stale_replicas_until_anti_entropy_is_enabled(demo):
+    async def run(line):
+        return await send(demo, json={"words": line.split()})
+
+    await run("pause n2")
+    await run("disable")
+    async with demo.cluster.client("n5") as client:
+        await client.bucket("carts").put("ann", b"tea")
+    status, answer = await run("recover")
+    assert (status, "enable anti-entropy" in answer["error"]) == (503, True)
+    await run("enable anti-entropy")
+    assert re.search("1 hint is still pending.*converged", (await run("recover"))[1]["message"])

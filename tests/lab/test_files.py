@@ -11,6 +11,16 @@ from chaos.cli import main
 
 ROOT = Path(__file__).parents[2]
 
+SWITCHES = """
+report = []
+after_s = 3
+load = { rate_hz = 15, keys = 60 }
+settings = { hinted_handoff = false }
+faults = [{ fault = "split n1,n2", lasts_s = 2 }]
+switches = [{ read_repair = false, anti_entropy = false }, { at_s = 9, anti_entropy = true }]
+quorums = [{ r = 2, w = 2 }]
+"""
+
 STALE_IN_A_SPLIT = """
 load = { rate_hz = 15, keys = 2 }
 faults = [{ fault = "split n1,n2", lasts_s = 2 }]
@@ -58,3 +68,23 @@ def test_template_and_manual_example_pass_on_real_nodes():
     page = (ROOT / "docs/learn/your-experiments.md").read_text()
     Path("mine.toml").write_text(re.search("```toml\n(.*?)```", page, re.S)[1])
     typed("run mine.toml", status=0)
+
+
+@pytest.mark.parametrize(
+    "option", ["--simulated", pytest.param("", marks=[pytest.mark.thorough, pytest.mark.chaos])]
+)
+def test_switches_keep_replicas_stale_until_a_mechanism_is_enabled(option, monkeypatch):
+    monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
+    Path("switches.toml").write_text(SWITCHES)
+    typed(f"run switches.toml --seed 1 {option}", status=0)
+    [trial] = load_recording(next(Path("chaos-runs").iterdir())).trials
+    at_s = {mark.name: mark.at_s for mark in trial.head.marks}
+
+    def total(counter, until):
+        last = [one for one in trial.samples if one.at_s < at_s[until] - 0.5][-1]
+        return sum(node[counter] for node in last.nodes.values())
+
+    compared = "exchange_keys_compared_total"
+    assert total(compared, "healed") == total(compared, "anti-entropy is enabled")
+    assert total(compared, "healed") < total(compared, "quiet")
+    assert total("hints_delivered_total", "quiet") == 0 < trial.head.hints["delivered"]

@@ -10,12 +10,13 @@ from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.cluster import FILES_ROLLED_BACK, Cluster, NodeFaults
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.mesh import ProxyMesh
-from chaos.clusters.real import disks, logs
+from chaos.clusters.real import disks, logs, switch_file
 from chaos.clusters.real.power_cut import roll_back_unsynced_writes
 from chaos.errors import ClusterError, NodeLost
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import FaultScope
 from chaos.faults.links import LinkEffect
+from chaos.faults.switches import Switches
 from dynamo.errors import StartupError
 from dynamo.local.node_process import NodeProcess
 from dynamo.local.server_process import ProcessState, ServerProcess
@@ -71,6 +72,16 @@ class RealCluster(Cluster):
 
     def _node(self, node: str) -> NodeProcess:
         return cast("NodeProcess", self._processes()[node])
+
+    def _is_configured(self, mechanism: str) -> bool:
+        nodes = (one for one in self._processes().values() if isinstance(one, NodeProcess))
+        return all(getattr(node.config, mechanism) for node in nodes)
+
+    def _apply_switches(self, switches: Switches) -> None:
+        for path in {
+            switch_file.path_for_node(self._node(one).settings_path) for one in self.nodes
+        }:
+            switch_file.write_switches(path, switches)
 
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> TimeBounds | None:
         # A proxy would accept the connection. A refusal tells a client that nothing was sent.
@@ -142,7 +153,11 @@ class RealCluster(Cluster):
         serving = self.state().serving_nodes
         if refilling := await self._observer.find_refilling_nodes(serving):
             return f"{refilling[0]} is still being rebuilt"
-        return "" if await self._observer.are_replicas_equal(serving) else "replicas differ"
+        if self.repairs["hinted_handoff"]:
+            are_equal = await self._observer.are_replicas_equal(serving)
+        else:  # the hints remain
+            are_equal = await self._observer.has_equal_trees(serving[0])
+        return "" if are_equal else "replicas differ"
 
 
 def why_impossible_on_real_nodes(fault: Fault, *, tracks_syncs: bool) -> str:

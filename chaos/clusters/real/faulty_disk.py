@@ -2,7 +2,8 @@
 
 A node writes its write-ahead log with `os.pwrite`, and its store in LMDB transactions. Both are
 wrapped to check a few bytes that the lab sets in a memory-mapped file. A healthy disk therefore
-costs no extra system call, and the store itself needs no code for injecting faults.
+costs no extra system call, and the store itself needs no code for injecting faults. The node
+also follows the lab's repair switches (`switch_file.py`).
 """
 
 import errno
@@ -12,10 +13,13 @@ import struct
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import lmdb
+
+from chaos.clusters.real.switch_file import MappedSwitches, path_for_node
 
 FILE_NAME: Final = "disk-faults"
 """The file in which the lab sets the disk's faults. It is next to the node's settings file."""
@@ -48,8 +52,12 @@ class _FaultyEnvironment:
 def run_node(arguments: list[str]) -> None:
     """Run the `dynamo` command with these arguments, on a disk that is initially healthy."""
     from dynamo.cli import main
+    from dynamo.settings import repair_switches
 
-    path = Path(arguments[arguments.index("--config") + 1]).with_name(FILE_NAME)
+    settings_path = Path(arguments[arguments.index("--config") + 1]).absolute()
+    switches = partial(MappedSwitches, path_for_node(settings_path))
+    repair_switches.make_switches = switches  # type: ignore[assignment]
+    path = settings_path.with_name(FILE_NAME)
     path.write_bytes(bytes(LAYOUT.size))
     with path.open("rb") as file:
         faults = mmap.mmap(file.fileno(), LAYOUT.size, access=mmap.ACCESS_READ)

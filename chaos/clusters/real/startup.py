@@ -14,13 +14,14 @@ from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.clusters.proxies.mesh import LinkRoute, NodePorts, ProxyMesh
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
+from chaos.clusters.real import switch_file
 from chaos.clusters.real.cluster import RealCluster
 from chaos.clusters.real.disks import NODE_COMMAND
 from chaos.clusters.real.forked import run_fork_server
 from chaos.errors import SettingError
 from chaos.faults.links import Link
 from dynamo.core.ids import NodeId
-from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, Adjust, LocalCluster
+from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, node_number_of
 from dynamo.local.discovery import HISTORY
 from dynamo.local.node_process import NodeProcess
@@ -61,6 +62,7 @@ class ProxiedCluster(NamedTuple):
     local: LocalCluster
     mesh: ProxyMesh
     observer: Observer
+    proxy_name: str
 
     def make_cluster(self) -> RealCluster:
         """A new `RealCluster` for these nodes. It assumes that no fault is active."""
@@ -80,12 +82,10 @@ async def start_proxied_cluster(
     fresh: bool,
     for_tests: bool,
     say: LinePrinter,
-    adjust: Adjust = lambda config: config,
 ) -> AsyncIterator[ProxiedCluster]:
     """Run the nodes until the block ends.
 
     A cluster `for_tests` has proxies for its clients too, and `reset_cluster` can reset it.
-    `adjust` changes the settings of each node at the start, and again at each reset.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
@@ -101,6 +101,7 @@ async def start_proxied_cluster(
             raise SettingError(
                 f"the cluster in {data_dir} requires authentication; use a different --data-dir"
             )
+        (directory.path / switch_file.FILE_NAME).unlink(missing_ok=True)  # from an earlier run
         names = directory.node_ids + directory.next_node_ids(ADDED_NODES_MAX)
         shared = None if directory.shared_path.exists() else _SETTINGS
     http_ports = {name: base_port + node_number_of(name) - 1 for name in names}
@@ -112,7 +113,7 @@ async def start_proxied_cluster(
     clients = CLIENTS if for_tests else ()
 
     def through_mesh(config: NodeConfig) -> NodeConfig:
-        return replace(adjust(config), peer_addresses=mesh.peer_addresses(config.node_id))
+        return replace(config, peer_addresses=mesh.peer_addresses(config.node_id))
 
     async with AsyncExitStack() as stack:
         forked = (
@@ -141,7 +142,7 @@ async def start_proxied_cluster(
                 await local.start()
             urls = {str(name): f"http://{HOST}:{port}" for name, port in http_ports.items()}
             observer = await stack.enter_async_context(Observer(urls, timeout_s=_ASK_S_MAX))
-            yield ProxiedCluster(local, mesh, observer)
+            yield ProxiedCluster(local, mesh, observer, api.name)
 
 
 async def reset_cluster(local: LocalCluster) -> None:

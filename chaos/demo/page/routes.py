@@ -94,6 +94,7 @@ class _Page:
                 "nodes": {
                     name: {
                         "state": node.state,
+                        "url": node.url,
                         "report": reports.get(name),
                         "has_bad_disk": name in cluster_state.bad_disks,
                     }
@@ -104,6 +105,9 @@ class _Page:
                 "delays": cluster_state.delays,
                 "other_faults": cluster_state.others,
                 "owners": [nodes[0] for nodes in poller.table.replicas] if poller.table else [],
+                "repairs": self._cluster.repairs,
+                "rebalancing": self._cluster.last_rebalancing,
+                "proxy": self._cluster.proxy_name,
                 "key": poller.key,
                 "place": poller.place,
                 "load": self._load.report(),

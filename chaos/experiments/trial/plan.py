@@ -9,6 +9,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import StoreKind
 from chaos.faults.kinds import FaultScope
 from chaos.faults.schedule import ScheduledFault
+from chaos.faults.switches import ScheduledSwitches
 from chaos.workloads.workload import Workload
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
@@ -108,6 +109,8 @@ class TrialPlan:
         own: further settings for single nodes, by node name.
         load: what clients do.
         faults: what is broken, and when.
+        switches: when repair mechanisms are disabled and enabled, in chronological order. If there
+            are any, all mechanisms are enabled after the load, so that replicas can converge.
         load_pauses_s: (start, duration) of each pause in the load, timed like the faults.
         change: a membership change, requested when the first fault's duration starts. Its new nodes
             are the last of `nodes`; they run from the start, and wait to join.
@@ -137,6 +140,7 @@ class TrialPlan:
     own: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     load: Sequence[LoadSpec] = ()
     faults: Sequence[ScheduledFault] = ()
+    switches: Sequence[ScheduledSwitches] = ()
     load_pauses_s: Sequence[tuple[float, float]] = ()
     change: MembershipChange | None = None
     calm_s: float = CALM_S
@@ -153,6 +157,7 @@ class TrialPlan:
             str(one.fault.cut_kind) for one in self.faults if one.fault.scope is FaultScope.CUT
         }
         ends_s = [each.until_s + NOTICED_S * each.after_detection for each in self.faults]
+        ends_s += [each.at_s for each in self.switches]
         follows = {
             "modes": tuple(dict.fromkeys(flow.mode for flow in self.load)),
             "clients": clients_for_sides(self.sides or {"all": self.nodes}),

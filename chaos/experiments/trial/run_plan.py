@@ -11,6 +11,7 @@ from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
+from chaos.faults.switches import MECHANISMS, describe_switches
 from chaos.workloads.write_once import WriteOnce
 
 Then = Callable[[Fault], Awaitable[None]]
@@ -57,6 +58,8 @@ async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
         if plan.faults:
             await stage.run_for(plan.after_s, "running after the faults were healed")
         counting.cancel()
+    if plan.switches:
+        stage.cluster.switch_repairs(dict.fromkeys(MECHANISMS, True))
 
 
 async def _keep_counting(stage: TrialContext, once: Sequence[WriteOnce]) -> None:
@@ -95,6 +98,8 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
 
     of_nodes: dict[asyncio.Task[None], float] = {}
     async with first_error_task_group() as group:
+        if stage.plan.switches:
+            group.create_task(_run_switches(stage))
         for at_s, lasts_s in stage.plan.load_pauses_s:
             group.create_task(_pause_load(stage, at_s, lasts_s))
         for (at_s, lasts_s), together in groupby(sorted(stage.plan.faults, key=times), times):
@@ -104,6 +109,15 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
             task = group.create_task(_run_step(stage, step, earlier, then))
             if not is_of_links:
                 of_nodes[task] = at_s + lasts_s
+
+
+async def _run_switches(stage: TrialContext) -> None:
+    began_s = stage.clock_s()
+    for at_s, switches in stage.plan.switches:
+        await asyncio.sleep(began_s + at_s - stage.clock_s())
+        stage.cluster.switch_repairs(switches)
+        stage.record_event(description := describe_switches(switches))
+        stage.say(description)
 
 
 async def _pause_load(stage: TrialContext, at_s: float, lasts_s: float) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from chaos.clusters.control import ClusterControl
 from chaos.faults.fault import Fault
+from chaos.faults.switches import parse_mechanisms
 
 
 async def run_verb(control: ClusterControl, words: Sequence[str], key: object = None) -> str:
@@ -18,11 +19,17 @@ async def run_verb(control: ClusterControl, words: Sequence[str], key: object = 
             return await control.start(*groups)
         case ["recover"]:
             return await control.recover()
+        case ["enable" | "disable" as verb, *names]:
+            return await control.switch_repairs(
+                parse_mechanisms(names), is_enabled=verb == "enable"
+            )
         case ["add"]:
             return await control.add()
         case ["leave", nodes]:
             return await control.leave(nodes)
         case ["show"]:
             rows = [f"{name:<4}{node.url}  {node.state}" for name, node in control.nodes.items()]
-            return "\n".join([*rows, await control.describe()])
+            return "\n".join(
+                [*rows, await control.describe(), *control.describe_disabled_repairs()]
+            )
     return await control.inject(Fault.parse(" ".join(words)), key)

@@ -3,9 +3,10 @@
 from dataclasses import fields
 from types import SimpleNamespace
 
-from dynamo.node.context import NodeContext, RepairSwitches
+from dynamo.node.context import NodeContext
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
+from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 

@@ -48,7 +48,7 @@ class ToxiproxyClient:
         self, address: Address, *, name: str = "Toxiproxy", call_s_max: float = CALL_S_MAX
     ) -> None:
         """`name` is what errors call the server, which may also be the built-in relay."""
-        self._name = name
+        self.name = name
         self.address = address
         self._call_s_max = call_s_max
         self._consumer = type("Consumer", (APIConsumer,), address._asdict())
@@ -125,7 +125,7 @@ class ToxiproxyClient:
         return {name: int(float(number)) for name, number in _SENT.findall(text)}
 
     async def _call(self, method: str, path: str, body: object = None) -> bytes:
-        message = f"{self._name} at {self.address}, {method} {path}"
+        message = f"{self.name} at {self.address}, {method} {path}"
         call = partial(
             getattr(self._consumer, method.lower()),
             path,

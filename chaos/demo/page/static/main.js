@@ -27,6 +27,7 @@ function draw() {
     patch(main, [
       h(
         "header",
+        identity(state),
         h(
           "h1",
           { class: state?.other_faults.length > 0 && "long" },
@@ -52,7 +53,21 @@ function draw() {
   }
 }
 
-function headline({ nodes, groups, cuts, delays, other_faults }) {
+/** The product's name, the proxy server in use, and a link to the console of a serving node. */
+function identity(state) {
+  const node = Object.values(state?.nodes ?? {}).find((one) => !absence(one));
+  return h(
+    "div.identity",
+    h(
+      "p",
+      h("b", "dynamo demo"),
+      node && h("a", { href: `${node.url}/console`, target: "_blank" }, "Console"),
+    ),
+    state && h("p.muted", `Proxy: ${state.proxy}`),
+  );
+}
+
+function headline({ nodes, groups, cuts, delays, other_faults, repairs }) {
   const names = Object.keys(nodes);
   const links = (ways) =>
     many(new Set(ways.map((way) => `${way.slice(0, 2).sort()}`)).size, "link");
@@ -69,7 +84,9 @@ function headline({ nodes, groups, cuts, delays, other_faults }) {
   if (troubles.length)
     return sign(isSplit ? "bad" : "warn", troubles.join(other_faults.length ? "; " : ", "));
   if (names.some((name) => Object.keys(nodes[name].report.hints).length))
-    return sign("changing", "Healing: hinted handoff is in progress");
+    return repairs.hinted_handoff
+      ? sign("changing", "Healing: hinted handoff is in progress")
+      : sign("warn", "All connected, but hints are pending");
   return sign("ok", names.length > 1 ? `${names.length} nodes, all connected` : "1 node");
 }
 

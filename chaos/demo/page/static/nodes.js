@@ -3,11 +3,17 @@
 import { h } from "../console/lib/dom.js";
 import { byName, duration, listed } from "../console/lib/format.js";
 import { columns, sign } from "../console/lib/widgets.js";
+import { dotLabeller, isStale } from "./clocks.js";
 import { verb } from "./demo.js";
 import { keyBar } from "./key.js";
 import { absence, button, chip, colour, role } from "./parts.js";
 
 const OPINIONS = { up: "up", suspect: "suspected", down: "down" };
+const MECHANISMS = {
+  hinted_handoff: "Hinted handoff",
+  read_repair: "Read repair",
+  anti_entropy: "Anti-entropy",
+};
 
 export function nodesPanel(state) {
   const names = state.groups.flat();
@@ -21,7 +27,7 @@ export function nodesPanel(state) {
       { style: `--rows: ${names.length}` },
       h(
         "table",
-        columns([...titles, h("span.unseen", "Process")]),
+        columns([...titles, h("span.unseen", "Faults")]),
         state.groups.map((group, index) =>
           h(
             "tbody",
@@ -31,44 +37,73 @@ export function nodesPanel(state) {
         ),
       ),
     ),
-    change &&
-      h(
-        "p.change",
-        `Last gossip, ${duration(Date.now() - change.atMs)} ago: `,
-        h("bdi", change.text),
-      ),
+    h(
+      "div.bar",
+      Object.entries(state.repairs).map(repairSwitch),
+      change &&
+        h(
+          "p.change",
+          `Last gossip, ${duration(Date.now() - change.atMs)} ago: `,
+          h("bdi", change.text),
+        ),
+    ),
   );
 }
 
+function repairSwitch([name, isEnabled]) {
+  const toggle = () => verb(isEnabled ? "disable" : "enable", name);
+  return button(MECHANISMS[name], toggle, { role: "switch", "aria-checked": `${isEnabled}` });
+}
+
+/** A node's faults are in a popover, which the table's scroll area cannot clip. */
+function faultMenu(name, { state, has_bad_disk }) {
+  const id = `faults-${name}`;
+  const action = (text, props) =>
+    button(text, () => verb(text, name), { "aria-label": `${text} ${name}`, ...props });
+  if (state !== "serving") return [action("start")];
+  const position = ({ currentTarget }) => {
+    const { right, bottom } = currentTarget.getBoundingClientRect();
+    const place = { left: `${right + scrollX}px`, top: `${bottom + scrollY}px` };
+    Object.assign(document.getElementById(id).style, place);
+  };
+  const opener = { type: "button", popovertarget: id, "aria-label": `Faults of ${name}` };
+  return [
+    h("button", { ...opener, onclick: position }, "Faults ▾"),
+    h(
+      "span.menu",
+      { id, popover: true },
+      ["kill", "pause", "wipe", has_bad_disk ? "heal" : "fill-disk"].map((text) =>
+        action(text, { popovertarget: id, popovertargetaction: "hide" }),
+      ),
+    ),
+  ];
+}
+
 function row(state, name, change) {
-  const { report, state: process, has_bad_disk } = state.nodes[name];
-  const control = (text) =>
-    button(text, () => verb(text, name), { "aria-label": `${text} ${name}` });
-  const controls = ["kill", "pause", "wipe", has_bad_disk ? "heal" : "fill-disk"];
+  const { report, has_bad_disk } = state.nodes[name];
   const remark = has_bad_disk ? sign("bad", "bad disk") : role(state, name);
+  const stale = role(state, name) === "primary" && isStale(state.nodes, name);
   return h(
     "tr",
     { key: name },
-    h("th", { scope: "row" }, chip(name), " ", h("small", remark)),
+    h("th", { scope: "row" }, chip(name), " ", h("small", remark, stale && sign("warn", "stale"))),
     report
       ? [
-          copies(report.copies),
+          copies(report.copies, dotLabeller(state.nodes)),
           h("td.beliefs", beliefs(report.gossip, state.groups.flat())),
           h("td.learned", change && learned(report.gossip, change)),
         ]
       : h("td", { colspan: 4 }, sign("bad", absence(state.nodes[name]))),
-    h("td.num", (process === "serving" ? controls : ["start"]).map(control)),
+    h("td.num", faultMenu(name, state.nodes[name])),
   );
 }
 
-const dot = ({ node, name, counter }) => chip(node ?? "?", `${name}:${counter}`);
-const byDot = (one, other) => byName(one.name, other.name) || one.counter - other.counter;
-
-const sibling = (value) =>
-  h("span.sibling", value.text === null ? h("i", "deleted") : h("bdi", value.text), dot(value.dot));
-
 /** The cells for values and clocks. A replica and the hints that equal it share a line. */
-function copies(all) {
+function copies(all, label) {
+  const dot = (one) => chip(one.node ?? "?", label(one));
+  const byDot = (one, other) => byName(label(one), label(other));
+  const sibling = (one) =>
+    h("span.sibling", one.text === null ? h("i", "deleted") : h("bdi", one.text), dot(one.dot));
   const alike = [
     ...Map.groupBy(all, ({ values, clock }) => JSON.stringify([values, clock])).values(),
   ];

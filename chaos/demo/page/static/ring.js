@@ -29,6 +29,7 @@ export function ringPanel(state) {
       { viewBox: "-414 -414 828 828", role: "group", "aria-label": "Nodes and links" },
       sectors.length > 1 && sectors.map(side),
       partitions(state.owners),
+      state.owners.length > 0 && state.rebalancing?.moves.map(moveMark(state.owners.length)),
       names.flatMap((one, index) =>
         names.slice(index + 1).map((other) => link(state, one, other, places)),
       ),
@@ -37,6 +38,7 @@ export function ringPanel(state) {
       events.map((event) => traveller(event, places)),
       names.map((name) => node(state, name, places[name], size)),
     ),
+    state.rebalancing && rebalancing(state.rebalancing),
     state.place && preferenceList(state),
   );
 }
@@ -72,6 +74,29 @@ function partitions(owners) {
   const piece = (index) => `M${arc((index + 1) / owners.length, index / owners.length, RING)}`;
   return [...Map.groupBy(owners.keys(), (index) => owners[index])].map(([owner, owned]) =>
     h("path.partitions", { key: owner, style: colour(owner), d: owned.map(piece).join("") }),
+  );
+}
+
+/** A dot outside each partition that moved, in the colour of the node that gave up its replica. */
+const moveMark =
+  (count) =>
+  ({ partition, source, target }) => {
+    const [cx, cy] = at((partition + 0.5) / count, RING + 27);
+    return h(
+      "circle.moved",
+      { cx, cy, r: Math.min(10, 1000 / count), style: colour(source ?? target) },
+      h("title", `Partition ${partition}: ${source ?? "new replica"} → ${target}`),
+    );
+  };
+
+function rebalancing({ moves, summary }) {
+  const by = (some, end) =>
+    [...Map.groupBy(some, (move) => move[end] ?? "new")].sort(([a], [b]) => byName(a, b));
+  const counts = (end) => by(moves, end).map(([name, own]) => chip(name, `${name}: ${own.length}`));
+  return h(
+    "div.rebalancing",
+    h("p", `● ${summary}`),
+    moves.length > 0 && h("p.chips", "from", counts("source"), "to", counts("target")),
   );
 }
 

@@ -28,7 +28,7 @@ export function sequencePanel() {
           h(
             "p.footnote",
             "Time runs downwards. This request was traced, so it waited for the remaining replies.",
-            " An untraced request responds as soon as its quorum is met.",
+            " An untraced request responds once it has a quorum and a result.",
           ),
         ]
       : h("p.empty", "Click Get or Put, or start the tour, to see the messages behind a request."),

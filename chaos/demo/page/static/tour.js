@@ -60,6 +60,7 @@ async function begin(state) {
   const names = Object.keys(state.nodes);
   const away = names.filter((name) => !isServing(state, name));
   await watch(CART);
+  if (Object.values(state.repairs).includes(false)) await verb("enable");
   if (away.length) await verb("start", away.join());
   if ([away, state.cuts, state.delays, state.other_faults].flat().length) await verb("heal");
   await must("delete", names[0]);
@@ -98,8 +99,10 @@ async function readStrictly({ place }) {
   return "Both reads succeeded, so the partition must have been changed outside the tour.";
 }
 
-async function heal() {
+async function heal({ repairs }) {
   await verb("heal");
+  if (!repairs.hinted_handoff)
+    return "The partition has healed, but the hints ✉ remain because hinted handoff is disabled.";
   return "The partition has healed. Hinted handoff ✉ delivered the writes that the primaries had missed.";
 }
 

@@ -1,0 +1,21 @@
+"""The only settings that can change while a node runs: which repair mechanisms are enabled.
+
+The chaos lab changes them, so a node must read a switch at each use. A switch only postpones
+repairs: hints are still stored, and a node that lost its disk is still rebuilt.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+
+@dataclass(slots=True)
+class RepairSwitches:
+    """Whether each repair mechanism is enabled now."""
+
+    hinted_handoff: bool
+    read_repair: bool
+    anti_entropy: bool
+
+
+make_switches: Callable[[bool, bool, bool], RepairSwitches] = RepairSwitches
+"""Creates a node's switches from its settings. A launcher may replace it to control them."""
