@@ -25,6 +25,7 @@ from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
 from chaos.experiments.catalogue.matrix import FAULTS, Matrix
 from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.paper import run as paper
 from chaos.experiments.runner import batch, files
 from chaos.experiments.runner.doctor import check_machine
 from chaos.experiments.runner.real_run import RunRequest
@@ -156,6 +157,7 @@ def list_() -> None:
     console.print('\nExperiments marked "yes" can also run with --simulated.', highlight=False)
     for name, those in SETS.items():
         console.print(f"\n{name}: {' '.join(those.ids)}", highlight=False)
+    console.print(f"\n{paper.NAME}: the evaluation in the Dynamo paper", highlight=False)
 
 
 @main.command()
@@ -163,12 +165,33 @@ def list_() -> None:
 @_seed
 @_simulated_option
 @_cluster_options
-def run(name: str, simulated: bool, **options: Unpack[_Options]) -> None:
+@click.option(
+    "--section",
+    "sections",
+    type=click.Choice(list(paper.SECTIONS)),
+    multiple=True,
+    help="With paper, run only this section. Can be repeated.",
+)
+@click.option(
+    "--short", is_flag=True, help="With paper, take only enough samples to check the setup."
+)
+def run(
+    name: str, simulated: bool, sections: tuple[str, ...], short: bool, **options: Unpack[_Options]
+) -> None:
     """Run an experiment or a set of experiments.
 
     NAME is an experiment's name or ID (such as E1), a set (such as quick), or the path of an
     experiment file. With --simulated, a set skips the experiments that need real nodes.
+
+    The name "paper" repeats the evaluation in section 6 of the Dynamo paper, in about ten minutes.
     """
+    if name.lower() == paper.NAME:
+        _reject_options_for_paper(options, simulated=simulated)
+        seed, directory = _choose_seed_and_directory(paper.NAME, options)
+        verdict = paper.run_sections(sections, directory, Console(), seed=seed, is_short=short)
+        raise SystemExit(EXIT_STATUS[verdict])
+    if sections or short:
+        raise SettingError("--section and --short apply only to `dynamo chaos run paper`")
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
     experiments = files.resolve_experiments(name)
     title = experiments[0].name if files.is_path(name) else name
@@ -231,7 +254,8 @@ def report(directory: Path) -> None:
 
     DIRECTORY contains a single run or a set of experiments.
     """
-    raise SystemExit(EXIT_STATUS[batch.rebuild_reports(directory, Console())])
+    rebuild = paper.rebuild_report if paper.is_saved_in(directory) else batch.rebuild_reports
+    raise SystemExit(EXIT_STATUS[rebuild(directory, Console())])
 
 
 @main.command()
@@ -241,7 +265,8 @@ def replay(directory: Path) -> None:
 
     The load and faults are identical, but timing varies on real nodes.
     """
-    main(batch.replay_arguments(directory))
+    read = paper.replay_arguments if paper.is_saved_in(directory) else batch.replay_arguments
+    main(read(directory))
 
 
 @main.command()
@@ -309,11 +334,28 @@ def doctor() -> None:
         raise SystemExit(2)
 
 
+def _reject_options_for_paper(options: _Options, *, simulated: bool) -> None:
+    unsupported = {
+        "--simulated": (simulated, "latencies must be measured on real nodes"),
+        "--cut": (options["cuts"], "its faults are fixed"),
+        "--bypass": (options["bypassed"], "it uses no proxies"),
+        "--node-command": (options["node_command"], "it also simulates this release's own code"),
+        "--secure": (options["secure"], "it measures nodes without TLS or authentication"),
+    }
+    for flag, (value, reason) in unsupported.items():
+        if value:
+            raise SettingError(f"paper does not support {flag}, because {reason}; omit the option")
+
+
+def _choose_seed_and_directory(title: str, options: _Options) -> tuple[int, Path]:
+    seed = random.randrange(SEED_MAX) if options["seed"] is None else options["seed"]
+    return seed, options["out"] / f"{time.strftime('%Y%m%d-%H%M%S')}-{title}"
+
+
 def _perform(
     title: str, experiments: Sequence[Experiment], options: _Options, *, simulated: bool = False
 ) -> None:
-    seed = random.randrange(SEED_MAX) if options["seed"] is None else options["seed"]
-    directory = options["out"] / f"{time.strftime('%Y%m%d-%H%M%S')}-{title}"
+    seed, directory = _choose_seed_and_directory(title, options)
     wiring = ClusterOverrides(
         node_command=_program(options["node_command"]),
         bypassed=frozenset(map(_link, options["bypassed"])),

@@ -40,15 +40,17 @@ class BenchEnvironment:
         own_cpu_s: returns the CPU time of this process.
         progress: called regularly with the phase, the fraction done (0 to 1), and the number of
             successful requests in this phase.
+        on_results: receives the raw results, for callers that pool the latencies of several runs.
     """
 
     now_s: Callable[[], float]
     own_cpu_s: Callable[[], float]
     progress: Callable[[str, float, int], None]
+    on_results: Callable[[BenchResults], None] = lambda _: None
 
 
 async def run_benchmark(
-    plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...]
+    plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...], keys: list[bytes] | None = None
 ) -> BenchSummary:
     """Run the benchmark, and return its result.
 
@@ -56,6 +58,7 @@ async def run_benchmark(
         plan: its parameters.
         env: clocks and display.
         pids: the node processes whose CPU time is measured; empty to ask the nodes for theirs.
+        keys: `plan.keys` names to use instead of the default ones. Repeat names to skew the load.
 
     Raises:
         ConfigError: the bucket's `n_val` cannot be set, or its primaries cannot be found.
@@ -63,7 +66,7 @@ async def run_benchmark(
     """
     if plan.n_val is not None:
         await set_n_val(plan, plan.n_val)
-    keys = key_names(plan.keys)
+    keys = keys or key_names(plan.keys)
     shares = [keys]
     if plan.direct:
         by_primary = await keys_by_primary(plan, keys)
@@ -151,6 +154,7 @@ async def _measure(
             done = min(1.0, max(env.now_s() - begin_s, 0.0) / (end_s - begin_s))
             env.progress("load", done, tally.ok)
         carrying.cancel()
+    env.on_results(tally)
     return summarize(
         tally,
         duration_s=plan.duration_s,

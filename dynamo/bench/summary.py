@@ -152,7 +152,7 @@ def _summarize_operation(answers: OperationTally, duration_s: float) -> Operatio
         late=answers.late,
         failed=sum(statuses.values()) - ok - answers.late + answers.failures.total(),
         ok_per_s=ok / duration_s,
-        latencies=_summarize_latencies(counts) if ok else None,
+        latencies=summarize_latencies(counts) if ok else None,
         statuses=statuses,
         failures=dict(answers.failures),
     )
@@ -163,7 +163,8 @@ def nearest_rank(count: int, percent: float) -> int:
     return ceil(round(count * percent / 100, 6))  # 99.9% of 1000 is not exact in floats
 
 
-def _summarize_latencies(counts: Mapping[int, int]) -> BenchLatencies:
+def summarize_latencies(counts: Mapping[int, int]) -> BenchLatencies:
+    """Summarize a non-empty histogram of request counts by latency in microseconds."""
     latencies_us = sorted(counts)
     up_to = list(accumulate(counts[latency_us] for latency_us in latencies_us))
     total = up_to[-1]

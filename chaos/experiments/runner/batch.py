@@ -46,7 +46,7 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     expected_s = sum(plan.expected_s for order in batch.runs for plan in order.plans())
     for order in batch.runs:
         _require_possible(order)
-    _make(batch.directory)
+    make_run_directory(batch.directory)
     judgements, bar = [], ProgressBar(console)
     bar.print_line("looking for Toxiproxy")
     async with (
@@ -74,7 +74,7 @@ def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     runs = [order for order in batch.runs if order.experiment.name not in skipped]
     for order in runs or batch.runs:
         simulated_run.require_simulable(order)
-    _make(batch.directory)
+    make_run_directory(batch.directory)
     judgements, bar = [], ProgressBar(console)
     with bar.show():
         for order in runs:
@@ -123,7 +123,7 @@ def _require_possible(order: RunRequest) -> None:
             raise SettingError(f"unknown links in {order.experiment.name}: {listed}")
 
 
-def _make(directory: Path) -> None:
+def make_run_directory(directory: Path) -> None:
     """Create the run's directory before anything starts; it must be new."""
     try:
         directory.mkdir(parents=True)

@@ -52,6 +52,12 @@ class ProgressBar:
         """Show this experiment's name for the trials that follow."""
         self._title = experiment.name
 
+    def begin_section(self, title: str) -> None:
+        """Show this title for work that does not consist of trials."""
+        self._title = title
+        self._bar.update(self._task, where=title, doing="")
+        self._line(title)
+
     def begin(self, plan: TrialPlan) -> None:
         self._done_s += self._trial_s
         self._trial_s = plan.expected_s

@@ -1,0 +1,1 @@
+"""The report that compares our measurements with the findings of the Dynamo paper."""
