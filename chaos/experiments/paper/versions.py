@@ -171,12 +171,15 @@ def conclude(results: Results) -> SectionReport:
         if problems
         else "Both faults took effect, the load was sent, and the lab's standard invariants held.",
     )
+    # A lone writer on a healthy cluster cannot cause siblings, so it is only a lower bound.
+    low_contention = _divergent_interval(healthy[1])[0], _divergent_interval(healthy[2])[1]
     rare = Comparison(
         "Divergence is rare: over one day, 99.94% of shopping cart requests saw a single version.",
         f"With one writer per key and no fault, {_describe_divergence(healthy[1])} returned several"
-        f" versions. With two writers, {_describe_divergence(healthy[2])} did.",
-        f"the 95% confidence interval for one writer is below {_RARE_SHARE:.0%}",
-        _compare_intervals((_RARE_SHARE, _RARE_SHARE), _divergent_interval(healthy[1])),
+        f" versions. With two writers, {_describe_divergence(healthy[2])} did. The paper does not"
+        " say how often its writers overlap.",
+        f"the 95% confidence interval is below {_RARE_SHARE:.0%}, even with two writers",
+        _compare_intervals((_RARE_SHARE, _RARE_SHARE), low_contention),
         SIMULATED,
     )
     causes = [
@@ -184,7 +187,8 @@ def conclude(results: Results) -> SectionReport:
             f"Concurrent writers cause more divergence than failures do (here, a {fault}).",
             f"With {most} writers and no fault, {_describe_divergence(healthy[most])} returned"
             f" several versions. With one writer and a {fault},"
-            f" {_describe_divergence(results.reads[fault][1])} did.",
+            f" {_describe_divergence(results.reads[fault][1])} did. The result depends on the"
+            f" number of writers: with two and no fault, {_describe_divergence(healthy[2])} did.",
             "the first share is higher, and the 95% confidence intervals do not overlap",
             _compare_intervals(
                 _divergent_interval(healthy[most]), _divergent_interval(results.reads[fault][1])

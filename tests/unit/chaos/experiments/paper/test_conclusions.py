@@ -96,11 +96,11 @@ def test_stored_bytes_must_account_for_the_writes(acknowledged, expected):
         {8: [0] * 5, 64: [0] * 5},
         {name: {256: [value] * 5} for name, value in efficiency.items()},
     )
-    assert conclusions_of(balance.conclude(results)) == [expected, NO, YES, NO]
+    assert conclusions_of(balance.conclude(results)) == [expected, NO, YES, UNKNOWN]
 
 
 @pytest.mark.parametrize(
-    ("unverified", "expected"), [([], [YES, UNKNOWN, NO]), (["fault"], [UNKNOWN] * 3)]
+    ("unverified", "expected"), [([], [UNKNOWN, UNKNOWN, NO]), (["fault"], [UNKNOWN] * 3)]
 )
 def test_divergence_is_compared_by_confidence_interval(unverified, expected):
     reads = {
@@ -108,6 +108,13 @@ def test_divergence_is_compared_by_confidence_interval(unverified, expected):
         for fault, divergent in (("healthy", 0), ("crash", 90), ("partition", 300))
     }
     assert conclusions_of(versions.conclude(versions.Results(1, reads, [], unverified))) == expected
+
+
+@pytest.mark.parametrize(("one", "two", "expected"), [(0, 1, YES), (0, 50, UNKNOWN), (50, 50, NO)])
+def test_single_writer_is_no_evidence_that_divergence_is_rare(one, two, expected):
+    by_writers = {1: {1: 1000, 2: one}, 2: {1: 1000, 2: two}}
+    reads = dict.fromkeys(("healthy", "crash", "partition"), by_writers)
+    assert conclusions_of(versions.conclude(versions.Results(1, reads, [], [])))[0] is expected
 
 
 @pytest.mark.parametrize(
