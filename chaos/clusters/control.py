@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -40,6 +41,7 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import ask_for_removed_nodes
+from dynamo.settings.schema import NodeConfig
 
 _LOCK_WAIT_S_MAX: Final = 60.0
 _IN_FLIGHT_S_MAX: Final = 2.0  # for writes and repairs that are already on their way
@@ -103,7 +105,9 @@ class ClusterControl:
             fresh=fresh,
             for_tests=for_tests,
             say=say_progress,
+            adjust=self._without_disabled_repairs,
         )
+        self._disabled_repairs: Collection[str] = ()
         self.last_rebalancing: Rebalancing | None = None
         self._for_tests = for_tests
         self._say = say
@@ -242,11 +246,20 @@ class ClusterControl:
             by_trees, by_reads = (
                 _count_increase(before, after, names) for names in _REPAIR_FIGURES
             )
+            counts = (
+                f"{pluralize(by_trees, 'repair')} by anti-entropy and {by_reads} by read repair"
+            )
+            if not self.repairs["hinted_handoff"] and await self._count_pending_hints():
+                description += (
+                    f" The primaries are equal after {counts}, but the hints may hold other writes"
+                    " and conflicts; enable hinted handoff to deliver them."
+                )
+                if self._for_tests:  # a test takes a normal return as proof of convergence
+                    raise ClusterError(description)
+                return self._record("recover", description)
             conflicts = await describe_conflicts(self.observer.client(next(iter(self.nodes))))
             return self._record(
-                "recover",
-                f"{description} All replicas have converged after {pluralize(by_trees, 'repair')}"
-                f" by anti-entropy and {by_reads} by read repair. {conflicts}",
+                "recover", f"{description} All replicas have converged after {counts}. {conflicts}"
             )
 
     async def _require_equal_replicas(self, description: str) -> None:
@@ -285,11 +298,17 @@ class ClusterControl:
         assert self._for_tests
         async with self._one_at_a_time(asks_nodes=False):
             self._cluster, self._added = self._proxied.make_cluster(), 0
-            self._cluster.switch_repairs(dict.fromkeys(disabled_repairs, False))
+            self._cluster.switch_repairs({})  # clears the switches of the previous test
+            self._disabled_repairs = disabled_repairs
             await self._mesh.reset()
             await reset_cluster(self._local)
             await self._cluster.wait_until_faults_noticed()
             return "The cluster is healed and empty."
+
+    def _without_disabled_repairs(self, config: NodeConfig) -> NodeConfig:
+        # Unlike its switch, the setting `anti_entropy` also disables the rebuild of a wiped node.
+        settings: dict[str, Any] = dict.fromkeys(self._disabled_repairs, False)
+        return replace(config, **settings)
 
     # -- members ---------------------------------------------------------------------------------
 
@@ -425,10 +444,13 @@ class ClusterControl:
         await self._cluster.wait_for_handoff()
         delivered = await self._poll_delivered_hints()
         lines = [f"{pluralize(delivered, 'hint was', 'hints were')} delivered."]
-        held = [await self.observer.count_hints(node.name) for node in self._serving]
-        if waiting := sum(sum(counts.values()) for counts in held):
+        if waiting := await self._count_pending_hints():
             lines.append(f"{pluralize(waiting, 'hint is', 'hints are')} still pending.")
         return lines
+
+    async def _count_pending_hints(self) -> int:
+        held = [await self.observer.count_hints(node.name) for node in self._serving]
+        return sum(sum(counts.values()) for counts in held)
 
     async def _poll_delivered_hints(self) -> int:
         """Return how many hints the serving nodes have delivered since each was last polled.

@@ -1,5 +1,8 @@
 """Three mechanisms restore a replica that missed a write. Each test disables the other two."""
 
+import pytest
+
+from chaos.errors import ClusterError
 from tests.chaos.support.waiting import wait_until
 
 
@@ -44,3 +47,26 @@ async def test_anti_entropy_alone_restores_a_replica(dynamo_cluster, http):
         assert await http.stored_values("n1", key) == ["old"]
 
     await wait_until(lambda: http.stored_values("n1", key), equals=["new"])
+
+
+async def test_wiped_node_stays_empty_without_anti_entropy(dynamo_cluster, http):
+    """Rebuilding a node is part of anti-entropy, so its data does not return by itself."""
+    await dynamo_cluster.reset(hinted_handoff=False, read_repair=True, anti_entropy=False)
+    key = await http.find_key("/buckets/prices", replicas="n1,n3,n4")
+    await http.preload(key, "old")
+
+    await dynamo_cluster.wipe("n1")
+    with pytest.raises(ClusterError, match="differ"):
+        await dynamo_cluster.recover()
+    assert await http.stored_values("n1", key) == []
+
+
+async def test_cluster_has_not_recovered_while_a_write_exists_only_in_hints(dynamo_cluster, http):
+    """The primaries are equal, but only because none of them has the write."""
+    await dynamo_cluster.reset(hinted_handoff=False)
+    key = await http.find_key("/buckets/prices", replicas="n3,n4,n5")
+
+    await dynamo_cluster.split("n1,n2", "n3,n4,n5", how="refuse")
+    assert (await http.put("n1", key, "new", w=2)).status == 204
+    with pytest.raises(ClusterError, match="still pending"):
+        await dynamo_cluster.recover()

@@ -191,4 +191,4 @@ async def test_recover_reports_stale_replicas_until_anti_entropy_is_enabled(demo
     status, answer = await run("recover")
     assert (status, "enable anti-entropy" in answer["error"]) == (503, True)
     await run("enable anti-entropy")
-    assert re.search("1 hint is still pending.*converged", (await run("recover"))[1]["message"])
+    assert re.search("1 hint is still pending.*are equal", (await run("recover"))[1]["message"])

@@ -21,7 +21,7 @@ from chaos.clusters.real.forked import run_fork_server
 from chaos.errors import SettingError
 from chaos.faults.links import Link
 from dynamo.core.ids import NodeId
-from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
+from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, Adjust, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, node_number_of
 from dynamo.local.discovery import HISTORY
 from dynamo.local.node_process import NodeProcess
@@ -82,10 +82,12 @@ async def start_proxied_cluster(
     fresh: bool,
     for_tests: bool,
     say: LinePrinter,
+    adjust: Adjust = lambda config: config,
 ) -> AsyncIterator[ProxiedCluster]:
     """Run the nodes until the block ends.
 
     A cluster `for_tests` has proxies for its clients too, and `reset_cluster` can reset it.
+    `adjust` changes the settings of each node at the start, and again at each reset.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
@@ -113,7 +115,7 @@ async def start_proxied_cluster(
     clients = CLIENTS if for_tests else ()
 
     def through_mesh(config: NodeConfig) -> NodeConfig:
-        return replace(config, peer_addresses=mesh.peer_addresses(config.node_id))
+        return replace(adjust(config), peer_addresses=mesh.peer_addresses(config.node_id))
 
     async with AsyncExitStack() as stack:
         forked = (
