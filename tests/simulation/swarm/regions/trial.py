@@ -19,6 +19,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.globe import on_globe, options_of
+from tests.simulation.support.checks import Violation
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.reshaping import changed
 from tests.simulation.swarm.cluster.trial import Result
@@ -277,7 +278,7 @@ def follow(seed, *, keep_all=False, read_s=None):
     async def story(globe):
         broken, seen, troubles = await _trial(globe, rng)
         return Result(
-            violations=broken,
+            violations=[Violation(rule="regions", key="*", text=text) for text in broken],
             digest=globe.trace.digest(),
             trace=str(globe.trace),
             seen=seen,
