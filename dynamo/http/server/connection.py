@@ -186,7 +186,8 @@ class HttpConnection(asyncio.Protocol):
     def advance(self) -> None:
         """Start the next request, or close, as far as the buffered input allows."""
         reader = self._reader
-        self._freezes.check()
+        if reader.requests or self._is_busy:  # otherwise there is nothing to execute
+            self._freezes.check()
         self._is_idle = False
         while not self._is_busy and not self._is_ending and self._sender.resumed is None:
             if self._unwanted_body is not None and not self._skip_body(self._unwanted_body):

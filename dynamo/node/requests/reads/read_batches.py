@@ -178,7 +178,8 @@ class ReadBatches:
                 continue
             elif not clock_replicas:
                 agreed.append(read)
-            questions += [_Question(node, read, wants_object=False) for node in clock_replicas]
+            for node in clock_replicas:  # usually one, for which a comprehension is slower
+                questions.append(_Question(node, read, wants_object=False))  # noqa: PERF401
         self._ask_peers(questions)
         if agreed:
             self.finish_agreed_reads(agreed)
