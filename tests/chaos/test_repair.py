@@ -50,7 +50,7 @@ async def test_anti_entropy_alone_restores_a_replica(dynamo_cluster, http):
 
 
 async def test_wiped_node_stays_empty_without_anti_entropy(dynamo_cluster, http):
-    """Rebuilding a node is part of anti-entropy, so its data does not return by itself."""
+    """Rebuilds are part of anti-entropy, so disabling it leaves a wiped node empty."""
     await dynamo_cluster.reset(hinted_handoff=False, read_repair=True, anti_entropy=False)
     key = await http.find_key("/buckets/prices", replicas="n1,n3,n4")
     await http.preload(key, "old")
