@@ -27,7 +27,7 @@ KEYS_IN_USE_S = 8.0
 """Keys go out of use, so that they are collected and nothing overwrites a value that came back."""
 
 LOCAL_S_MAX = 0.075
-"""Less than a round trip between regions."""
+"""The limit for one request, which is less than a round trip between regions."""
 
 
 @dataclass
@@ -66,6 +66,7 @@ class Clients:
         self._increments_tried = self._texts = 0
         self._winners = defaultdict(list)
         self._tokens, self._singles = [], []
+        self._read_ended_s = {}
 
     async def run(self, region, until_s):
         rng, world = self._rng, self._globe.worlds[region]
@@ -92,11 +93,19 @@ class Clients:
             except (DynamoError, ProcessDied) as error:
                 self.seen["requests failed"] += 1
                 failure = repr(error)
+            read_ended_s = self._read_ended_s.pop(at, began_s)
+            slowest_s = max(read_ended_s - began_s, self._now_s() - read_ended_s)
             if is_filled and request != self._with_token:
                 world.service.note(request.__name__.lstrip("_"), at, began_s, failure)
-                failure = failure or (self._now_s() - began_s > LOCAL_S_MAX and "it has waited")
+                failure = failure or (slowest_s > LOCAL_S_MAX and f"it took {slowest_s:.3f} s")
                 if failure and self._must_succeed:
                     self.broken.append(f"the link hinders {request.__name__} at {at}: {failure}")
+
+    async def _time_separately(self, at, read):
+        """Await the read that precedes a write, so that each has its own time limit."""
+        result = await read
+        self._read_ended_s[at] = self._now_s()
+        return result
 
     def _text(self):
         self._texts += 1
@@ -109,7 +118,7 @@ class Clients:
         """A put, delete or touch: blind, with a fresh context, or an older one from any region."""
         globe, rng, key = self._globe, self._rng, cart(self._key("k", 3))
         self._keys.add(key)
-        fresh = await globe.read(at, key)
+        fresh = await self._time_separately(at, globe.read(at, key))
         texts, context = rng.choice((fresh, fresh, self._reads.get(key, fresh), (set(), None)))
         self._reads[key] = fresh
         self._may_be_replaced |= texts
@@ -132,7 +141,7 @@ class Clients:
             deeds.written[text] = self._now_s()
             return
         text = self._singles.pop(self._rng.randrange(len(self._singles)))
-        shown, context = await self._globe.read(at, cart(text))
+        shown, context = await self._time_separately(at, self._globe.read(at, cart(text)))
         if shown:
             self._may_be_replaced.add(text)
             await self._globe.delete(at, cart(text), context)
@@ -148,7 +157,8 @@ class Clients:
         return {member.decode() for member in content.root.children} if content else set()
 
     async def _member(self, at, deeds):
-        if self._rng.random() < 0.4 and (members := await self._members(at)):
+        is_removal = self._rng.random() < 0.4
+        if is_removal and (members := await self._time_separately(at, self._members(at))):
             self._may_be_replaced.add(text := self._rng.choice(sorted(members)))
             if (await self._globe.update(at, SET, Remove(Kind.SET, (text.encode(),)))).number:
                 deeds.replaced.setdefault(text, self._now_s())
@@ -170,7 +180,7 @@ class Clients:
 
     async def _resident(self, at, _deeds):
         key, session = self._rng.choice(RESIDENT), SessionState()
-        _, context = await self._globe.read(at, key, session)
+        _, context = await self._time_separately(at, self._globe.read(at, key, session))
         await self._globe.put(at, key, f"{MARKER} value", context, ttl_s=2, session=session)
 
     async def _with_token(self, at, deeds):
