@@ -148,11 +148,11 @@ def run_load(name, command, directory, rate, options):
 
 def attribute(answers, timelines):
     """Print how often each kind of event overlaps the slowest requests, and the worst seconds."""
-    events, began_s = defaultdict(list), min(answers).due_s
+    events, began_s, ended_s = defaultdict(list), min(answers).due_s, max(answers).due_s
     for path in timelines.iterdir():
         for line in path.read_text().splitlines():
             start_s, end_s, name = line.split(" ", 2)
-            if began_s <= float(end_s) and float(start_s) <= max(answers).due_s:
+            if began_s <= float(end_s) and float(start_s) <= ended_s:
                 events[name].append((float(start_s), float(end_s)))
     slowest = sorted(answers, key=lambda one: -one.latency_s)[: ceil(len(answers) * SLOWEST_SHARE)]
     overlaps, by_second = Counter(), defaultdict(Counter)
