@@ -1,4 +1,4 @@
-"""The Markdown tables of `against_cassandra.py`, as the manual has them.
+"""The Markdown tables of `against_cassandra.py`.
 
 In each cell this store comes first and Cassandra second, in bold where this store loses.
 Every percentile is calculated from the successful requests of all runs together.
