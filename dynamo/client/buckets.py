@@ -51,8 +51,7 @@ class BucketClient(SingleKeyRequests[T]):
     ) -> list[Found[T]]:
         """Read any number of keys, up to 1,000 per request, and return the results in order.
 
-        `timeout_s` applies to each request. Sessions, request IDs and receipts are not supported,
-        and the results have no ETags.
+        `timeout_s` applies to each request. Sessions, request IDs and receipts are not supported.
 
         Raises:
             BulkError: Some keys failed. The error contains the results of the others.
