@@ -183,6 +183,7 @@ def _print(seen: _StatusReports) -> None:
     counts = pluralize(len(members.present_members), "node")
     if has_machines:
         counts += f" on {pluralize(len(machines), 'machine')}"
+    # Scripts written for earlier releases match this wording, as in "5 answer".
     counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")

@@ -232,7 +232,7 @@ class PeerConnection(asyncio.Protocol):
         """End the connection because the peer sent malformed bytes."""
         self._owner.protocol_errors += 1
         self._owner.warnings.log(
-            "protocol broken",
+            "peer protocol violation",
             peer=self.address.rpartition(":")[0],
             address=self.address,
             reason=str(error),

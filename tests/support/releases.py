@@ -14,7 +14,10 @@ from dynamo.errors import DynamoError
 from tests.support.processes import dynamo, eventually
 
 NEW = (sys.executable, "-m", "dynamo")
-BAD_LOG = re.compile(r"protocol broken|a fact was refused|does not decode|Traceback")
+BAD_LOG = re.compile(
+    "peer protocol violation|gossiped record rejected|does not decode|Traceback"
+    "|protocol broken|a fact was refused"  # the wording of releases up to 0.7.0
+)
 
 
 class Release(NamedTuple):

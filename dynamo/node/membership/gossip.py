@@ -272,7 +272,7 @@ class Gossip(Part):
     def _log_refusal(self, peer: NodeId, error: DynamoError) -> None:
         record = self._view.membership.get(peer)
         self._complaints.log(
-            "a fact was refused",
+            "gossiped record rejected",
             peer=peer,
             address="?" if record is None else str(record.rpc),
             reason=str(error),

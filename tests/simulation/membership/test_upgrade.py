@@ -206,7 +206,7 @@ def test_isolated_wiped_founder_does_not_raise_feature_level(settings):
         await asyncio.sleep(15)
         assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
 
-    in_world(1, THREE, scenario, excused=["a fact was refused"])
+    in_world(1, THREE, scenario, excused=["gossiped record rejected"])
 
 
 def test_sole_seed_node_does_not_upgrade_its_former_cluster_after_wipe():

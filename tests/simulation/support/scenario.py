@@ -66,7 +66,9 @@ class _Complaints(logging.Handler):
         self._closed = False
 
     def emit(self, record: logging.LogRecord) -> None:
-        strange = record.levelno >= logging.ERROR or record.getMessage() == "protocol broken"
+        strange = (
+            record.levelno >= logging.ERROR or record.getMessage() == "peer protocol violation"
+        )
         if strange and not self._closed and record.getMessage() not in self._excused:
             reason = getattr(record, "reason", "")
             self.texts.append(f"{record.name}: {self.format(record)} {reason}")

@@ -136,7 +136,7 @@ async def test_wrong_protocol_client_is_logged_once(
             await throw(wire.address, data)
         await until(lambda: server.protocol_errors == 3)
     [record] = caplog.records
-    assert record.__dict__["msg"] == "protocol broken"
+    assert record.__dict__["msg"] == "peer protocol violation"
     assert record.__dict__["address"].startswith("127.0.0.1:")
     assert reason in record.__dict__["reason"]
 
