@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, cast
 
 from msgspec.structs import replace
@@ -101,7 +102,8 @@ class DumpService:
         """
         node, header = self._node, asked.header
         self._view.require_level(header.level, "this dump")
-        missing, notes, conflicts = plan_restore(
+        plan = partial(
+            plan_restore,
             header,
             node.properties,
             nodes=len(self._view.placement.staying_members),
@@ -109,6 +111,14 @@ class DumpService:
             keep_properties=asked.keep_properties,
             is_own=header.origin == self._origin,
         )
+        missing, notes, conflicts = plan()
+        existing = set(filter(node.properties.properties_even_if_inactive, missing))
+        if existing and not (conflicts or asked.apply_properties):
+            with self._limit_concurrency():
+                empty = await node.dump_reader.find_empty(existing)
+            # Properties may have changed meanwhile, so protect everything that was not checked.
+            names = existing.union(entry.name for entry in header.buckets)
+            missing, notes, conflicts = plan(occupied=names - empty)
         if conflicts:
             return RestoreNotes([], conflicts)
         for entry in header.buckets:

@@ -78,6 +78,12 @@ _NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix
     " in the dump.",
 )
 @click.option(
+    "--apply-properties",
+    is_flag=True,
+    help="Also restore the properties of buckets and types that already contain keys. A restored"
+    " TTL or eviction policy can then remove those keys.",
+)
+@click.option(
     "--check",
     is_flag=True,
     help="Only verify the integrity of the dump, without connecting to a cluster.",
@@ -92,6 +98,7 @@ def restore(
     undelete: bool,
     replaces: bool,
     keep_properties: bool,
+    apply_properties: bool,
     check: bool,
     file: BinaryIO,
 ) -> None:
@@ -105,6 +112,8 @@ def restore(
     exits with status 3.
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
+    if keep_properties and apply_properties:
+        raise click.UsageError("--keep-properties and --apply-properties cannot be combined")
     if file.isatty():
         raise click.UsageError("cannot read a dump from a terminal; use a pipe or specify a file")
     if check or file.seekable():
@@ -126,7 +135,15 @@ def restore(
             reader = _open_reader(file)
             may_lack = asyncio.run(
                 _restore(
-                    urls, reader, selection, outcomes, retry_s, undelete, replaces, keep_properties
+                    urls,
+                    reader,
+                    selection,
+                    outcomes,
+                    retry_s,
+                    undelete,
+                    replaces,
+                    keep_properties,
+                    apply_properties,
                 )
             )
     except (DynamoError, click.ClickException):
@@ -213,6 +230,7 @@ async def _restore(
     undelete: bool,
     replaces: bool,
     keep_properties: bool,
+    apply_properties: bool,
 ) -> bool:
     """Restore the selected keys, and add what became of them to `outcomes`.
 
@@ -230,11 +248,8 @@ async def _restore(
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
     async with DumpClient(await urls_supporting_route(urls, "/admin/restore")) as client:
-        _print_notes(
-            await client.post(
-                "/admin/restore", RestorePreparation(header, keep_properties), RestoreNotes
-            )
-        )
+        preparation = RestorePreparation(header, keep_properties, apply_properties)
+        _print_notes(await client.post("/admin/restore", preparation, RestoreNotes))
         progress = ProgressLine("restoring", header.partitions)
         for page in reader.read_pages():
             pairs = zip(page.keys, page.states, strict=True)
@@ -262,7 +277,8 @@ def _print_notes(prepared: RestoreNotes) -> None:
                 [
                     "nothing was restored, because reads would not return the dumped values:",
                     *(f"  {escape_unprintable(conflict)}" for conflict in prepared.conflicts),
-                    "Change the properties with"
+                    "If the cluster has not set them, pass --apply-properties to apply the dump's"
+                    " properties to the existing keys too. Otherwise, change them with"
                     f" `{suggested_command_line('bucket-type', 'update')}` or"
                     f" `{suggested_command_line('bucket', 'update')}`, or pass --keep-properties"
                     " to restore anyway.",

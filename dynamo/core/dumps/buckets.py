@@ -1,12 +1,12 @@
 """The bucket types and properties in a dump, and what a restore does with them.
 
 A restore creates missing types. It also sets the properties that requests had set in the source
-cluster, wherever the target has not set them. It is refused if an existing property that affects
-reads differs from the dump, since that could hide siblings or a data type, or break the guarantees
-of a consistent bucket.
+cluster, wherever the target has not set them and they govern no existing keys. It is refused if a
+property that affects reads still differs from the dump, since that could hide siblings or a data
+type, or break the guarantees of a consistent bucket.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Final, NamedTuple, cast
 
 from msgspec import UNSET
@@ -109,6 +109,7 @@ def plan_restore(
     n_val: int,
     keep_properties: bool,
     is_own: bool = False,
+    occupied: Container[Bucket] = (),
 ) -> RestorePlan:
     """Plan a restore by comparing the dump's bucket types and properties with the cluster's.
 
@@ -119,6 +120,7 @@ def plan_restore(
         n_val: the default `n_val` of a new type.
         keep_properties: only create missing types, and tolerate all other differences.
         is_own: the dump was taken from this cluster.
+        occupied: the types and buckets that may contain keys, whose properties must not change.
 
     Raises:
         BadRequest: an entry is malformed.
@@ -137,28 +139,35 @@ def plan_restore(
         defaults = _restorable(selected_type, wanted.pop(selected_type, {}), registry, nodes)
         wanted[selected] = {**defaults, **wanted.get(selected, {})}
         # An existing bucket's properties include those that it inherits from its type.
-        names = {selected} if selected in here else {*names, selected}
+        names = {selected}
     for name in sorted(names):
         its_type = Bucket(name.bucket_type, b"")
         if its_type not in dumped:
             continue
         given, inherited = dumped.get(name, {}), made.missing.get(its_type, {})
         base = registry.properties_even_if_inactive(its_type)
-        known = here.get(name) if name.bucket else base
+        known = here.get(name, base)
         if known is not None:
             after = {**known.everything, **inherited, **registry.stored_changes(name)}
-            if unset := _restorable(name, wanted.get(name, {}), registry, nodes):
+            is_customized = name in here or not name.bucket
+            unset = wanted.get(name, {})
+            if is_customized:
+                unset = _restorable(name, unset, registry, nodes)
+            if unset and name in occupied:
+                _withhold_properties(name, unset, made)
+            elif unset:
                 _plan_properties(name, unset, after["n_val"], nodes, made)
                 after |= made.missing[name]
-            _compare(name, {**dumped[its_type], **given}, after, made, keep_properties)
+            # Differences that a bucket only inherits are reported once, for its type.
+            if is_customized or name == selected or name in occupied:
+                _compare(name, {**dumped[its_type], **given}, after, made, keep_properties)
         elif not name.bucket:
             if given.get("n_val") == header.n_val:
                 given = {**given, "n_val": n_val}
             _plan_properties(name, given, n_val, nodes, made, creates=True)
-        elif own := (wanted.get(name) if base else given):
-            type_n = inherited.get("n_val", base.n_val if base else n_val)
-            _plan_properties(name, own, type_n, nodes, made)
-        elif name in dumped and not given:
+        elif given:
+            _plan_properties(name, given, inherited.get("n_val", n_val), nodes, made)
+        if name.bucket and name in dumped and not (given or name in here or name in made.missing):
             made.notes.append(
                 f"{_describe_bucket(name)} had set properties to the same values as its type, but"
                 " this dump does not name them; set them again before you change the type"
@@ -190,7 +199,6 @@ def _restorable(name: Bucket, wanted: Given, registry: PropertyRegistry, nodes: 
     initial = registry.configured_type(name.bucket_type) or registry.created_type(name.bucket_type)
     if initial and not name.bucket:
         kept.update(initial.given)
-    kept.update(one for one in _MUST_MATCH if wanted.get(one) != known.everything.get(one))
     if min(cast(int, wanted.get("n_val", 0)), nodes) < known.n_val:
         kept.add("n_val")
     unset = {one: value for one, value in wanted.items() if one not in kept}
@@ -233,6 +241,14 @@ def _plan_properties(
     done = "is created" if creates else f"gets its properties {to_json_text(given).decode():.400}"
     how = f", with {' and '.join(lowered)} lowered to {n}" if lowered else ""
     made.notes.append(f"{_describe_bucket(name)} {done}{how}")
+
+
+def _withhold_properties(name: Bucket, given: Given, made: RestorePlan) -> None:
+    made.notes.append(
+        f"warning: {_describe_bucket(name)} may already contain keys, so its properties"
+        f" {to_json_text(given).decode():.400} were not restored; pass --apply-properties to apply"
+        " them to the existing keys too"
+    )
 
 
 def _compare(name: Bucket, dumped: Given, known: Given, made: RestorePlan, accepts: bool) -> None:

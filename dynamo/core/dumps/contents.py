@@ -241,10 +241,12 @@ class RestorePreparation(Struct, frozen=True):
 
     Attributes:
         keep_properties: only create missing types, and tolerate all other differences.
+        apply_properties: also set properties on types and buckets that contain keys.
     """
 
     header: DumpHeader
     keep_properties: bool = False
+    apply_properties: bool = False
 
 
 class RestoreNotes(Struct, frozen=True):

@@ -178,13 +178,26 @@ async def test_deleted_keys_are_restored_only_with_undelete():
 async def test_restore_rejects_properties_that_would_hide_siblings():
     async with served({"k"}) as source, served() as target:
         await source.bucket.set_properties({"allow_mult": True})
-        await target.bucket.set_properties({"r": 1})
+        await target.bucket.set_properties({"allow_mult": False})
         await source.run("dump", str(DUMP))
         refused = await target.run("restore", str(DUMP))
         assert (refused.exit_code, await target.names()) == (1, set())
         assert "allow_mult" in refused.stderr
         await target.run("restore", "--keep-properties", str(DUMP))
         assert await target.names() == {"k"}
+
+
+async def test_restore_changes_properties_of_existing_keys_only_on_request():
+    async with served({"k"}) as source, served({"live"}) as target:
+        await source.bucket.set_properties({"ttl_s": 900})
+        await source.run("dump", str(DUMP))
+        done = await target.run("restore", str(DUMP))
+        assert (done.exit_code, target.node.properties.ttls_s()) == (0, {})
+        assert "--apply-properties" in done.stderr
+        applying = "restore", "--apply-properties", str(DUMP)
+        assert (await target.run(*applying, "--keep-properties")).exit_code == 2
+        await target.run(*applying)
+        assert target.node.properties.ttls_s() == {(b"default", b"b"): 900}
 
 
 async def test_restore_applies_same_validation_to_pipe_and_file():

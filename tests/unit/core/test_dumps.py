@@ -224,9 +224,11 @@ def registry_of(types=None, **buckets):
     return registry
 
 
-def planned(source, target, *, nodes=5, n_val=3, keep=False):
+def planned(source, target, *, nodes=5, n_val=3, keep=False, occupied=()):
     header = header_of(bucket_entries_of(source, KeySelection()))
-    return plan_restore(header, target, nodes=nodes, n_val=n_val, keep_properties=keep)
+    return plan_restore(
+        header, target, nodes=nodes, n_val=n_val, keep_properties=keep, occupied=occupied
+    )
 
 
 def test_plan_is_empty_for_identical_clusters():
@@ -248,7 +250,7 @@ def test_plan_creates_missing_types_with_capped_n_val():
     [
         (registry_of({"t": {"n_val": 5}}), registry_of({"t": {}}), False),
         (registry_of({"t": {"datatype": "set"}}), registry_of({"t": {"datatype": "map"}}), True),
-        (registry_of(b={"allow_mult": True}), registry_of(b={"r": 1}), True),
+        (registry_of(b={"allow_mult": True}), registry_of(b={"allow_mult": False}), True),
         (registry_of(), registry_of(b={"last_write_wins": True}), True),
         (registry_of({"t": {"consistent": True}}), registry_of({"t": {"allow_mult": False}}), True),
         (registry_of({"t": {"allow_mult": False}}), registry_of({"t": {"consistent": True}}), True),
@@ -324,3 +326,25 @@ def test_plan_for_one_bucket_sets_defaults_on_that_bucket_only():
 def test_plan_restores_bucket_property_that_equals_the_default(target):
     plan = planned(registry_of(b={"allow_mult": False}), target)
     assert plan.missing == {(b"default", b"b"): {"allow_mult": False}}
+
+
+@pytest.mark.parametrize("target", [registry_of(), registry_of(b={"r": 1})])
+@pytest.mark.parametrize("bucket", ["", "b"])
+@pytest.mark.parametrize("changes", [{"ttl_s": 9}, {"w": 1}, {"n_val": 4}, {"allow_mult": True}])
+def test_plan_changes_properties_only_where_there_are_no_keys(target, bucket, changes):
+    source, name = registry_of(**{bucket: changes}), Bucket(b"default", bucket.encode())
+    plan = planned(source, target)
+    assert (plan.missing, plan.conflicts) == ({name: changes}, [])
+    plan = planned(source, target, occupied={name, DEFAULT_TYPE})
+    assert (plan.missing, bool(plan.conflicts)) == ({}, "allow_mult" in changes)
+    assert any("--apply-properties" in note for note in plan.notes)
+
+
+def test_plan_for_one_empty_bucket_restores_the_default_conflict_policy():
+    selection = KeySelection(b"default", b"b")
+    entries = bucket_entries_of(with_defaults({"allow_mult": True}), selection)
+    header = replace(header_of(entries), selection=selection)
+    plan = plan_restore(
+        header, registry_of(), nodes=3, n_val=3, keep_properties=False, occupied={DEFAULT_TYPE}
+    )
+    assert (plan.missing, plan.conflicts) == ({(b"default", b"b"): {"allow_mult": True}}, [])

@@ -25,19 +25,22 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.dumps.buckets import selected_bucket_properties
-from dynamo.core.dumps.contents import DumpCursor, DumpPage, DumpPageRequest
+from dynamo.core.dumps.contents import DumpCursor, DumpPage, DumpPageRequest, KeySelection
 from dynamo.core.ids import (
     TAG_START,
+    Bucket,
     NodeId,
     bucket_and_type_prefixes,
+    decode_bucket,
     generation_prefix,
+    type_prefix,
     without_generation_tag,
 )
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import pluralize, subject_and_verb
-from dynamo.errors import NotReady, QuorumTooLarge, RequestError
+from dynamo.errors import NotReady, QuorumTooLarge, RequestError, StaleEpoch
 from dynamo.node.extensions.chunks.dumps import ChunkDumper, have_enough_chunks_for_page
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
@@ -49,6 +52,9 @@ from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, prefix_range_end
 
 HINTS_S_MAX: Final = 20.0
 HINTS_POLL_S: Final = 0.5
+
+FIND_EMPTY_S_MAX: Final = 60.0
+"""The time limit of `find_empty`. It is half of the time that `dynamo restore` waits for a node."""
 
 PAGE_S: Final = 1.0
 """After this time a page is returned even if it is not full."""
@@ -97,7 +103,7 @@ class DumpReader:
             NotReady: too many nodes do not answer or may lack writes, so keys could be missing.
             StaleEpoch: the replicas have changed; ask again.
         """
-        until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted)
+        until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted.selection)
         page, size_bytes = DumpPage([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
@@ -124,6 +130,57 @@ class DumpReader:
         pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]
         return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
 
+    async def find_empty(self, names: Set[Bucket]) -> set[Bucket]:
+        """The types and buckets among `names` that provably contain no live key.
+
+        The proof is the same counting argument as for a dump. A name is omitted if too few nodes
+        respond, or if time runs out.
+        """
+        until_s, empty = self._clock_s() + FIND_EMPTY_S_MAX, set[Bucket]()
+        behind = await self.wait_for_hints()
+        for bucket_type in sorted({name.bucket_type for name in names}):
+            candidates = {name for name in names if name.bucket_type == bucket_type}
+            needed, partition = self._copies_min(KeySelection(bucket_type)), 0
+            while candidates and partition < self._view.ring.partitions:
+                try:
+                    unheard = await self._drop_occupied(candidates, bucket_type, partition, until_s)
+                except StaleEpoch:
+                    await asyncio.sleep(HINTS_POLL_S)
+                    continue
+                if self._clock_s() >= until_s or len(unheard.union(behind)) >= needed:
+                    candidates.clear()
+                partition += 1
+            empty |= candidates
+        return empty
+
+    async def _drop_occupied(
+        self, candidates: set[Bucket], bucket_type: bytes, partition: int, until_s: float
+    ) -> set[NodeId]:
+        """Remove the candidates that have a key in a partition. Returns the nodes that failed."""
+        view, prefix = self._view, type_prefix(bucket_type)
+        first = ListKeys(
+            partition, prefix, b"", scans.PAGE_KEYS, True, "", Conflicts.SIBLINGS, view.ring.epoch
+        )
+        unheard = set(self._keepers().difference(view.reachable))
+        pending = [(node, first) for node in sorted(view.reachable)]
+        while pending and candidates and self._clock_s() < until_s:
+            requests, pending = pending, []
+            replies = await self._replica_client.ask_all(requests)
+            for (node, request), reply in zip(requests, replies, strict=True):
+                if not isinstance(reply, KeysPage) or not _is_valid(reply):
+                    unheard.add(node)
+                    continue
+                if reply.last:
+                    pending.append((node, replace(request, after=reply.last)))
+                for key in reply.keys:
+                    if key < (start := self._generation_start(key)):
+                        # The bucket's first key was flushed, but newer keys may follow it.
+                        pending.append((node, replace(first, bucket=start)))
+                    else:
+                        bucket = decode_bucket(bucket_and_type_prefixes(key)[0])
+                        candidates -= {bucket, Bucket(bucket_type, b"")}
+        return unheard
+
     def _keepers(self) -> frozenset[NodeId]:
         """The nodes that may hold one of the W copies of an acknowledged write.
 
@@ -135,13 +192,13 @@ class DumpReader:
             node for node in members if not view.is_removed(node)
         )
 
-    def _copies_min(self, wanted: DumpPageRequest) -> int:
+    def _copies_min(self, selection: KeySelection) -> int:
         """The fewest copies that an acknowledged write can have: the dumped buckets' lowest W."""
         if (
             self._view.replica_count_overrides.is_changing
         ):  # earlier writes met their quorums under another n_val
             return 1
-        buckets = selected_bucket_properties(self._view.properties, wanted.selection)
+        buckets = selected_bucket_properties(self._view.properties, selection)
         return min(map(_w_of, buckets.values()), default=1)
 
     async def _part(self, wanted: DumpPageRequest, cursor: DumpCursor, needed: int) -> DumpPage:
