@@ -245,7 +245,7 @@ class NotPresent(BadRequest):
 class AttemptRejected(BadRequest):
     """An attempt of a retryable write cannot be applied safely.
 
-    This attempt had no effect, but the outcome of any other attempt remains unknown.
+    `definite` describes only this copy of the request. Another copy may have taken effect.
     """
 
 

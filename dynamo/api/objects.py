@@ -30,14 +30,14 @@ from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
-from dynamo.core.encoding.codec import alias_of, decode_siblings, encode_value
+from dynamo.core.encoding.codec import decode_siblings, encode_value
 from dynamo.core.encoding.session_tokens import SessionState
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.retries.cancellations import is_retry
+from dynamo.core.retries.cancellations import may_have_taken_effect
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
@@ -271,6 +271,7 @@ class ObjectService:
         timeout_s: float,
         trace: Trace | None,
         session: SessionState | None,
+        attempt: Attempt | None = None,
     ) -> tuple[float, bool]:
         """Read the key and check a write's condition, as `require_condition` does.
 
@@ -285,6 +286,10 @@ class ObjectService:
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
         mismatch = find_mismatch(condition_for_key(key, condition), view.as_resource_state())
+        if attempt is not None:
+            self._coordinator.late_attempts.check(Bucket(*key[:2]), attempt)
+            if may_have_taken_effect(view.state, attempt.alias):
+                mismatch = None  # the write itself may be the cause, so its coordinator decides
         properties = self._properties(*key[:2])
         require_match(
             mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
@@ -339,10 +344,10 @@ class ObjectService:
             )
             terms = asked, timeout_s, trace, session
             if not operation.is_ordered:
-                return self._put_if(key, value, context, operation, *terms)
+                return self._put_if(key, value, context, operation, *terms, attempt)
             operation = with_attempt(operation, attempt, value, asked.ttl_s)
             return self._object_requests.update(
-                key, operation, read, quorum, timeout_s, trace, session
+                key, operation, read, quorum, timeout_s, trace, session, attempt
             ).with_result(partial(self._replace_result, at_ms))
         request = self._coordinator.put(
             key,
@@ -357,6 +362,8 @@ class ObjectService:
             trace=trace,
             session=session,
         )
+        if attempt is not None:
+            self._coordinator.late_attempts.admit(request, attempt)
         if at_ms is None and not return_object:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, return_object))
@@ -371,6 +378,7 @@ class ObjectService:
         timeout_s: float,
         trace: Trace | None,
         session: SessionState | None,
+        attempt: Attempt | None,
     ) -> PutResult:
         """Store a value if a condition holds, in a bucket without the property `consistent`."""
         properties, condition = self._properties(*key[:2]), operation.condition
@@ -379,10 +387,8 @@ class ObjectService:
         # Check the condition by a read first if the coordinator cannot check it (low feature
         # level), or if there is a session token: only a read searches for the session's writes.
         if session is not None or not is_at_one_node:
-            if is_retry(alias_of(operation.value)):  # the read may find its earlier attempt
-                condition = ALWAYS
             timeout_s, seems_absent = await self._check_by_read(
-                key, condition, asked, timeout_s, trace, session
+                key, condition, asked, timeout_s, trace, session, attempt
             )
         if not is_at_one_node:
             terms = asked, timeout_s, trace, session
@@ -390,7 +396,7 @@ class ObjectService:
             return stored._replace(is_from_stand_ins=stored.is_from_stand_ins or seems_absent)
         read, write = properties.read_quorum(asked), properties.write_quorum(asked)
         request = self._object_requests.update(
-            key, operation, read, write, timeout_s, trace, session
+            key, operation, read, write, timeout_s, trace, session, attempt
         )
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
         if returns and stored.view is None:
@@ -455,7 +461,7 @@ class ObjectService:
             if attempt is not None:
                 attempt = attempt.with_fingerprint(make_touch_marker(None), ALWAYS, asked.ttl_s)
             result = await self._object_requests.update(
-                key, TouchObject(at_ms, attempt), *terms[:2], timeout_s, trace, session
+                key, TouchObject(at_ms, attempt), *terms[:2], timeout_s, trace, session, attempt
             )
             if result.is_replay:
                 at_ms = result.expires_at_ms
@@ -494,9 +500,14 @@ class ObjectService:
         if condition is not None and not is_decided:
             is_decided = self.serializes_conditions and not is_context_of_other_key(context, key)
             if session is not None or not is_decided:
-                checked = ALWAYS if is_decided and is_retry(alias) else condition  # as in `_put_if`
-                timeout_s = await self.require_condition(
-                    key, checked, asked, timeout_s, trace, session
+                timeout_s, _ = await self._check_by_read(
+                    key,
+                    condition,
+                    asked,
+                    timeout_s,
+                    trace,
+                    session,
+                    attempt if is_decided else None,
                 )
         if is_decided:
             now_ms, (read, write, conflicts) = self._node.wall_ms(), terms
@@ -505,7 +516,7 @@ class ObjectService:
             operation = make_replace_operation(key, encoded, context, condition, properties, read)
             operation = with_attempt(operation, attempt, tombstone)
             result = await self._object_requests.update(
-                key, operation, read, write, timeout_s, trace, session
+                key, operation, read, write, timeout_s, trace, session, attempt
             )
             return DeleteResult(result.existed, result.is_from_stand_ins)
         # The context was read from another key, so delete nothing. In a bucket without siblings, a
@@ -520,7 +531,7 @@ class ObjectService:
             trace=trace,
             session=session,
             is_typed=bool(properties.datatype),
-            alias=alias,
+            attempt=attempt,
             grace_start_s=grace_start_s,
         )
 

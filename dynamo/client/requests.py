@@ -1,8 +1,10 @@
 """Requests of the client, independent of the endpoint."""
 
+import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from dynamo.client.paths import Option
 from dynamo.core.ids import Bucket
@@ -22,6 +24,8 @@ class RetryState:
             bucket a number above 1 enlarges the key's vector clock.
         unknown: the latest error that left the outcome unknown.
         ttl_options: the remaining TTL that the first attempt sent.
+        window_ms: how long nodes accept the idempotency key.
+        overdue: the attempts that were retried without a response (`retryable/attempts.py`).
     """
 
     key: str
@@ -29,6 +33,8 @@ class RetryState:
     number: int = 1
     unknown: DynamoError | None = None
     ttl_options: Sequence[Option] = ()
+    window_ms: int = 0
+    overdue: list[asyncio.Task[Any]] = field(default_factory=list)
 
     @property
     def has_attempts_left(self) -> bool:

@@ -234,9 +234,9 @@ class _KeyInOrder:
     def _decline(self, result: ObjectResult, attempt: Attempt | None) -> UpdateOutcome:
         """End a write that changes nothing.
 
-        A retry is still recorded, so that an earlier attempt cannot arrive later and succeed.
+        An attempt is still recorded, so that another copy of it cannot arrive later and succeed.
         """
-        if attempt is None or not attempt.may_be_retry:
+        if attempt is None:
             return self.keep(result.to_result())
         self._record(attempt, RecordedResult(result.existed, result.mismatch))
         live = self.live

@@ -36,7 +36,6 @@ from dynamo.http.render import http_date
 from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, text_reply
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.router import Router
-from dynamo.http.value_headers import ATTEMPT
 
 log = logging.getLogger(__name__)
 
@@ -163,8 +162,7 @@ class Dispatcher:
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
         if isinstance(error, AttemptRejected):
-            is_first = request.headers.get(ATTEMPT) == "1"
-            reply = rejected_attempt_reply(error, self._api.cluster_ms(), is_first=is_first)
+            reply = rejected_attempt_reply(error, self._api.cluster_ms())
         else:
             reply = self.error_reply(error, request.method)
         error.__traceback__ = None  # the traceback keeps the value and the error's future alive

@@ -131,15 +131,14 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
     return with_retry_headers(method, text_reply(500, f"Error:\n{message}"), error)
 
 
-def rejected_attempt_reply(error: AttemptRejected, now_ms: int, *, is_first: bool) -> HttpReply:
-    """The response to a rejected attempt. Only a first attempt's outcome is definite."""
+def rejected_attempt_reply(error: AttemptRejected, now_ms: int) -> HttpReply:
+    """The response to a rejected attempt. It is never definite, as any request may be a copy."""
     remedy = (
-        "send the write with a new idempotency key, based on the time in X-Dynamo-Time"
-        if is_first
-        else "an earlier attempt may have taken effect; read the key before writing it again"
+        "if this write may have been sent before, read the key to find out whether it took effect;"
+        " otherwise use a new idempotency key, based on the time in X-Dynamo-Time"
     )
     head = f"{PLAIN}X-Dynamo-Time: {now_ms}\r\n"
-    head += f"X-Dynamo-Acks: 0\r\nX-Dynamo-Definite: {str(is_first).lower()}\r\n"
+    head += "X-Dynamo-Acks: 0\r\nX-Dynamo-Definite: false\r\n"
     if error.receipt:
         head += receipt_line(error.receipt)
     return text_reply(409, f"attempt rejected: {error}\n{remedy}\n")._replace(head=head)

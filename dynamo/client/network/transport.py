@@ -22,6 +22,7 @@ from dynamo.client.network.routing import ClientRouter
 from dynamo.client.network.time_limit import TimeLimit
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeout_s
+from dynamo.client.retryable.attempts import send_attempt
 from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
@@ -132,12 +133,17 @@ class Transport:
     async def _send_and_read(
         self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None = None
     ) -> HttpAnswer:
+        async def exchange() -> HttpAnswer:
+            response = await self._open(request, attempt, epoch)
+            if attempt.on_headers is not None:
+                attempt.on_headers()
+            return await _read(request, response)
+
         try:
             with TimeLimit(attempt.answer_s):
-                response = await self._open(request, attempt, epoch)
-                if attempt.on_headers is not None:
-                    attempt.on_headers()
-                return await _read(request, response)
+                if request.retry is None:
+                    return await exchange()
+                return await send_attempt(request.retry, attempt, exchange)
         except _NETWORK_ERRORS as error:
             _raise_translated(error, request, attempt)
 

@@ -42,12 +42,14 @@ class _Report(msgspec.Struct):
     supported: bool
     consistent: bool
     time_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)]
+    window_ms: int = 0
 
 
 class RetryModes:
     """A cache of each bucket's retry mode. Must be created in a running event loop."""
 
     def __init__(self, send: Send, on_time: Callable[[int], None], *, retry_writes: bool) -> None:
+        self.window_ms = 0
         self._send = send
         self._on_time = on_time
         self._retry_writes = retry_writes
@@ -106,5 +108,6 @@ class RetryModes:
             return RetryMode.NONE, _SUPPORTED_S
         if not report.supported:
             return RetryMode.NONE, UNSUPPORTED_S
+        self.window_ms = report.window_ms
         self._on_time(report.time_ms)
         return RetryMode.CONSISTENT if report.consistent else RetryMode.ORDINARY, _SUPPORTED_S

@@ -3,7 +3,8 @@
 Failover tries each endpoint once, one at a time. If the outcome is still unknown after that, this
 module pauses and starts another round. Once an attempt has had an unknown outcome, only a success,
 a missing key or a failed condition settles it. Any other error describes only the latest attempt,
-so the caller gets the earlier error, which is not `definite`.
+so the write then waits for its overdue attempts (`attempts.py`). If they do not settle it either,
+the caller gets the earlier error, which is not `definite`.
 
 All state belongs to one transport, and so to one event loop of one process. Threads and forked
 processes therefore never use the same lane concurrently.
@@ -15,9 +16,12 @@ import random
 from dataclasses import replace
 
 from dynamo.client.answers import HttpAnswer, body_text, has_reached_primary, is_not_found
+from dynamo.client.errors import NoAnswer
 from dynamo.client.headers import WARNING
+from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.requests import ClientRequest, RetryState
-from dynamo.client.retryable.keys import TIME_MS_MAX, IdempotencyKeys
+from dynamo.client.retryable.attempts import overdue_answers, time_of_rejection
+from dynamo.client.retryable.keys import IdempotencyKeys, Lane
 from dynamo.client.retryable.support import RetryMode, RetryModes, Send
 from dynamo.core.ids import Bucket
 from dynamo.core.support.backoff import next_backoff_s
@@ -57,30 +61,56 @@ class WriteRetrier:
         is_consistent = mode is RetryMode.CONSISTENT
         if mode is RetryMode.NONE or (request.is_idempotent and not is_consistent):
             return await self._send(request, deadline_s)
-        for rejections in range(_KEYS_MAX):
-            lane, cluster_ms = self._keys.acquire(is_new=rejections > 0), None
-            retry = RetryState(lane.key, is_consistent)
-            try:
-                answer = await self._send_in_rounds(request.with_retry(retry), retry, deadline_s)
-                cluster_ms = _time_of_rejection(answer)
-            except OutOfSpace:
-                if retry.unknown is not None or self._now_s() >= deadline_s:
-                    raise
-                break
-            finally:
-                if cluster_ms is None:  # a rejected lane may be ahead of the cluster time
-                    self._keys.release(lane)
-            if cluster_ms is not None:
+        is_definite = True
+        try:
+            for rejections in range(_KEYS_MAX):
+                lane = self._keys.acquire(is_new=rejections > 0)
+                retry = RetryState(lane.key, is_consistent, window_ms=self._modes.window_ms)
+                try:
+                    answer = await self._send_with_key(request, lane, retry, deadline_s)
+                except OutOfSpace:
+                    if retry.unknown is not None or self._now_s() >= deadline_s:
+                        raise
+                    break
+                if time_of_rejection(answer) is None:
+                    if "not-retryable:" in answer.headers.get(WARNING, ""):
+                        self._modes.forget(bucket)
+                    return answer
+                # In an ordinary bucket, the rejected attempt may have been visible until a flush.
+                is_definite = is_consistent
+                if self._now_s() >= deadline_s:
+                    raise NoAnswer(f"timed out: {body_text(answer)}", definite=is_definite)
+            # The idempotency key may be the only obstacle: recording it takes disk space, and a
+            # ledger rejects all keys for a while if the clocks are set back.
+            return await self._send(request, deadline_s)
+        except DynamoError as error:
+            if not is_definite:
+                error.definite = False
+            raise
+
+    async def _send_with_key(
+        self, request: ClientRequest, lane: Lane, retry: RetryState, deadline_s: float
+    ) -> HttpAnswer:
+        """Return the response that describes all attempts with one idempotency key, or raise."""
+        cluster_ms = None
+        try:
+            answer = await self._send_in_rounds(request.with_retry(retry), retry, deadline_s)
+            if (cluster_ms := time_of_rejection(answer)) is not None:
                 self._keys.set_time(cluster_ms)
-            if retry.unknown is not None:
-                return _require_settled(answer, retry.unknown)
-            if cluster_ms is None or self._now_s() >= deadline_s:
-                if "not-retryable:" in answer.headers.get(WARNING, ""):
-                    self._modes.forget(bucket)
+            if retry.unknown is None:
                 return answer
-        # Nothing has taken effect, and the idempotency key may be the only obstacle: recording it
-        # takes disk space, and a ledger rejects all keys for a while if the clocks are set back.
-        return await self._send(request, deadline_s)
+            if not _settles_outcome(answer):
+                earlier = await overdue_answers(retry, deadline_s - self._now_s())
+                if earlier is None:
+                    reason = f"{answer.status}: {body_text(answer)}"
+                    retry.unknown.add_note(f"The last retry failed: {reason}")
+                    raise retry.unknown
+                answer = min(earlier, key=lambda one: one.status, default=answer)
+            return replace(answer, may_be_resent=False)
+        finally:
+            if cluster_ms is None:  # a rejected lane may be ahead of the cluster time
+                self._keys.release(lane)
+            await stop_tasks(retry.overdue)
 
     async def _send_in_rounds(
         self, request: ClientRequest, retry: RetryState, deadline_s: float
@@ -106,17 +136,7 @@ class WriteRetrier:
         raise retry.unknown
 
 
-def _time_of_rejection(answer: HttpAnswer) -> int | None:
-    """The cluster time in a response that rejects an attempt, or None for any other response."""
-    text = answer.headers.get("x-dynamo-time", "") if answer.status == 409 else ""
-    is_time = text.isdecimal() and len(text) < len(str(TIME_MS_MAX))
-    return int(text) if is_time else None
-
-
-def _require_settled(answer: HttpAnswer, unknown: DynamoError) -> HttpAnswer:
-    """Return the response to a retry if it is the outcome of the whole write, or else raise."""
+def _settles_outcome(answer: HttpAnswer) -> bool:
+    """Whether the response to a retry is the outcome of the whole write."""
     is_negative = answer.status == 412 or is_not_found(answer)
-    if answer.status <= 300 or (is_negative and has_reached_primary(answer)):
-        return replace(answer, may_be_resent=False)
-    unknown.add_note(f"The last retry failed: {answer.status}: {body_text(answer)}")
-    raise unknown
+    return answer.status <= 300 or (is_negative and has_reached_primary(answer))

@@ -21,7 +21,7 @@ from typing import Final
 from dynamo.core.encoding.codec import decode_value, has_expiry_or_datatype, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.retries.cancellations import uncancelled_siblings
+from dynamo.core.retries.cancellations import uncancelled_siblings, without_copies
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings
 from dynamo.core.versioning.stamps import winning_stamps
@@ -56,7 +56,14 @@ def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
             (dot, _with_expiry(value, touched[dot]) if dot in touched else value)
             for dot, value in values
         ]
-    return _ended_with_winners(values) if len(values) > 1 else values
+    if len(values) < 2:
+        return values
+    # Keep the copy that lives longest, so that dropping it after its expiry uncovers no other.
+    return without_copies(
+        state,
+        _ended_with_winners(values),
+        lambda entry: (dead_from_ms(entry[1]), newest_value_sort_key(entry)),
+    )
 
 
 def dead_from_ms(value: Value) -> int:

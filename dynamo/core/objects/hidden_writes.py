@@ -56,10 +56,11 @@ def values_hidden_by_merge(held: Siblings, merged: Siblings, now_ms: int) -> lis
 def _hidden_values(state: Siblings, now_ms: int) -> dict[Dot, Value]:
     shown = dict(visible_values(state, Conflicts.LATEST))
     is_key_deleted = all(value.deleted for value in shown.values())
+    shown_aliases = {alias_of(value) for dot, value in state.dots() if dot in shown} - {None}
     others = {
         dot: decode_value(encoded)
         for dot, encoded in uncancelled_siblings(state)
-        if dot not in shown
+        if dot not in shown and alias_of(encoded) not in shown_aliases
     }
     return {
         dot: value

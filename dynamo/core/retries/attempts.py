@@ -11,6 +11,7 @@ from dynamo.core.encoding.codec.heads import pack_head
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import Condition
+from dynamo.errors import AttemptRejected
 
 ATTEMPTS_MAX: Final = 255
 
@@ -31,15 +32,23 @@ class Attempt(Struct, frozen=True, array_like=True, gc=False):
     fingerprint: Annotated[int, Meta(ge=0, lt=2**32)] = 0
 
     @property
-    def may_be_retry(self) -> bool:
-        """Whether an earlier attempt may have taken effect, or may still arrive."""
-        return self.number != 1
+    def time_ms(self) -> int:
+        """When the client generated the idempotency key, in cluster time."""
+        return int.from_bytes(self.key[:6])
 
     @property
     def alias(self) -> Dot:
         """The dot by which a later attempt cancels this one (`cancellations.py`)."""
         digest = blake2b(self.key, digest_size=ACTOR_BYTES - len(_ALIAS_PREFIX)).digest()
         return Dot(Actor(_ALIAS_PREFIX + digest), self.number)
+
+    def require_within_window(self, now_ms: int, window_ms: int) -> None:
+        """Raise `AttemptRejected` if the idempotency key is too far from the cluster time."""
+        if (distance_ms := abs(self.time_ms - now_ms)) > window_ms:
+            raise AttemptRejected(
+                f"the time in the idempotency key is {distance_ms} ms from the cluster time, but"
+                f" the limit is {window_ms} ms"
+            )
 
     def with_fingerprint(
         self, value: Value, condition: Condition, ttl_s: float | None

@@ -5,15 +5,19 @@ each attempt also stores an *alias*: a dot made of a hash of the idempotency key
 number. Attempt n adds (hash, n - 1) to the key's clock, and reads hide every value whose alias the
 clock covers. Clocks only grow, so an attempt stays cancelled however late it arrives, even after
 the retry itself has been replaced.
+
+HTTP libraries and proxies also resend an attempt unchanged. Such *copies* have the same alias. A
+coordinator replaces the copies that it holds, and reads return only one of any that remain.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from dynamo.core.encoding.codec import alias_of, decode_value, is_tombstone
 from dynamo.core.ids import Dot
+from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings, join_contexts
-from dynamo.errors import AttemptRejected
+from dynamo.errors import AttemptRejected, OutcomeUnknown
 
 CLOCK_ENTRIES_MAX: Final = 200
 """Retries do not enlarge a clock beyond this size, so that its context still fits in a header."""
@@ -50,25 +54,53 @@ def context_of_attempt(held: Siblings, alias: Dot, context: Context) -> Context:
 
 
 def earlier_attempts(state: Siblings, alias: Dot | None) -> set[Dot]:
-    """The dots of the stored values that the write with this alias cancels."""
+    """The dots of the stored values from earlier attempts, or from copies of this attempt."""
     if alias is None:
         return set()
-    covered = {alias.actor: alias.counter - 1}
+    covered = {alias.actor: alias.counter}
     return {dot for dot, value in state.dots() if _is_cancelled(value, covered)}
+
+
+def may_have_taken_effect(state: Siblings, alias: Dot | None) -> bool:
+    """Whether this attempt is a retry, or the key has a record of its write."""
+    if alias is None:
+        return False
+    is_recorded = alias.actor in state.version_vector() or bool(earlier_attempts(state, alias))
+    return is_recorded or is_retry(alias)
 
 
 def require_only_earlier_attempts(
     state: Siblings, shown: Collection[Dot], alias: Dot | None
 ) -> None:
-    """Check that a retry's condition fails only because the key shows its own earlier attempts.
+    """Check that a write's condition fails only because the key shows its own earlier attempts.
 
     Raises:
         AttemptRejected: another write is visible, which may have followed an earlier attempt.
+        OutcomeUnknown: the same for a copy of attempt 1, which a client would repeat with a new
+            idempotency key if it were rejected.
     """
-    if not (shown and earlier_attempts(state, alias).issuperset(shown)):
-        raise AttemptRejected(
-            "the condition does not hold now, but may have for an earlier attempt"
-        )
+    earlier = earlier_attempts(state, alias)
+    if not (shown and earlier.issuperset(shown)):
+        error = OutcomeUnknown if earlier and not is_retry(alias) else AttemptRejected
+        raise error("the condition does not hold now, but may have for an earlier attempt")
+
+
+def without_copies(
+    state: Siblings,
+    values: list[tuple[Dot, Value]],
+    rank: Callable[[tuple[Dot, Value]], tuple[object, ...]],
+) -> list[tuple[Dot, Value]]:
+    """Filter decoded values of `state`, keeping only the highest-ranked copy of each attempt."""
+    aliases = {dot: alias for dot, value in state.dots() if (alias := alias_of(value))}
+    if len(set(aliases.values())) == len(aliases):
+        return values
+    # Compare the contents too, so that a reused idempotency key does not hide a conflict.
+    best = {
+        (aliases.get(dot, dot), value.deleted, value.body, value.datatype_state): dot
+        for dot, value in sorted(values, key=rank)
+    }
+    kept = set(best.values())
+    return [(dot, value) for dot, value in values if dot in kept]
 
 
 def uncancelled_siblings(state: Siblings) -> list[tuple[Dot, Encoded]]:

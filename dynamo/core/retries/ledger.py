@@ -14,6 +14,7 @@ A write that has taken effect is never applied again, because one of these alway
 3. Its lane was dropped, so the horizon is at least its sequence number.
 4. The key was collected. That takes over two windows (`node/tombstones/collector.py`). The write
    was at most one window ahead of the cluster time, so it is now more than one window behind.
+5. The bucket was flushed after the write began (`node/extensions/updates/late_attempts.py`).
 
 A ledger is searched and edited in its encoded form, so a hot key needs no work per entry.
 """
@@ -71,11 +72,7 @@ def find_result(
         if status >> 1 not in _MISMATCHES:
             raise CodecError(f"invalid status in a ledger entry: {status}")
         return RecordedResult(bool(status & 1), _MISMATCHES[status >> 1], Dot(actor, counter))
-    if (distance_ms := abs(int.from_bytes(key[:_TIME_BYTES]) - now_ms)) > window_ms:
-        raise AttemptRejected(
-            f"the time in the idempotency key is {distance_ms} ms from the cluster time, but the"
-            f" limit is {window_ms} ms"
-        )
+    attempt.require_within_window(now_ms, window_ms)
     if key[:_SEQUENCE_BYTES] <= ledger[at : at + _SEQUENCE_BYTES]:
         raise AttemptRejected("the idempotency key is older than the writes that are remembered")
     return None

@@ -3,6 +3,9 @@
 The flush has removed what the first attempt wrote, so no write applies twice. The second attempt is
 a new `KeyRequest`, because late replies to the first attempt still use the old request's key and
 state.
+
+A write with an idempotency key is rejected instead: another copy of it may have been acknowledged
+before the flush, which only its client knows.
 """
 
 from collections.abc import Callable, Iterable
@@ -10,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.objects.generations import GenerationRegistry
-from dynamo.errors import DynamoError
+from dynamo.errors import AttemptRejected, DynamoError
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 
 _FIELDS: Final = KeyRequest.__struct_fields__
@@ -40,6 +43,12 @@ def retry_flushed_requests(
 
 
 def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyRequest) -> None:
+    if isinstance(first, WriteRequest) and first.has_idempotency_key:
+        rejection = AttemptRejected("the idempotency key may predate the bucket's last flush")
+        rejection.definite = getattr(first.error, "definite", False)
+        first.error = rejection
+        on_done(first)
+        return
     asked = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
     again = type(first)(**{name: getattr(first, name) for name in asked})
     again.encoded, again.owner = generations.encode_key(first.key), first.owner

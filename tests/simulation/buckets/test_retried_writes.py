@@ -8,7 +8,8 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
+from dynamo.core.objects.generations import Generation
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.errors import AttemptRejected, ConditionFailed, IdempotencyKeyReused, RequestError
@@ -143,3 +144,33 @@ def test_retry_cancels_an_attempt_in_another_region():
             assert (len(view.state), bodies(view)) == (2, [b"mine"])
 
     on_globe(steps)
+
+
+async def flush(world, node, key):
+    await world.call(node, lambda node: node.flusher.flush([Bucket(*key[:2])]))
+
+
+@pytest.mark.parametrize("key", [KEY, Key(b"default", b"b", b"k")], ids=["consistent", "ordinary"])
+@pytest.mark.parametrize("fault", ["missed", "restart", "skew"])
+def test_flush_rejects_only_earlier_writes(key, fault):
+    @story()
+    async def _(world, first, second, third):
+        if fault == "skew":
+            world.set_clock(first, 3_600_000)
+            world.set_clock(third, -3_600_000)
+            await asyncio.sleep(10)
+        await put(world, second, uuid := new_uuid(world), 1, key=key)
+        if fault == "missed":  # the third node learns of the flush only through the write
+            flushed = Generation(encode_bucket(Bucket(*key[:2])), era=0, number=1)
+            for node in first, second:
+                world.node(node).view.merge_fact(flushed.to_fact())
+        else:
+            await flush(world, first, key)
+        if fault == "restart":
+            world.crash(third)
+            await world.start_all()
+        with pytest.raises(AttemptRejected):
+            await put(world, third, uuid, 1, key=key)
+        assert bodies(await read(world, second, key)) == []
+        await flush(world, first, key)
+        await put(world, third, new_uuid(world), 1, key=key)

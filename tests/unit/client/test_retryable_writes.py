@@ -11,7 +11,10 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo import Client, ConditionFailed, DynamoError, SyncClient
+from dynamo.client.network import transport
+from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.retryable import support
+from dynamo.client.retryable.attempts import send_attempt
 from dynamo.client.retryable.keys import IdempotencyKeys
 from dynamo.commands import key_commands
 from tests.unit.client.scripted import MISSING, STORED, hangs_up, node, says, shows
@@ -193,3 +196,63 @@ async def test_commands_retry_with_the_flag(arguments):
         result = await asyncio.to_thread(CliRunner().invoke, command, options)
     assert result.exit_code == 0, result.output
     assert sent(server, "X-Dynamo-Attempt") == ["1", "2"]
+
+
+@pytest.mark.parametrize(
+    ("late", "numbers", "is_settled"),
+    [
+        (STORED, "12", True),
+        (DEFINITE, "121", True),
+        (REJECTED, "121", True),
+        (UNKNOWN, "12", False),
+        (hangs_up, "12", False),
+    ],
+)
+async def test_overdue_attempt_decides_if_its_retry_is_rejected(
+    monkeypatch, late, numbers, is_settled
+):
+    arrived, retried = asyncio.Event(), asyncio.Event()
+
+    async def stalls(request):
+        arrived.set()
+        await retried.wait()
+        return await late(request)
+
+    async def rejects(request):
+        retried.set()
+        return await REJECTED(request)
+
+    async def give_up_on_first(*arguments):
+        if arrived.is_set():
+            return await send_attempt(*arguments)
+        sending = asyncio.create_task(send_attempt(*arguments))
+        await arrived.wait()
+        await stop_tasks([sending])
+        raise TimeoutError
+
+    monkeypatch.setattr(transport, "send_attempt", give_up_on_first)
+    async with scripted(reports(), stalls, rejects, STORED) as (server, bucket):
+        [error] = await asyncio.gather(bucket.put("k", b"v"), return_exceptions=True)
+    assert error is None if is_settled else not error.definite
+    assert sent(server, "X-Dynamo-Attempt") == list(numbers)
+
+
+async def test_key_that_expired_in_flight_is_not_replaced():
+    async def expires(request):
+        await asyncio.sleep(0.005)
+        expired_ms = time_ms(request.headers["Idempotency-Key"]) + 30_001
+        return await says(409, X_Dynamo_Time=str(expired_ms))(request)
+
+    async with scripted(reports(window_ms=30_000), expires, REJECTED) as (server, bucket):
+        with pytest.raises(DynamoError) as caught:
+            await bucket.put("k", b"v")
+    assert not caught.value.definite
+    assert len(set(sent(server))) == 1
+
+
+async def test_failure_after_a_rejection_is_not_definite_in_an_ordinary_bucket():
+    script = reports(consistent=False), REJECTED, DEFINITE
+    async with scripted(*script, retry_writes=True) as (_, bucket):
+        with pytest.raises(DynamoError) as caught:
+            await bucket.put("k", b"v")
+    assert not caught.value.definite

@@ -179,3 +179,14 @@ def test_restore_of_retry_fields_requires_level_8(encoded):
 def test_restore_rejects_malformed_retry_fields(encoded):
     with pytest.raises(BadRequest, match=r"alias|ledger"):
         validate(encoded, 8)
+
+
+def test_copies_of_an_attempt_are_one_value_with_the_latest_expiry():
+    first = written(A, value(1, expires_at_ms=9))
+    merged = first.merge(written(B, value(1, expires_at_ms=5)))
+    assert [one.expires_at_ms for _, one in visible_values(merged, Conflicts.SIBLINGS)] == [9]
+    assert values_hidden_by_merge(first, merged, 0) == []
+
+
+def test_reused_idempotency_key_does_not_hide_a_concurrent_value():
+    assert shown(written(A, value(1)).merge(written(B, value(1, b"other")))) == [b"mine", b"other"]

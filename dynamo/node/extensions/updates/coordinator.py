@@ -19,13 +19,14 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_clock, encode_siblings
 from dynamo.core.encoding.session_tokens import SessionState
-from dynamo.core.ids import Dot, Key, encode_key
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value, visible_values
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.grace import primaries_needed
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.cancellations import is_retry, reject_datatype_retry
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context
@@ -33,6 +34,7 @@ from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.updates.groups import UpdateGrouper
+from dynamo.node.extensions.updates.late_attempts import LateAttemptGuard
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import quorums_for_update, records_exact_resets
@@ -109,6 +111,7 @@ class DataTypeCoordinator(Coordinator):
         self._view = view
         self._regions = view.regions
         self._time = time
+        self.late_attempts = LateAttemptGuard(ctx, view, time)
         self._modes = modes
         self._writer = writer
         self._update_steps = updates
@@ -249,7 +252,7 @@ class DataTypeCoordinator(Coordinator):
         session: SessionState | None = None,
         is_typed: bool = False,
         grace_start_s: float = math.inf,
-        alias: Dot | None = None,
+        attempt: Attempt | None = None,
     ) -> DeleteResult:
         """Store a tombstone for the versions in `context`; without one, for all that a read finds.
 
@@ -259,7 +262,7 @@ class DataTypeCoordinator(Coordinator):
 
         A read that misses most primaries does not show that the key is absent. In a bucket without
         siblings, the tombstone is then stored anyway, and supersedes older values by its timestamp.
-        A retry, which `alias` identifies, always stores a tombstone to cancel its earlier attempts.
+        A retry always stores a tombstone to cancel its earlier attempts.
 
         A data type is deleted by an update if the delete must record more than a tombstone can: the
         counter values that it has seen, its priority over concurrent updates, or its ordering
@@ -273,6 +276,7 @@ class DataTypeCoordinator(Coordinator):
         ctx, deadline_s = self._ctx, self._clock_s() + timeout_s
         existed, has_primaries, may_exist = True, True, False
         encoded, began_s = self._encode_key(key), min(ctx.stopwatch_s(), grace_start_s)
+        alias = None if attempt is None else attempt.alias
 
         def terms() -> dict[str, Any]:
             left_s = max(deadline_s - self._clock_s(), 0.0)
@@ -298,6 +302,8 @@ class DataTypeCoordinator(Coordinator):
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
             reading.decides_change = True
             state, has_primaries = await _as_step(reading, began_s), reading.primaries > 0
+            if attempt is not None:
+                self.late_attempts.check(Bucket(*key[:2]), attempt)
             may_exist = conflicts is not Conflicts.SIBLINGS and self._missed_majority(reading)
             if not (wins or may_exist or is_retry(alias) or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
@@ -320,6 +326,7 @@ class DataTypeCoordinator(Coordinator):
         update = Update((Delete(),), dict(seen) if seen else None)
         if wins:
             updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
+            self.late_attempts.admit(updating, attempt)
             return await updating.with_result(result_of)
         is_typed |= key.bucket_type == REDIS_TYPE
         is_ordered = key[:2] in self._modes.ordered
@@ -328,6 +335,7 @@ class DataTypeCoordinator(Coordinator):
         ):
             try:
                 updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
+                self.late_attempts.admit(updating, attempt)
                 _, [result], _ = await updating
                 if result.refusal is None:
                     return result_of(updating)
@@ -341,6 +349,7 @@ class DataTypeCoordinator(Coordinator):
         putting = self.put(
             key, tombstone, context, write, conflicts, is_blind=is_blind, alias=alias, **terms()
         )
+        self.late_attempts.admit(putting, attempt)
         return await _as_step(putting, began_s).with_result(result_of)
 
     def _missed_majority(self, reading: AnyKeyRequest) -> bool:

@@ -17,6 +17,7 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.versioning.conditions import require_match
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
@@ -55,6 +56,7 @@ class ObjectRequests:
         timeout_s: float,
         trace: Trace | None,
         session: SessionState | None,
+        attempt: Attempt | None = None,
     ) -> AnyUpdateRequest:
         """Make the request that runs a read, conditional write or touch of an object as an update.
 
@@ -64,7 +66,7 @@ class ObjectRequests:
             LevelTooLow: the bucket is consistent, and the cluster is below feature level 6.
             RequestError: as for `DataTypeCoordinator.update`.
         """
-        if is_on_consistent_bucket(operation):
+        if is_consistent := is_on_consistent_bucket(operation):
             self._view.require_feature(Feature.CONSISTENT_BUCKETS)
             session = None  # linearizability already guarantees more than a session token
         request: AnyUpdateRequest = self._coordinator.update(
@@ -76,6 +78,7 @@ class ObjectRequests:
             trace=trace,
             session=session,
         )
+        self._coordinator.late_attempts.admit(request, attempt, has_ledger=is_consistent)
         request.make_result = object_result
         return request
 

@@ -18,7 +18,7 @@ from dynamo.core.objects.hidden_writes import values_hidden_by_write
 from dynamo.core.objects.views import object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.cancellations import (
-    is_retry,
+    may_have_taken_effect,
     reject_datatype_retry,
     require_only_earlier_attempts,
 )
@@ -109,7 +109,8 @@ class ObjectUpdater:
         )
         mismatch = find_mismatch(operation.condition, view.as_resource_state())
         alias = alias_of(operation.value)
-        if mismatch is not None and is_retry(alias):
+        is_repeated = may_have_taken_effect(before, alias)
+        if mismatch is not None and is_repeated:
             require_only_earlier_attempts(before, dict(view.values), alias)
             mismatch = None
         result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
@@ -120,7 +121,7 @@ class ObjectUpdater:
         if (
             deletes
             and context is None
-            and not is_retry(alias)
+            and not is_repeated
             and not (update_context.deletes_win or has_non_tombstone_value(before))
         ):
             return UpdateOutcome(before, [result.to_result()])

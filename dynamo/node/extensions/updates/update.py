@@ -183,7 +183,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 await self._update_writer.write_back_read_state(request, unreplicated.found)
                 raise
         except DynamoError as error:
-            error.definite |= attempt.minted_by is None
+            # A conditional write that finds a copy of itself reports an unknown outcome.
+            if not (request.is_ordinary_conditional_write and type(error) is OutcomeUnknown):
+                error.definite |= attempt.minted_by is None
             raise
         # 5, 6. In an unordered database, a conditional write that has succeeded checks for
         # concurrent writes, and confirms itself.

@@ -16,6 +16,16 @@ from tests.unit.http.nodes import STARTED_AT_MS, running
 ONE, MANY, LATEST = (f"/types/{name}/buckets/b/keys/k" for name in ("one", "many", "default"))
 CREATE = {"If-None-Match": "*"}
 SESSION = {"X-Dynamo-Session": "new"}
+WRITES = [
+    ("PUT", ONE, {}),
+    ("DELETE", ONE, {}),
+    ("POST", f"{ONE}/touch?ttl_s=500", {}),
+    ("PUT", MANY, {}),
+    ("PUT", LATEST, CREATE),
+    ("PUT", LATEST, {"If-Match": "*", **SESSION}),
+    ("DELETE", MANY, {}),
+    ("DELETE", LATEST, {"If-Match": "*"}),
+]
 
 
 @pytest.fixture
@@ -68,10 +78,11 @@ async def test_replay_returns_original_version_after_other_writes(client, send, 
         ("POST", f"{ONE}/touch?ttl_s=500", {}, 404),
     ],
 )
+@pytest.mark.parametrize("number", [1, 2])
 async def test_late_attempt_cannot_succeed_after_retry_failed(
-    client, send, method, path, headers, status
+    client, send, number, method, path, headers, status
 ):
-    assert (await send(method, path, 2, b"", headers)).status == status
+    assert (await send(method, path, number, b"", headers)).status == status
     await client.put(ONE, b"later")
     assert (await send(method, path, 1, b"", headers)).status == status
     assert (await client.get(ONE)).body == b"later"
@@ -124,13 +135,38 @@ async def test_key_reused_for_different_request_returns_422(send):
 
 
 @pytest.mark.parametrize("ahead_ms", [-(10**7), 10**7])
-async def test_key_outside_window_is_rejected_with_cluster_time(node, client, send, ahead_ms):
+@pytest.mark.parametrize(("method", "path", "headers"), WRITES)
+async def test_key_outside_window_is_rejected_with_cluster_time(
+    node, client, send, ahead_ms, method, path, headers
+):
     before_ms = node.cluster_ms()
-    for number, definite in (1, "true"), (2, "false"):
-        rejected = await send("PUT", ONE, number, ahead_ms=ahead_ms)
-        assert outcome(rejected) == (409, definite)
+    for number in 1, 2:
+        rejected = await send(method, path, number, b"", headers, ahead_ms=ahead_ms)
+        assert outcome(rejected) == (409, "false")
         assert before_ms <= int(rejected.headers["x-dynamo-time"]) <= node.cluster_ms()
-    assert (await client.get(ONE)).status == 404
+    assert (await client.get(path.partition("/touch")[0])).status == 404
+
+
+@pytest.mark.parametrize(("method", "path", "headers"), WRITES)
+async def test_key_from_before_a_flush_is_rejected(client, send, method, path, headers):
+    assert (await client.ask("POST", path.partition("keys/")[0] + "flush")).status == 204
+    assert outcome(await send(method, path, 1, b"", headers, ahead_ms=-1000)) == (409, "false")
+
+
+@pytest.mark.parametrize("path", [MANY, LATEST])
+async def test_old_delete_with_a_context_is_rejected(client, send, path):
+    await client.put(path)
+    context = {"X-Riak-Vclock": (await client.get(path)).headers["x-riak-vclock"]}
+    assert (await send("DELETE", path, 1, b"", context, ahead_ms=-(10**7))).status == 409
+    assert (await client.get(path)).status == 200
+
+
+async def test_copy_never_fails_a_condition_that_the_write_met(client, send):
+    await send("PUT", MANY, 1, b"", CREATE)
+    await client.put(MANY, b"other")
+    assert outcome(await send("PUT", MANY, 1, b"", CREATE)) == (503, "false")
+    await send("PUT", LATEST, 2, b"", CREATE)
+    assert outcome(await send("PUT", LATEST, 1, b"", CREATE)) == (409, "false")
 
 
 async def test_malformed_headers_return_400(client, send):
@@ -155,12 +191,12 @@ async def test_unusable_key_warns_and_its_retry_is_rejected(client, send):
 @pytest.mark.parametrize("headers", [{}, SESSION])
 async def test_conditional_retry_succeeds_over_its_own_attempt(client, send, path, headers):
     body = bytes(1_000_000)  # arrives after the headers, which enables the early condition check
-    for number in 1, 2:
+    for number in 1, 1, 2, 2:
         assert (await send("PUT", path, number, body, CREATE | headers)).status == 204
     found = await client.get(path)
     assert found.body == body
     unchanged = {"If-Match": found.headers["etag"], **headers}
-    for number in 1, 2:
+    for number in 1, 1, 2, 2:
         assert (await send("DELETE", path, number, b"", unchanged, lane=2)).status in (204, 404)
     assert (await client.get(path)).status == 404
 
@@ -225,7 +261,7 @@ async def test_retry_of_largest_value_fits_within_sibling_limit():
     limits = {"object_bytes_max": 2**20, "siblings_bytes_max": 2**20}
     async with running(**limits) as node, serving_client(node) as client:
         path, body = "/types/multi/buckets/b/keys/k", bytes(2**20 - 100)
-        for number in 1, 2:
+        for number in 1, 1, 2:
             assert (await client.ask("PUT", path, numbered(number), body)).status == 204
 
 
