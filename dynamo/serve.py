@@ -279,7 +279,10 @@ async def _serving(
             gc.freeze()
             gc.enable()
         api = Api(
-            node, local_password=_new_local_password(directory.path), certificates=certificates
+            node,
+            cpu_s=time.process_time,
+            local_password=_new_local_password(directory.path),
+            certificates=certificates,
         )
         node.statistics.add([*process_metrics(), *put_away.enter_context(pause_metrics())])
         if certificates is not None:

@@ -136,7 +136,7 @@ class Application:
         if tap:
             end.tap = tap
             tap.on_opened(end)
-        end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address))
+        end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address, end))
         return end, end.get_protocol()
 
     async def create_server(

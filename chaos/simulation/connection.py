@@ -177,6 +177,7 @@ class Endpoint(asyncio.Transport):
         process: the simulated process that owns this end.
         gone: the protocol's `connection_lost` has been called, or never will be.
         tap: an observer of the bytes sent and received, if any.
+        resets_on_close: closing drops the bytes in flight, as with an `SO_LINGER` time of zero.
     """
 
     def __init__(
@@ -192,6 +193,7 @@ class Endpoint(asyncio.Transport):
         super().__init__({"sockname": tuple(here), "peername": tuple(there)})
         self.process = process
         self.gone = False
+        self.resets_on_close = False
         self.tap: ConnectionObserver | None = None
         self._loop = loop
         self._host = host
@@ -340,6 +342,9 @@ class Endpoint(asyncio.Transport):
             self.gone = True
             if silent:
                 self._out.stop()
+            elif self.resets_on_close:
+                self._out.stop()
+                self._out.send(RESET)
             else:
                 self._out.send(RESET if self._inbox else FINISH)
 
@@ -398,8 +403,11 @@ class Endpoint(asyncio.Transport):
             self._protocol.pause_writing()
 
     def _finish(self) -> None:
-        self._out.send(FINISH)
-        self._lose(None)
+        if self.resets_on_close:
+            self.abort()
+        else:
+            self._out.send(FINISH)
+            self._lose(None)
 
     def _lose(self, error: Exception | None) -> None:
         if not self.gone:

@@ -3,9 +3,10 @@
 import asyncio
 import socket
 
-from chaos.simulation.connection import Host
+from chaos.simulation.connection import Endpoint, Host
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
+from dynamo.system.sockets import LINGER_RESET
 
 
 class SocketInfo:
@@ -14,7 +15,10 @@ class SocketInfo:
     family = socket.AF_INET
     type = socket.SOCK_STREAM
 
-    def __init__(self, here: tuple[str, int], there: tuple[str, int] = ("", 0)) -> None:
+    def __init__(
+        self, here: tuple[str, int], there: tuple[str, int] = ("", 0), end: Endpoint | None = None
+    ) -> None:
+        self._end = end
         self._here, self._there = tuple(here), tuple(there)
 
     def getsockname(self) -> tuple[object, ...]:
@@ -26,8 +30,10 @@ class SocketInfo:
     def fileno(self) -> int:
         return -1
 
-    def setsockopt(self, *_: object) -> None:
-        """Do nothing, since socket options have no effect in the simulation."""
+    def setsockopt(self, level: int, option: int, value: object, *_: object) -> None:
+        """Apply `SO_LINGER`. Other options have no effect in the simulation."""
+        if self._end is not None and (level, option) == (socket.SOL_SOCKET, socket.SO_LINGER):
+            self._end.resets_on_close = value == LINGER_RESET
 
 
 class SimulatedServer(asyncio.AbstractServer):

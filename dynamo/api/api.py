@@ -82,6 +82,7 @@ class Api:
         local_password: str = "",
         certificates: NodeCertificates | None = None,
         secret_bytes: Callable[[int], bytes] = secrets.token_bytes,
+        cpu_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """Serve a node.
 
@@ -90,6 +91,7 @@ class Api:
             local_password: the password of the user `local-admin`; "" if there is none.
             certificates: for TLS.
             secret_bytes: draws passwords and salts. The node's randomness is not secret.
+            cpu_s: the CPU time of the process. A simulated node uses none.
         """
         self._node = node
         self.config = config = node.config
@@ -102,7 +104,7 @@ class Api:
         self.admission = AdmissionControl(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
-        self.freezes = FreezeGuard(node.stopwatch_s, node.cluster.stragglers_s_max)
+        self.freezes = FreezeGuard(node.stopwatch_s, cpu_s, node.cluster.stragglers_s_max)
         node.statistics.add(self.freezes.metrics())
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
         self.keys = keys = MultiKeyRunner(self.admission, node.stopwatch_s, grace_s)

@@ -1,8 +1,11 @@
 """Detects that this process was frozen, and tracks the client input that waited meanwhile.
 
 A write gets its timestamp and its deadline when it is executed. If it waited in a socket buffer
-during a long freeze, its client has probably given up and written a newer value through another
+during a freeze, its client has probably given up and written a newer value through another
 node, which the old write would then overwrite. The front ends therefore reject such writes.
+
+A freeze is a gap without a tick or a client request, in which the process spent `FREEZE_S_MIN` not
+running. A saturated node has late ticks too, but it keeps starting requests and using CPU time.
 
 Sockets do not report how long their input has waited. Instead, a connection is *stale* if it has
 unprocessed input when the freeze is detected, and it remains stale until that input is drained.
@@ -17,15 +20,15 @@ from typing import Final, Protocol
 
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import NotReady
-from dynamo.process.ticks import time_to_next_tick_s
+from dynamo.process.ticks import FREEZE_S_MIN, time_to_next_tick_s
 from dynamo.system.sockets import is_readable
 
 log = logging.getLogger(__name__)
 
 TICK_S: Final = 0.5
 
-FREEZE_S_MIN: Final = 2.0
-"""Shorter gaps between ticks never count as a freeze, because a busy machine can cause them."""
+SAMPLE_S: Final = 0.02
+"""The shortest interval between readings of the CPU clock, each of which is a system call."""
 
 STALE_S_MAX: Final = 2.0
 """A client that pipelines continuously may never drain. After this time, it must reconnect."""
@@ -62,15 +65,26 @@ class FreezeGuard:
         stale: the connections whose writes must be rejected. Call `check` before using it.
     """
 
-    def __init__(self, clock_s: Callable[[], float], limit_s: float) -> None:
-        """`clock_s` must be precise: uvloop's clock stands still within a loop iteration."""
+    def __init__(
+        self, clock_s: Callable[[], float], cpu_s: Callable[[], float], limit_s: float
+    ) -> None:
+        """Watch nothing yet.
+
+        Args:
+            clock_s: a precise clock. That of uvloop stands still within a loop iteration.
+            cpu_s: the CPU time of this process.
+            limit_s: a longer gap is a freeze regardless of CPU time, because the pause of a virtual
+                machine can be charged to the process that was running.
+        """
         self.stale: dict[WatchedConnection, None] = {}
         self._clock_s = clock_s
+        self._cpu_s = cpu_s
         self._limit_s = max(limit_s, FREEZE_S_MIN)
         self._ports: dict[AcceptQueue, None] = {}
         self._transports: dict[WatchedConnection, asyncio.BaseTransport] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._ticked_at_s = math.inf
+        self._active_at_s = math.inf
+        self._used_cpu_s = 0.0
         self._resumed_at_s = -math.inf
         self._frozen_s = 0.0
         self._rejected_count = 0
@@ -86,6 +100,7 @@ class FreezeGuard:
         """Watch a listening port. Freezes are detected as long as there is at least one."""
         self._ports[port] = None
         if self._timer is None:
+            self._active_at_s, self._used_cpu_s = self._clock_s(), self._cpu_s()
             self._tick()
 
     def remove_port(self, port: AcceptQueue) -> None:
@@ -93,7 +108,7 @@ class FreezeGuard:
         self._ports.pop(port, None)
         if not self._ports and self._timer is not None:
             self._timer.cancel()
-            self._timer, self._ticked_at_s = None, math.inf
+            self._timer, self._active_at_s = None, math.inf
 
     def add(self, connection: WatchedConnection, transport: asyncio.BaseTransport) -> None:
         """Watch a new connection, which may have waited to be accepted during a freeze."""
@@ -120,10 +135,14 @@ class FreezeGuard:
     def check(self) -> None:
         """Detect a freeze that has just ended. Input may be processed before the next tick."""
         now_s = self._clock_s()
-        if now_s - self._ticked_at_s <= self._limit_s:
+        if (gap_s := now_s - self._active_at_s) < SAMPLE_S:
             return
-        self._frozen_s = now_s - self._ticked_at_s
-        self._ticked_at_s = self._resumed_at_s = now_s
+        used_cpu_s = self._cpu_s()
+        stopped_s = gap_s - (used_cpu_s - self._used_cpu_s)
+        self._active_at_s, self._used_cpu_s = now_s, used_cpu_s
+        if stopped_s <= FREEZE_S_MIN and gap_s <= self._limit_s:
+            return
+        self._frozen_s, self._resumed_at_s = gap_s, now_s
         for port in self._ports:
             port.mark_waiting()
         for connection in tuple(self._transports):
@@ -169,5 +188,4 @@ class FreezeGuard:
 
     def _tick(self) -> None:
         self.check()
-        self._ticked_at_s = self._clock_s()
         self._timer = asyncio.get_running_loop().call_later(time_to_next_tick_s(TICK_S), self._tick)

@@ -3,6 +3,9 @@
 import asyncio
 from typing import Final
 
+FREEZE_S_MIN: Final = 2.0
+"""Shorter gaps between ticks never count as a freeze, because a busy machine can cause them."""
+
 _TIMER_EARLY_S_MAX: Final = 0.002
 """How early a timer may fire, since uvloop's timers count whole milliseconds."""
 

@@ -2,6 +2,12 @@
 
 import select
 import socket
+import struct
+import sys
+from typing import Final
+
+LINGER_RESET: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+"""The value of `SO_LINGER` with which closing a socket discards unsent data and sends a reset."""
 
 
 def enable_keepalive(port: socket.socket, *, idle_s: int, interval_s: int, probes: int) -> None:
@@ -22,6 +28,14 @@ def has_hung_up(descriptor: int) -> bool:
     poll = select.poll()
     poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
     return bool(poll.poll(0))
+
+
+def is_reset(descriptor: int) -> bool:
+    """Whether a connection was reset. Linux still delivers the input that arrived before that."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLERR)
+    events = poll.poll(0)
+    return bool(events and events[0][1] & select.POLLERR)
 
 
 def is_readable(descriptor: int) -> bool:

@@ -137,5 +137,6 @@ class RealConnectionBridge(asyncio.Protocol):
                 self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
         self.socket.close()
         if self._end is not None:
+            self._end.resets_on_close = resets
             self._end.close()
         self._on_output()

@@ -1,25 +1,66 @@
-"""A connection pool that reports when a request gets its connection.
+"""A connection pool that tracks whether a request was sent, and withdraws abandoned writes.
 
-Until then nothing has been sent, so even a write can fail definitely or move to another endpoint.
+Until a request has a connection, nothing has been sent, so even a write can fail definitely or move
+to another endpoint.
+
+After a normal close, the kernel keeps retransmitting a request for minutes, so an abandoned write
+could arrive after an outage and overwrite a newer value. A connection that carries writes is
+therefore closed with a reset. This is arranged before sending, in case the process is killed.
 """
 
+import asyncio
+import socket
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
 import aiohttp
 from aiohttp.connector import Connection
 
-on_connected: ContextVar[Callable[[], None] | None] = ContextVar("on_connected", default=None)
-"""The function to call when the current task's request gets a connection."""
+from dynamo.system.sockets import LINGER_RESET
+
+
+class ConnectionUse:
+    """A `with` block in which the current task sends one request and awaits its headers."""
+
+    def __init__(self, mark_sent: Callable[[], None], *, is_read: bool) -> None:
+        self._mark_sent = mark_sent
+        self._is_read = is_read
+        self._transport: asyncio.Transport | None = None
+
+    def __enter__(self) -> None:
+        self._token = _current_use.set(self)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        _current_use.reset(self._token)
+        transport, self._transport = self._transport, None
+        # aiohttp only closes the transport, which would first flush its buffer and shut down TLS.
+        if error is not None and transport is not None:
+            with suppress(AttributeError):  # asyncio can raise this if it has finished closing
+                if transport.is_closing():  # otherwise it is back in the pool
+                    transport.abort()
+
+    def on_connected(self, transport: asyncio.Transport | None) -> None:
+        """Called just before the request is written to `transport`."""
+        self._mark_sent()
+        if self._is_read or transport is None:
+            return
+        self._transport = transport
+        if (endpoint := transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # the connection has already ended
+                endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
+
+
+_current_use: ContextVar[ConnectionUse | None] = ContextVar("connection_use", default=None)
 
 
 class ReportingConnector(aiohttp.TCPConnector):
-    """Calls `on_connected` before it hands out a connection."""
+    """Notifies the current `ConnectionUse` before it hands out a connection."""
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:  # noqa: ANN401 - passed through
         """See `aiohttp.BaseConnector.connect`."""
         connection = await super().connect(*args, **kwargs)
-        if (report := on_connected.get()) is not None:
-            report()
+        if (use := _current_use.get()) is not None:
+            use.on_connected(connection.transport)
         return connection

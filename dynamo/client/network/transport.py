@@ -17,7 +17,7 @@ from dynamo.client.headers import ATTEMPT, EPOCH, IDEMPOTENCY_KEY, RECEIPT
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
-from dynamo.client.network.pool import ReportingConnector, on_connected
+from dynamo.client.network.pool import ConnectionUse, ReportingConnector
 from dynamo.client.network.routing import ClientRouter
 from dynamo.client.network.time_limit import TimeLimit
 from dynamo.client.paths import Option, query_text
@@ -223,8 +223,7 @@ class Transport:
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:
             body = io.BytesIO(body)
         attempt.is_unsent = True
-        token = on_connected.set(attempt.mark_sent)
-        try:
+        with ConnectionUse(attempt.mark_sent, is_read=request.is_read):
             return await session.request(
                 request.method,
                 _url_of(request, attempt),
@@ -233,8 +232,6 @@ class Transport:
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=attempt.dial_s),
             )
-        finally:
-            on_connected.reset(token)
 
 
 def _url_of(request: ClientRequest, attempt: EndpointAttempt) -> URL:

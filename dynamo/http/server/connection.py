@@ -30,6 +30,7 @@ from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import TLS_PIECE_BYTES, ReplySender
 from dynamo.http.server.shedding import OverloadReplies
+from dynamo.system.sockets import is_reset
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +64,7 @@ class HttpConnection(asyncio.Protocol):
     """Reads requests, has them answered, and sends the answers."""
 
     _transport: asyncio.Transport
+    _descriptor: int  # negative if the transport has no socket
     _sender: ReplySender
     _origin: ConnectionOrigin
     _timer: asyncio.TimerHandle
@@ -97,6 +99,8 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        socket = transport.get_extra_info("socket")
+        self._descriptor = -1 if socket is None else socket.fileno()
         self._sender = ReplySender(self._transport)
         self._origin = origin_of(transport)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
@@ -232,6 +236,12 @@ class HttpConnection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def _begin(self, request: HttpRequest) -> None:
+        if request.method in WRITING and self._descriptor >= 0 and is_reset(self._descriptor):
+            # The client gave up while the write was waiting, and may have written a newer value.
+            self._is_ending = True
+            self.abort()
+            self._finish(request)
+            return
         if self in self._freezes.stale and _is_write(request):
             refusal: HttpReply | None = self._dispatcher.reject_stale_write(request.method)
         else:

@@ -6,6 +6,7 @@ import json
 import pytest
 
 from chaos.simulation.front_ends import REDIS_PORT
+from dynamo.resp.commands.command import TIMEOUT_S
 from tests.simulation.support.ports import run_with_ports
 
 pytestmark = [pytest.mark.simulation]
@@ -27,7 +28,9 @@ async def during_freeze(world, frozen_s, *requests):
     return await responses
 
 
-@pytest.mark.parametrize(("frozen_s", "statuses"), [(9, [204, 200]), (11, [503, 503])])
+@pytest.mark.parametrize(
+    ("frozen_s", "statuses"), [(1.4, [204, 200]), (2.1, [503, 503]), (11, [503, 503])]
+)
 def test_only_a_long_freeze_rejects_http_writes(frozen_s, statuses):
     async def story(world, connect):
         single, bulk, reader = [await connect("n1") for _ in range(3)]
@@ -45,7 +48,8 @@ def test_only_a_long_freeze_rejects_http_writes(frozen_s, statuses):
     run_with_ports(story)
 
 
-def test_freeze_rejects_redis_writes_and_allows_an_immediate_retry():
+@pytest.mark.parametrize("frozen_s", [2.1, 11])
+def test_freeze_rejects_redis_writes_and_allows_an_immediate_retry(frozen_s):
     writes = ["DEL kept", "FLUSHDB", "RENAME kept k", "PUBLISH c m", *["INCR k"] * 100]
     writes.append("""EVAL "redis.call('del', KEYS[1])" 1 kept""")
 
@@ -54,7 +58,7 @@ def test_freeze_rejects_redis_writes_and_allows_an_immediate_retry():
         assert await send_commands(single, "SET kept 1") == ["+OK"]
         assert await during_freeze(
             world,
-            11,
+            frozen_s,
             send_commands(single, "SET k 7"),
             send_commands(pipeline, *writes),
             send_commands(multi, "SELECT 0", "MULTI", "SET k 7", "EXEC", "PING"),
@@ -69,8 +73,9 @@ def test_freeze_rejects_redis_writes_and_allows_an_immediate_retry():
     run_with_ports(story)
 
 
+@pytest.mark.parametrize("frozen_s", [2.1, 11])
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-def test_writes_in_progress_at_a_freeze_do_not_overwrite_newer_values(method):
+def test_writes_in_progress_at_a_freeze_do_not_overwrite_newer_values(method, frozen_s):
     async def story(world, connect):
         other, requests = await connect("n2"), []
         clients = {f"{KEYS}/k{number}": await connect("n1") for number in range(30)}
@@ -81,11 +86,31 @@ def test_writes_in_progress_at_a_freeze_do_not_overwrite_newer_values(method):
             requests.append(asyncio.create_task(request))
             await asyncio.sleep(0.0002)
         world.pause("n1")
-        await asyncio.sleep(11)
+        await asyncio.sleep(frozen_s)
         for path in clients:
             assert (await other.put(path, b"new")).status == 204
         world.resume("n1")
         await asyncio.gather(*requests, asyncio.sleep(3))
         assert {(await other.get(f"{path}?r=all")).body for path in clients} == {b"new"}
+
+    run_with_ports(story)
+
+
+@pytest.mark.parametrize("command", ["SET {} 1", "DEL {}"])
+def test_redis_writes_that_time_out_in_a_freeze_do_not_overwrite_newer_values(command):
+    async def story(world, connect):
+        other, requests = await connect("n2", REDIS_PORT), []
+        clients = {f"k{number}": await connect("n1", REDIS_PORT) for number in range(30)}
+        for key, client in clients.items():
+            await send_commands(client, f"SET {key} 0")
+        for key, client in clients.items():
+            requests.append(asyncio.create_task(send_commands(client, command.format(key))))
+            await asyncio.sleep(0.0002)
+        world.pause("n1")
+        await asyncio.sleep(TIMEOUT_S)
+        assert {*await send_commands(other, *(f"SET {key} new" for key in clients))} == {"+OK"}
+        world.resume("n1")
+        await asyncio.gather(*requests, asyncio.sleep(3))
+        assert {*await send_commands(other, *(f"STRLEN {key}" for key in clients))} == {":3"}
 
     run_with_ports(story)

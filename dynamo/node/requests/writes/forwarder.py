@@ -38,6 +38,7 @@ from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyWriteRequest, FallBack
 from dynamo.node.requests.phases import QUEUED, ForwardedPhase
 from dynamo.node.requests.writes.coordinator_selector import CoordinatorSelector
+from dynamo.process.ticks import FREEZE_S_MIN
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
@@ -72,7 +73,7 @@ class WriteForwarder:
         ctx = self._ctx
         remaining_s = request.deadline_s - ctx.loop.time()
         # After a freeze, the slow path gives `api/freezes.py` time to cancel the write.
-        is_old = ctx.stopwatch_s() - request.began_s > ctx.cluster.stragglers_s_max
+        is_old = ctx.stopwatch_s() - request.began_s > FREEZE_S_MIN
         if node is None or remaining_s <= 0 or request.on_done is None or is_old:
             self._fall_back(request, FallbackReason.LATE)
             return

@@ -4,10 +4,12 @@ import asyncio
 import socket
 import ssl
 from contextlib import asynccontextmanager, closing
+from unittest.mock import Mock
 
 import pytest
 import uvloop
 
+from dynamo.system.sockets import LINGER_RESET
 from tests.support.http_client import HttpClient, connected, serving
 from tests.unit.http.nodes import running, until
 from tests.unit.tls.certs import issued, loaded
@@ -108,11 +110,27 @@ async def test_freeze_rejects_a_write_whose_body_is_still_arriving():
         assert server.dispatcher.admission.in_flight == 0
 
 
+def test_write_on_a_reset_connection_does_not_start(run):
+    async def main():
+        async with freezable_server() as (server, _):
+            admitted = server.dispatcher.admit_or_reply = Mock()
+            with socket.create_connection(("127.0.0.1", server.port)) as abandoned:
+                await until(lambda: server.connections.open)
+                abandoned.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
+                abandoned.sendall(PUT)
+            await until(lambda: not server.connections.open)
+            admitted.assert_not_called()
+
+    run(main())
+
+
 async def test_stale_connection_that_never_drains_is_closed():
     async with freezable_server() as (server, advance), connected(server) as client:
         client.writer.write(PUT + PUT[:5])
         advance(11)
         assert "connection" not in (await client.hear()).headers
         client.writer.write(PUT[5:] + PUT[:5])
-        advance(3)
+        for _ in range(3):  # in one step, this would be another freeze
+            advance(1)
+            server.dispatcher.freezes.check()
         assert (await client.hear()).headers["connection"] == "close"
