@@ -20,7 +20,6 @@ from dynamo.node.extensions.chunks.head_hints import CollectionHints
 from dynamo.node.extensions.chunks.pulled_heads import PulledCollectionMerger
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
-from dynamo.node.extensions.space.expired_backlog import ExpiredBacklogReclaimer
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from dynamo.node.extensions.space.replica_survey import AskHints, EvictionReplicaReader
 from dynamo.node.extensions.space.victims import VictimSelector
@@ -175,11 +174,4 @@ class MaintenanceJobs:
             self.anti_entropy,
         ]
         if config.tombstone_collection:
-            backlog = ExpiredBacklogReclaimer(
-                victims,
-                replacing,
-                self.pacer,
-                is_blocked=lambda: bool(rounds.obstacle) and is_serving(),
-                has_expiring_keys=lambda: stores.deleted.expiring.entry_count > 0,
-            )
-            self.parts += [rounds, self.tombstones, backlog]
+            self.parts += [rounds, self.tombstones]

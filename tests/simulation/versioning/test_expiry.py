@@ -9,10 +9,9 @@ import pytest
 
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.ids import Bucket, encode_key
+from dynamo.core.ids import encode_key
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
-from dynamo.node.extensions.space import expired_backlog
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.planted import expiry_bugs
@@ -123,37 +122,3 @@ def test_touch_through_node_that_missed_the_write_waits_for_repair():
 
     settings = replace(NO_HINTS.settings, anti_entropy=False)
     in_world(1, replace(NO_HINTS, settings=settings), scenario)
-
-
-@pytest.mark.parametrize(
-    ("properties", "ttl_s", "is_primary_down", "is_replaced"),
-    [
-        ({"w": 2}, 3, False, True),
-        ({"w": 2}, 3, True, False),  # it may have acknowledged a touch with W=1
-        ({"w": 1, "dw": 1, "eviction": "volatile-ttl"}, 3, True, False),
-        ({"eviction": "volatile-ttl"}, 1000, False, False),
-    ],
-)
-def test_outage_reclaims_only_provably_expired_values(
-    monkeypatch, properties, ttl_s, is_primary_down, is_replaced
-):
-    monkeypatch.setattr(expired_backlog, "BLOCKED_S_MIN", 10)
-    monkeypatch.setattr(expired_backlog, "CHECK_S", 1)
-
-    def replaced(world):
-        counters = world.sum_counters()
-        return counters["expired_keys_replaced"] + counters["evicted_keys"] > 0
-
-    async def scenario(world):
-        await world.start_all()
-        bucket = Bucket(*KEY[:2])
-        await world.call("n1", lambda node: node.bucket_properties.change(bucket, properties))
-        await put(world, "n1", random.Random(1).randbytes(1000), ttl_s=ttl_s, w=3)
-        owners = world.node("n1").view.primaries(encode_key(KEY))
-        world.crash(next(name for name in world.names if (name in owners) == is_primary_down))
-        await asyncio.sleep(8)
-        assert not replaced(world)
-        await asyncio.sleep(12)
-        assert replaced(world) == is_replaced
-
-    in_world(1, replace(HASTY, nodes=5), scenario)

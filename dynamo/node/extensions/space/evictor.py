@@ -102,8 +102,6 @@ class Evictor:
         for victim, answers in zip(victims, clocks_by_key, strict=True):
             if answers is None:
                 continue
-            if victim.needs_all_primaries and not self._survey.is_complete(victim.key, answers):
-                continue
             with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
                 merged = await self._survey.merge_copies(victim.key, answers)
                 state = encode_siblings(merged)

@@ -154,22 +154,13 @@ class EvictionReplicaReader:
             raise NotReady("a hint for the key has not been delivered yet")
         return merged
 
-    def is_complete(self, key: bytes, answers: ReplicaClocks) -> bool:
-        """Whether every primary has answered from a complete copy."""
-        return self._nodes_with_complete_copies(key, answers.copies) >= {*self._view.primaries(key)}
-
-    def _nodes_with_complete_copies(
-        self, key: bytes, copies: Mapping[NodeId, CopyReply]
-    ) -> set[NodeId]:
-        nodes = {node for node, held in copies.items() if not held.may_lack}
-        if not self._stores.may_have_lost(key):
-            nodes.add(self._view.me)
-        return nodes
-
     def _are_enough(
         self, key: bytes, copies: Mapping[NodeId, CopyReply], stand_ins: Set[NodeId]
     ) -> bool:
-        view, sure = self._view, self._nodes_with_complete_copies(key, copies)
+        view = self._view
+        sure = {node for node, held in copies.items() if not held.may_lack}
+        if not self._stores.may_have_lost(key):
+            sure.add(view.me)
         if eviction_policy_of(view, key) is EvictionPolicy.NONE:
             return nodes_have_all_ttl_extensions(view, key, sure | stand_ins)
         has_majority = 2 * len(sure.intersection(primaries := view.primaries(key))) > len(primaries)

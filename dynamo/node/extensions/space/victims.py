@@ -47,13 +47,11 @@ class Victim(NamedTuple):
         key: encoded.
         until_ms: the key is spared if it turns out to expire later; infinite if it is never spared.
         size_bytes: the size of its state; 0 if unknown.
-        needs_all_primaries: the key is spared unless every primary has a complete copy to compare.
     """
 
     key: bytes
     until_ms: float
     size_bytes: int
-    needs_all_primaries: bool = False
 
 
 class _LowestRanked:
@@ -104,30 +102,11 @@ class VictimSelector:
 
         Expired keys that cannot be removed now would otherwise fill the list of keys to evict.
         """
-        evicts = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
-        return evicts or self._can_confirm_expiry(key, at_ms, by_ms)
-
-    def _can_confirm_expiry(self, key: bytes, at_ms: float, by_ms: int) -> bool:
         view = self._view
-        is_final = at_ms <= view.regions.expiries_final_until_ms(key, by_ms)
-        return is_final and nodes_have_all_ttl_extensions(view, key, view.reachable)
-
-    async def choose_expired(self) -> list[Victim]:
-        """The largest expired keys whose TTL no absent node or region can have extended.
-
-        Raises:
-            StorageError: the disk cannot be read.
-        """
-        expired, by_ms = _LowestRanked(), self.expiries_final_until_ms()
-        async for key, at_ms, size_bytes in self._listed(only_hints=False):
-            is_candidate = at_ms <= by_ms and size_bytes > SMALL_BYTES
-            if (
-                is_candidate
-                and self._view.reachable.issuperset(self._view.primaries(key))
-                and self._can_confirm_expiry(key, at_ms, by_ms)
-            ):
-                expired.offer(-size_bytes, Victim(key, by_ms, size_bytes, needs_all_primaries=True))
-        return self._own_first(expired.lowest(1))
+        return eviction_policy_of(view, key) is not EvictionPolicy.NONE or (
+            at_ms <= self.key_expiry_final_until_ms(key, by_ms)
+            and nodes_have_all_ttl_extensions(view, key, view.reachable)
+        )
 
     async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
         """The next keys to evict, in order: expired ones first, then by their bucket's policy.
