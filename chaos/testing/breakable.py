@@ -198,7 +198,8 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         """Restart the cluster at the same addresses: original members, no faults, no data.
 
         Pass `False` to disable a repair mechanism until the next reset. Replicas may then never
-        converge, in which case `recover` raises `ClusterError`.
+        converge, in which case `recover` raises `ClusterError`. Without `anti_entropy`, a wiped
+        node is not rebuilt, but still counts towards read quorums.
         """
         repairs = {
             "hinted_handoff": hinted_handoff,

@@ -376,7 +376,8 @@ class NodeConfig:
             long, in case its clock was wrong earlier.
         read_repair: Enables read repair, which updates the stale replicas that a read finds.
         anti_entropy: Enables anti-entropy, which compares replicas in the background and repairs
-            differences.
+            differences. Disabling it also disables rebuilds: a node that has lost its disk counts
+            towards read quorums while empty, so even strict reads can miss acknowledged writes.
         anti_entropy_interval_s: Interval between anti-entropy exchanges with a peer, in seconds.
         tombstone_collection: Enables the collection of tombstones that have reached all replicas.
         foreground_p99_ms_min: Background work is never throttled while the p99 latency of client

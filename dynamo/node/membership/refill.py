@@ -65,6 +65,7 @@ class RefillTracker:
         self._view = view
         self._has_anti_entropy = has_anti_entropy
         self._has_joined = False
+        self._has_warned = False
         stored = (engine.get(Table.META, _META_KEY) or b"").decode("ascii", "replace").split()
         self._sources_left = {*stored} - {_ANYWHERE}
         self._asks_all = _ANYWHERE in stored
@@ -93,6 +94,13 @@ class RefillTracker:
     def begin_after_disk_loss(self) -> None:
         """Start a rebuild, because the cluster has seen this node with newer data than it has."""
         if not self._has_anti_entropy:
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning(
+                    "data is missing, but this node is not rebuilt because anti_entropy is"
+                    " disabled: reads can miss acknowledged writes until you enable the setting"
+                    " and the replicas have converged"
+                )
             return
         self._sources_left = {_ALL_OTHERS}
         self._on_begin()

@@ -1,0 +1,29 @@
+"""A node that loses its disk while `anti_entropy` is disabled."""
+
+import asyncio
+from dataclasses import replace
+from unittest.mock import Mock
+
+from chaos.simulation.world import WorldOptions
+from dynamo.node.membership import refill
+from tests.simulation.support.scenario import in_world
+
+
+def test_only_a_wiped_node_warns_that_it_is_not_rebuilt(monkeypatch):
+    monkeypatch.setattr(refill, "log", log := Mock())
+
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n2")
+        await world.start_all()
+        await asyncio.sleep(2)
+        log.warning.assert_not_called()
+        world.crash("n2")
+        world.wipe("n2")
+        await world.start_all()
+        await asyncio.sleep(2)
+        log.warning.assert_called_once()
+        assert "anti_entropy" in log.warning.call_args.args[0]
+
+    settings = replace(WorldOptions().settings, anti_entropy=False)
+    in_world(1, WorldOptions(nodes=3, settings=settings), scenario)
