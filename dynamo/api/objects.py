@@ -52,7 +52,7 @@ from dynamo.node.requests.tracing import Trace as Trace
 _T = TypeVar("_T")
 
 NO_VALUE_FOUND: Final = (
-    "no-value-found: most primaries did not respond, so a tombstone was stored in case they have a"
+    "no-value-found: some nodes did not respond, so a tombstone was stored in case they have a"
     " value"
 )
 """The warning for a precautionary delete. Clients match on its first word."""

@@ -147,20 +147,22 @@ def did_key_exist(answer: HttpAnswer) -> bool:
     """Whether a delete or a touch found a value.
 
     Raises:
-        QuorumError: only stand-ins answered, and they have no value; the key may exist anyway.
+        QuorumError: only stand-ins answered, and nothing was stored; the key may exist anyway.
         Refused: the server rejected the request.
         BadAnswer: malformed.
     """
+    warnings = answer.headers.get(WARNING, "")
     if is_not_found(answer):
-        if not has_reached_primary(answer):
+        if not has_reached_primary(answer) and NO_VALUE_FOUND not in warnings:
             raise only_stand_ins()
         return False
     expect_status(answer, 204, read=False)
-    return not reports_no_value(answer.headers.get(WARNING, ""))
+    return not reports_no_value(warnings)
 
 
 def reports_no_value(warnings: str) -> bool:
     """Whether the warnings of a successful delete say that it has not found a value to remove."""
+    # Nodes of release 0.8.0 send `NO_VALUE_FOUND` with status 204 instead of 404.
     return FOREIGN_CONTEXT in warnings or NO_VALUE_FOUND in warnings
 
 

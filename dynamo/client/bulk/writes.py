@@ -113,7 +113,7 @@ def _warn_if_at_stand_ins(result: BulkResult) -> None:
 
 def _key_existed(result: BulkResult) -> bool:
     if result.primaries == 0:
-        if result.status != 204:
+        if result.status != 204 and not reports_no_value(result.warning or ""):
             raise only_stand_ins()
         warn_of_stand_ins(UNDELETED)
     return result.status == 204 and not reports_no_value(result.warning or "")

@@ -98,6 +98,12 @@ def do_quorums_overlap(read: ReadQuorum, write: WriteQuorum) -> bool:
     return not write.sloppy and read.r + write.required_acks > write.n
 
 
+def could_acknowledge(write: WriteQuorum, *, primaries: int, others: int) -> bool:
+    """Whether this many primaries of a key and other nodes are enough to acknowledge a write."""
+    usable = primaries + others if write.sloppy else primaries
+    return usable >= write.required_acks and primaries >= write.pw
+
+
 def are_strict_majority_quorums(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether both quorums are strict majorities, so any two requests share a primary."""
     return 2 * min(read.r, write.required_acks) > write.n and not write.sloppy

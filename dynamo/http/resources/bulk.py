@@ -250,8 +250,8 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
 
 
 def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
+    result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
-    result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_from_stand_ins:
         result.primaries = 0

@@ -240,8 +240,7 @@ class ObjectWriteHandlers:
         if deleted.is_precautionary:
             request.warnings += (NO_VALUE_FOUND,)
         # A delete with a context never gets 404, which would claim that the key is absent.
-        is_stored = deleted.was_there or deleted.is_precautionary or context is not None
-        reply = DELETED if is_stored else NOT_FOUND
+        reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
         return with_stand_in_header(reply, deleted.is_from_stand_ins)
 
     async def _read_body(

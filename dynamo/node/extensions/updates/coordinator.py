@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -24,13 +25,13 @@ from dynamo.core.objects.conflicts import has_non_tombstone_value, visible_value
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.grace import primaries_needed
-from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, could_acknowledge
 from dynamo.core.receipts import Receipt
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.cancellations import is_retry, reject_datatype_retry
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context
-from dynamo.errors import DynamoError, NotReady, QuorumError
+from dynamo.errors import DynamoError, NotReady, QuorumError, QuorumTooLarge
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.updates.groups import UpdateGrouper
@@ -79,7 +80,7 @@ class DeleteResult(NamedTuple):
         was_there: False if no context was given and no value was found.
         is_from_stand_ins: no primary has answered the read before the delete, or no primary has
             stored the tombstone.
-        is_precautionary: no value was found, but too few primaries answered to rule one out, so a
+        is_precautionary: no value was found, but too few nodes answered to rule one out, so a
             tombstone was stored anyway.
     """
 
@@ -260,7 +261,8 @@ class DataTypeCoordinator(Coordinator):
         alive by another node's clock, or through a TTL extension in flight. Nothing is read if too
         few replicas can be reached for the tombstone.
 
-        A read that misses most primaries does not show that the key is absent. In a bucket without
+        A read does not show that the key is absent if it misses most primaries, or if the
+        unreachable nodes could have acknowledged a write on their own. In a bucket without
         siblings, the tombstone is then stored anyway, and supersedes older values by its timestamp.
         A retry always stores a tombstone to cancel its earlier attempts.
 
@@ -304,7 +306,9 @@ class DataTypeCoordinator(Coordinator):
             state, has_primaries = await _as_step(reading, began_s), reading.primaries > 0
             if attempt is not None:
                 self.late_attempts.check(Bucket(*key[:2]), attempt)
-            may_exist = conflicts is not Conflicts.SIBLINGS and self._missed_majority(reading)
+            may_exist = conflicts is not Conflicts.SIBLINGS and (
+                self._missed_majority(reading) or self._may_exist_elsewhere(key, write)
+            )
             if not (wins or may_exist or is_retry(alias) or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
             context = state.context()
@@ -357,6 +361,20 @@ class DataTypeCoordinator(Coordinator):
         replicas = len(self._view.preference_list(reading.encoded, reading.read.n).replica_sets[0])
         has_rule = reading.read.sloppy and self._stragglers.grace_s > 0
         return has_rule and reading.primaries < primaries_needed(reading.read, replicas)
+
+    def _may_exist_elsewhere(self, key: Key, write: WriteQuorum) -> bool:
+        """Whether the unreachable nodes can meet the write quorum of the delete or its bucket."""
+        view, is_stalled = self._view, self._stragglers.may_be_past_grace
+        absent = {node for node in view.peers() if node not in view.reachable or is_stalled(node)}
+        if not absent:
+            return False
+        quorums = [write]
+        if (properties := view.properties.properties_of(key[:2])) is not None:
+            with suppress(QuorumTooLarge):
+                quorums.append(properties.write_quorum())
+        primaries = len(absent.intersection(view.primaries(self._encode_key(key))))
+        others = len(absent) - primaries
+        return any(could_acknowledge(one, primaries=primaries, others=others) for one in quorums)
 
     def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
         """Check that enough nodes can be reached for a write, if this node would coordinate it.

@@ -173,11 +173,9 @@ async def test_each_result_reports_unreachable_primaries(node, client):
     alone = [await client.get(f"{B}/keys/{key}") for key in keys]
     primaries = [0 if "x-dynamo-primaries" in response.headers else None for response in alone]
     assert set(primaries) == {0, None}
-    for request, unsure in [("get", 404), ("delete", 204)]:
+    for request in ("get", "delete"):
         results = await bulk(client, f"{B}/bulk/{request}", keys)
-        assert [(r["status"], r.get("primaries")) for r in results] == [
-            (unsure if p == 0 else 404, p) for p in primaries
-        ]
+        assert [(r["status"], r.get("primaries")) for r in results] == [(404, p) for p in primaries]
     stored = await bulk(client, f"{B}/bulk/put?pw=1", [{"key": key, "value": ""} for key in keys])
     assert [(result["status"], result.get("definite")) for result in stored] == [
         (503, True) if none == 0 else (204, None) for none in primaries

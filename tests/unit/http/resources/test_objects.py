@@ -423,7 +423,7 @@ async def test_response_from_stand_ins_only_has_primaries_header(node, client, p
         ("PUT", K, {"If-None-Match": "*"}, 412),
         ("PUT", other, {"X-Riak-If-Not-Modified": context}, 409),
         ("DELETE", K, {"If-Match": '"zzz"'}, 412),
-        ("DELETE", other, {}, 404 if primaries else 204),
+        ("DELETE", other, {}, 404),
     ):
         response = await client.ask(method, path, {**PLAIN, **headers}, b"x")
         assert response.status == status, (method, path, headers)

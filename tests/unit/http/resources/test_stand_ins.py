@@ -32,7 +32,7 @@ async def python_client(node):
     ("request_", "status"),
     [
         (("HEAD", "/buckets/b/keys/k"), 404),
-        (("DELETE", "/buckets/b/keys/k"), 204),
+        (("DELETE", "/buckets/b/keys/k"), 404),
         (("DELETE", "/types/multi/buckets/b/keys/k"), 404),
         (("POST", "/buckets/b/keys/k/touch?ttl_s=9"), 404),
         (("PUT", "/buckets/b/keys/k", {**PLAIN, "If-Match": "*"}, b"x"), 412),
