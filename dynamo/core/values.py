@@ -14,7 +14,13 @@ malformed value header can claim: msgpack allocates the declared length of every
 TOUCH_TYPE = "touch"
 """The content type of a *touch*, a TTL change that is stored as a tombstone (`objects/touches.py`).
 
-Other tombstones have none.
+A client's tombstone has none.
+"""
+
+EXPIRED_TYPE = "expired"
+"""The content type of a tombstone that has replaced expired values to free disk space.
+
+Reads hide it, as they hid those values. Releases up to 0.8.0 treat it as an ordinary tombstone.
 """
 
 
@@ -86,6 +92,11 @@ class Value:
     def is_kept_as_sibling(self) -> bool:
         """Whether it was written to stay beside concurrent values, as a data type always is."""
         return self.policy is Conflicts.SIBLINGS or bool(self.datatype_state and not self.deleted)
+
+    @property
+    def is_reclaimed(self) -> bool:
+        """Whether this is a tombstone that stands for expired values rather than for a delete."""
+        return self.deleted and self.content_type == EXPIRED_TYPE
 
     @property
     def is_touch(self) -> bool:

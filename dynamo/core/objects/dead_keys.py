@@ -22,7 +22,7 @@ from dynamo.core.encoding.codec import (
 )
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.values import Value
+from dynamo.core.values import EXPIRED_TYPE, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.core.versioning.stamps import inherited_stamps
 from dynamo.errors import CodecError
@@ -87,7 +87,7 @@ def cancels_writes_until_ms(encoded: bytes) -> int:
         return -1
 
 
-def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
+def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
     It has the write time of the newest sibling. Of the siblings' conflict policies, it takes the
@@ -100,6 +100,9 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     With `wins` (delete-wins, feature level 4), the tombstone also cancels concurrent versions of a
     data type, unless they recreated the key later. Without that, an older string that the tombstone
     has not seen would become visible.
+
+    With `has_expired`, reads do not show the tombstone as a sibling of a concurrent write, unless
+    it also replaces a client's delete.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -121,7 +124,11 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
         return encode_value(encode_version(version, at_ms))
     policies = {value.policy for value in values}
     policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
-    tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
+    has_delete = any(one.deleted and not (one.is_touch or one.is_reclaimed) for one in values)
+    kind = EXPIRED_TYPE if has_expired and not has_delete else ""
+    tombstone = Value(
+        body=b"", content_type=kind, modified_at_ms=at_ms, deleted=True, policy=policy
+    )
     ordered = [
         (stamp_of(one), its, ledger_of(one))
         for _, one in state.dots()

@@ -91,7 +91,9 @@ def object_view_of(
     for _, value in values:
         exists = exists or not value.deleted
         may_expire = may_expire or value.expires_at_ms is not None
-        if value.datatype_state and not value.deleted:
+        if value.deleted:
+            may_expire = may_expire or value.is_reclaimed
+        elif value.datatype_state:
             is_typed = True
     if not (may_expire or is_typed):
         return ObjectView(values, context, exists, state, by_stand_ins)
@@ -101,7 +103,11 @@ def object_view_of(
     selected = next(iter(seen.answers.values())) if seen and seen.answers else None
     if content is not None and selected is not None:
         content = selected.content_with_selected(content)
-    shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]
+    shown = [
+        (dot, value)
+        for dot, value in values
+        if not (value.has_expired(now_ms) or value.is_reclaimed)
+    ]
     expired = len(values) - len(shown)
     exists = any(not value.deleted for _, value in shown)
     if not exists:

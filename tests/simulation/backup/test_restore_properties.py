@@ -2,12 +2,16 @@
 
 import asyncio
 
+import pytest
+
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.node.extensions.coverage import scans
 from tests.simulation.support.asking import put
 from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
 
 TYPE = Bucket(b"default", b"")
 USED = [Bucket(b"default", b"used%d" % number) for number in range(12)]

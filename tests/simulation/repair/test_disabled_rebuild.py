@@ -4,9 +4,13 @@ import asyncio
 from dataclasses import replace
 from unittest.mock import Mock
 
+import pytest
+
 from chaos.simulation.world import WorldOptions
 from dynamo.node.membership import refill
 from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
 
 
 def test_only_a_wiped_node_warns_that_it_is_not_rebuilt(monkeypatch):

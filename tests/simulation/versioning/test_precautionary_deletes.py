@@ -12,6 +12,8 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from tests.simulation.support.scenario import in_world
 
+pytestmark = pytest.mark.simulation
+
 FIVE = WorldOptions(nodes=5, partitions=16)
 BUCKET = Bucket(b"default", b"sessions")
 KEYS = [Key(*BUCKET, b"k%d" % number) for number in range(30)]

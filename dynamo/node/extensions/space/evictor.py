@@ -133,7 +133,9 @@ class Evictor:
             return
         if has_non_tombstone_value(merged):
             counters, is_evicted = self._ctx.counters, not is_dead(state, self._time.now_ms())
-            state = self._write(key, merged, commits, has_copy=not own.is_empty)
+            state = self._write(
+                key, merged, commits, has_copy=not own.is_empty, has_expired=not is_evicted
+            )
             counters.evicted_keys += is_evicted
             counters.expired_keys_replaced += not is_evicted
             for node in self._survey.other_primaries(key):
@@ -144,7 +146,9 @@ class Evictor:
             if has_non_tombstone_value(decode_siblings(hints.get(target, key) or b"")):
                 commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
 
-    def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:
+    def _write(
+        self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool, has_expired: bool
+    ) -> bytes:
         """Write the tombstone as a new version that replaces `merged`.
 
         Returns the encoded state.
@@ -153,7 +157,9 @@ class Evictor:
         # a data type. A cache may lose a write, but must not show a stale value.
         is_cache = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
         tombstone = tombstone_for(
-            merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level
+            merged,
+            wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level,
+            has_expired=has_expired,
         )
 
         def update(own: Siblings, actor: Actor, floor: int) -> Siblings:

@@ -19,6 +19,7 @@ from dynamo.core.objects.conflicts import (
 )
 from dynamo.core.objects.dead_keys import death_ms, is_collectable, tombstone_for
 from dynamo.core.objects.touches import make_touch_marker, state_after_touch
+from dynamo.core.objects.views import object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -84,6 +85,22 @@ def test_late_older_value_stays_hidden_after_touch_or_eviction():
     touched = state_after_touch(newer, b"actor__8", 1, touch, {}, LATEST, 0)
     evicted = newer.write(b"actor__8", tombstone_for(newer), newer.version_vector(), 1)
     assert shown(touched.merge(both), SIBLINGS) == shown(evicted.merge(both), SIBLINGS) == []
+
+
+@pytest.mark.parametrize("policy", Conflicts)
+@pytest.mark.parametrize("ends", [[EXPIRES], [EXPIRES, EXPIRES], [EXPIRES, DELETED]])
+def test_reclaiming_expired_values_does_not_change_reads(policy, ends):
+    def read(state):
+        view = object_view_of(state, policy, lambda: 60)
+        return view.exists and sorted(value.deleted for _, value in view.values)
+
+    expired = concurrent(*((policy, end) for end in ends))
+    tombstone = tombstone_for(expired, has_expired=True)
+    reclaimed = expired.write(b"actor__1", tombstone, expired.version_vector(), 0)
+    value = encode_value(Value(body=b"new", modified_at_ms=55), policy=policy)
+    written = EMPTY.write(b"actor__2", value, {}, 0)
+    assert not read(reclaimed)
+    assert read(reclaimed.merge(written)) == read(expired.merge(written))
 
 
 ENDS = st.sampled_from([{}, DELETED, EXPIRES, {"expires_at_ms": 70}])
