@@ -31,8 +31,9 @@ from dynamo.node.extensions.updates import updater
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import WriteRequest
 from tests.planted.replacing import replaced
+from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import key_of
-from tests.simulation.support.copies import primaries
+from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -84,6 +85,20 @@ async def answer(request):
     )
 
 
+def choose_path(world, *, falls_back):
+    now_ms = world.node("n1").cluster_ms()
+    for node in world.running_nodes():
+        batcher = node.coordinator.batcher
+        # The paths differ in speed, and so in the time of a write and in the order of the keys.
+        node.time.now_ms = node.time.majority_lower_bound_ms = lambda: now_ms
+        dot_generator = node.stores.objects.dot_generator
+        dot_generator.next_dot = lambda dot_generator=dot_generator: (dot_generator.actor, 0)
+        if falls_back:
+            batcher._serve = lambda batch, to=batcher._fall_back: [
+                to(j, FallbackReason.LATE) for j in batch
+            ]
+
+
 def history(seed, *, falls_back):
     """All answers and stored states of some waves of key requests, and the metrics of the nodes."""
     rng, results, metrics = Random(seed), [], Counter()
@@ -101,17 +116,8 @@ def history(seed, *, falls_back):
 
     async def scenario(world):
         await world.start_all()
-        contexts, now_ms = {}, world.node("n1").cluster_ms()
-        for node in world.running_nodes():
-            batcher = node.coordinator.batcher
-            # The ways differ in speed, and so in the time of a write and in the order of the keys.
-            node.time.now_ms = node.time.majority_lower_bound_ms = lambda: now_ms
-            dot_generator = node.stores.objects.dot_generator
-            dot_generator.next_dot = lambda dot_generator=dot_generator: (dot_generator.actor, 0)
-            if falls_back:
-                batcher._serve = lambda batch, to=batcher._fall_back: [
-                    to(j, FallbackReason.LATE) for j in batch
-                ]
+        contexts = {}
+        choose_path(world, falls_back=falls_back)
         for number in range(12):
             await world.call(rng.choice(world.names), lambda node: wave(node, contexts))
             await asyncio.sleep(0.5)
@@ -160,3 +166,77 @@ def test_fast_and_slow_paths_return_and_store_same_results(seed):
     assert batched == slow_path
     assert metrics["keys_paged_total"] > 60
     assert slow_path_metrics["keys_paged_total"] == 0
+
+
+# -- lasting faults --------------------------------------------------------------------------------
+
+OBJECTS = [key_of(f"object{number}") for number in range(16)]
+COUNTERS = [key_of(f"counter{number}") for number in range(8)]
+STILL = LatencyProfile(base_s=(0.0004, 0.0004), jitter_s=0, spike_share=0, split_share=0)
+
+STATES = {
+    "down": (lasting_faults.down, {"nodes": 5}),
+    "down without stand-ins": (lasting_faults.down, {"nodes": 3}),
+    "lagging": (lasting_faults.lagging, {"nodes": 5}),
+    "partitioned": (lasting_faults.partitioned, {"nodes": 5}),
+    "moving": (lasting_faults.moving, {"nodes": 4}),
+    "shared machines": (lasting_faults.healthy, {"nodes": 4, "shared": 2}),
+}
+SECOND_FAILURES = {
+    "crash": lambda world: world.crash("n2"),
+    "rejection": lambda world: world.node("n2").replica.set_accepts_writes(False),
+    "full hints": lambda world: setattr(world.node("n2").stores.hints.quota, "bytes_max", 1),
+}
+
+
+def drawn_write(rng, at, key):
+    how = {"sloppy": rng.random() < 0.7, "node_confirms": rng.choice([0, 2])}
+    write = WriteQuorum(n=3, w=rng.choice([1, 2, 2, 3]), pw=rng.choice([0, 0, 2]), **how)
+    if key in COUNTERS:
+        read = ReadQuorum(n=3, r=2, **how)
+        return at.update(key, Update((OPERATIONS[0],)), read, write, timeout_s=5)
+    what = rng.choice(VALUES[:3]), None, write, rng.choice([*Conflicts])
+    return at.put(key, *what, timeout_s=5, return_state=True)
+
+
+def drawn_read(rng, at, key):
+    how = {"sloppy": rng.random() < 0.7, "node_confirms": rng.choice([0, 2])}
+    return at.get(key, ReadQuorum(n=3, r=rng.choice([2, 2, 3]), **how), timeout_s=5)
+
+
+def degraded_history(seed, state, failure, *, falls_back):
+    """The responses, copies and hints before and after a second failure interrupts a batch."""
+    rng, results, (enter, shape) = Random(seed), [], STATES[state]
+
+    async def wave(world, name, draw, keys):
+        def send(node):
+            return asyncio.gather(*(answer(draw(rng, node.coordinator, key)) for key in keys))
+
+        results.extend(await world.call(name, send))
+        await asyncio.sleep(1.5)
+        results.extend(held(world, key) for key in keys)
+
+    async def scenario(world):
+        await world.start_all()
+        names = await enter(world)
+        world.switch_repairs({"hinted_handoff": False, "read_repair": False})
+        choose_path(world, falls_back=falls_back)
+        for draw in (drawn_write, drawn_read) * 2:
+            await wave(world, rng.choice(names), draw, OBJECTS + COUNTERS)
+        own = [key for key in OBJECTS if "n1" in primaries(world.node("n1"), key)]
+        world.loop.call_later(0.0002, SECOND_FAILURES[failure], world)  # the batch is in flight
+        await wave(world, "n1", drawn_write, own)
+
+    settings = replace(WorldOptions().settings, anti_entropy=False)
+    options = WorldOptions(settings=settings, weather=STILL, commit_s=(0.002, 0.002), **shape)
+    in_world(seed, options, scenario)
+    return results
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("failure", SECOND_FAILURES)
+@pytest.mark.parametrize("state", STATES)
+def test_paths_return_and_store_same_results_during_lasting_fault(state, failure, seed):
+    batched = degraded_history(seed, state, failure, falls_back=False)
+    assert batched == degraded_history(seed, state, failure, falls_back=True)
