@@ -35,6 +35,7 @@ RELEASES = {
         Release("acf2c71", "0.5.0"),
         Release("d603bca", "0.6.0"),
         Release("93a1d79", "0.7.0"),
+        Release("6185c1c", "0.8.0"),
     )
 }
 
