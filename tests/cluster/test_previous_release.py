@@ -20,8 +20,8 @@ NODES = 5
 
 
 @pytest.fixture
-def old(tmp_path_factory):
-    command = built(PREVIOUS, tmp_path_factory.mktemp("release"))
+def old(request, tmp_path_factory):
+    command = built(getattr(request, "param", PREVIOUS), tmp_path_factory.mktemp("release"))
     # Compile the server once, rather than in five nodes concurrently.
     subprocess.run([command[0], "-I", "-c", "import dynamo.serve"], check=True)
     return command
@@ -83,6 +83,57 @@ async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(o
     assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]
 
 
+@pytest.mark.thorough
+async def test_upgrade_with_a_node_down_loses_no_write_and_delivers_every_hint(old, nodes):
+    *living, dead = nodes
+    numbers, written = itertools.count(), []
+
+    async def write_through(urls):
+        for url in urls:
+            keys = [str(next(numbers)) for _ in range(60)]
+            async with Client([url], direct=False) as client:
+                await asyncio.gather(*(client.bucket("b").put(key, key.encode()) for key in keys))
+            written.extend(keys)
+
+    async def reaches_the_living(node):
+        try:
+            async with Client([node.url]) as client:
+                return len((await client.stats())["connected_nodes"]) == len(living) - 1
+        except DynamoError:
+            return False
+
+    async def recover_and_check_all_replicas():
+        await dead.start(NEW)
+        await wait_until_all_forward(nodes)
+        for node in nodes:
+            async with Client([node.url], timeout_s=70) as client:
+                assert await client.wait_for_hints(60)
+        for node in nodes:  # with R=1, a primary returns its own copy
+            async with Client([node.url], direct=False) as client:
+                found = await client.bucket("b").get_many(written, r=1, timeout_s=60)
+            assert [one.value for one in found] == [key.encode() for key in written]
+
+    for node in nodes:  # only hints may repair the replicas
+        settings = node.settings.read_text() + "anti_entropy = false\nread_repair = false\n"
+        node.settings.write_text(settings)
+    await asyncio.gather(*(node.start(old) for node in nodes))
+    await wait_until_all_forward(nodes)
+    await dead.stop()
+    for node in living:
+        await node.stop()
+        await write_through(other.url for other in living if other is not node)
+        await node.start(NEW)
+        for other in living:
+            await eventually(partial(reaches_the_living, other), within_s=90, what="reconnection")
+        await write_through(other.url for other in living)
+    await recover_and_check_all_replicas()
+    assert await upgrade(nodes[0]) == (0, "")
+    await dead.stop()
+    await write_through(node.url for node in living)
+    await recover_and_check_all_replicas()
+    assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]
+
+
 class RetryingWriters:
     """Appends unique numbers to consistent lists, and puts each under its own key with siblings."""
 
@@ -124,6 +175,7 @@ class RetryingWriters:
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("old", [RELEASES["0.7.0"]], indirect=True, ids=["before retries"])
 async def test_retrying_clients_apply_nothing_twice_during_upgrade_with_kills(old, nodes):
     async def kill_and_upgrade(node):
         await writers.go_on()

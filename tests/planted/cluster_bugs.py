@@ -13,7 +13,8 @@ from zlib import crc32
 
 from dynamo.api.objects import ObjectService
 from dynamo.core.objects import conflicts
-from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
+from dynamo.core.quorums.rules import ALL_SLOTS, COMPLETE, SHORT, QuorumRules
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import ConditionFailed
@@ -21,7 +22,6 @@ from dynamo.node.anti_entropy.comparison import HashTreeRequestHandler
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.writes import write_batches
 from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.node.requests.writes.version_generator import PutChange
@@ -52,11 +52,17 @@ def answers_reads_from_one_replica() -> Iterator[None]:
         return property(verdict)
 
     def wrong_choice(right: Wrong) -> Wrong:
-        return lambda it, slots, needed: right(it, slots, needed) and right(it, slots, 1)
+        def rule_for(rules: QuorumRules, route: Any, quorum: Any) -> Any:
+            rule = right(rules, route, quorum)
+            if isinstance(quorum, ReadQuorum) and rule(ALL_SLOTS) is COMPLETE:
+                return right(rules, route, ReadQuorum(n=quorum.n, r=1))
+            return rule
+
+        return rule_for
 
     with (
         replaced(ReadTally, "verdict", wrong),
-        replaced(PeerLatencies, "choose_replicas", wrong_choice),
+        replaced(QuorumRules, "rule_for", wrong_choice),
     ):
         yield
 
@@ -75,8 +81,9 @@ def counts_its_own_vote_twice() -> Iterator[None]:
         return on_reply
 
     def wrong_add(right: Wrong) -> Wrong:
-        def add(batch: object, write: write_batches._BatchedWrite, size_bytes: int) -> None:
-            write.acks_left = max(write.acks_left - 1, 1)
+        def add(batch: object, write: write_batches.BatchedWrite, size_bytes: int) -> None:
+            needed = write.request.write.required_acks - 1
+            write.rule = lambda acked: COMPLETE if acked.bit_count() >= needed else SHORT
             right(batch, write, size_bytes)
 
         return add

@@ -84,6 +84,11 @@ class PreferenceList:
                 busy.append(stand_in)
         return tuple(slots)
 
+    def primaries_missing_from(self, slots: Iterable[tuple[NodeId, NodeId | None]]) -> list[NodeId]:
+        """The primaries that are neither in `slots` nor replaced by a stand-in there."""
+        placed = {stands_in_for or node for node, stands_in_for in slots}
+        return [primary for primary in self.primaries if primary not in placed]
+
     def best_stand_in(self, free: Iterable[NodeId], busy: Iterable[NodeId]) -> NodeId | None:
         """Choose a stand-in from `free`, on the machine with the fewest nodes already in use.
 

@@ -36,11 +36,6 @@ class WriteQuorum:
         """Acknowledgements needed from any nodes, at least one."""
         return max(self.w, self.dw, self.node_confirms, 1)
 
-    @cached_property
-    def sufficient_primaries(self) -> int:
-        """How many primaries on distinct machines meet this quorum."""
-        return max(self.required_acks, self.pw)
-
 
 @dataclass(frozen=True, kw_only=True)
 class ReadQuorum:
@@ -71,11 +66,6 @@ class ReadQuorum:
     def required_acks(self) -> int:
         """Replies needed from any nodes, at least one."""
         return max(self.r, self.node_confirms, 1)
-
-    @cached_property
-    def sufficient_primaries(self) -> int:
-        """How many primaries on distinct machines meet this quorum."""
-        return max(self.required_acks, self.pr)
 
 
 def majority(count: int) -> int:

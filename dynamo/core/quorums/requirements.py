@@ -80,16 +80,6 @@ class Shortfall(NamedTuple):
     got: int
 
 
-class MinAcks(Struct, frozen=True):
-    """A quorum reduced to one rule: any `count` primaries among `required_nodes` must reply.
-
-    If `required_nodes` is None, every primary counts.
-    """
-
-    count: int
-    required_nodes: Set[NodeId] | None
-
-
 def first_unmet_requirement(
     requirements: Iterable[QuorumRequirement],
     nodes: Set[NodeId],
@@ -164,33 +154,6 @@ def majority_requirements(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequ
         )
         for nodes in sets
     ]
-
-
-def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
-    """Reduce the requirements to a single reply count, for the fast path of batched requests.
-
-    Returns None if distinct machines are required, which only a `Tally` can count.
-    """
-    count, among = 0, None
-    for requirement in requirements:
-        if requirement.machines is not None:
-            return None
-        if requirement.among is not None:
-            among = requirement.among if among is None else among & requirement.among
-        count = max(count, requirement.count)
-    return MinAcks(count, among)
-
-
-def min_acks_outside_move(
-    quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool
-) -> int | None:
-    """How many primaries must reply to meet a quorum, for a partition that is not moving.
-
-    Returns None if the replies must come from distinct machines.
-    """
-    if nodes_share_machines and quorum.node_confirms > 1:
-        return None
-    return quorum.sufficient_primaries
 
 
 def scaled_quorum(needed: int, nodes: int, n: int) -> int:

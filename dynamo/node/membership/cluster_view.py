@@ -114,6 +114,8 @@ class ClusterView:
         self._peers: frozenset[NodeId] | None = None
         self._n_vals: NVals | None = None
         self._overrides: ReplicaCountOverrides | None = None
+        self._detours: dict[tuple[int, bool], Route] = {}
+        self._detours_valid_for: tuple[Ring, set[NodeId], set[NodeId]] | None = None
 
     def load_bucket_history(self, stored: Iterable[Fact]) -> list[Fact]:
         """Load the stored flushes and property resets into an empty view. Returns the other facts.
@@ -439,14 +441,26 @@ class ClusterView:
         """
         ring, overrides = self.ring, self._overrides or self.replica_count_overrides
         preference = ring.preference_list(ring.partition_of(key), n, overrides.override_for(key, n))
-        slots = preference.slots
-        if not self.reachable.issuperset(preference.primaries):
-            slots = preference.sloppy_slots_among(self.reachable)
-            if not sloppy:
-                slots = tuple(slot for slot in slots if slot.stands_in_for is None)
-        if self.lagging and not self.lagging.isdisjoint(preference.primaries):
+        primaries = preference.primaries
+        if self.reachable.issuperset(primaries) and self.lagging.isdisjoint(primaries):
+            return Route(preference.slots, preference, ring.epoch)
+        if self._detours_valid_for != (ring, self.reachable, self.lagging):
+            self._detours_valid_for = ring, {*self.reachable}, {*self.lagging}
+            self._detours.clear()
+        # The ring keeps its preference lists, so their ids are stable and bound the cache's size.
+        route = self._detours.get((id(preference), sloppy))
+        if route is None:
+            route = self._detours[id(preference), sloppy] = self._detour(preference, sloppy=sloppy)
+        return route
+
+    def _detour(self, preference: PreferenceList, *, sloppy: bool) -> Route:
+        """The route for a preference list with a primary that is unreachable or lagging."""
+        slots = preference.sloppy_slots_among(self.reachable)
+        if not sloppy:
+            slots = tuple([slot for slot in slots if slot.stands_in_for is None])
+        if not self.lagging.isdisjoint(preference.primaries):
             slots = tuple(sorted(slots, key=lambda slot: slot.node in self.lagging))
-        return Route(slots, preference, ring.epoch)
+        return Route(slots, preference, self.ring.epoch)
 
     def sloppy_route_without(self, route: Route, nodes: Set[NodeId]) -> Route:
         """The sloppy route of the same key if `nodes` were unreachable."""

@@ -19,6 +19,7 @@ from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
 from dynamo.rpc.messages.base import Precondition, Reply, Request
 from dynamo.rpc.messages.chunks import StoreChunks
 from dynamo.rpc.messages.replicas import (
+    HintPuts,
     LargeCopyReply,
     ReplicaGet,
     ReplicaPut,
@@ -120,7 +121,7 @@ def _stored_bytes(request: Request[Any]) -> int:
         return sum(map(len, request.chunks))
     if type(request) is ReplicaPutPart:
         return 0 if request.offset else max(request.size_bytes, 0)
-    states = request.states if type(request) is ReplicaPuts else []
+    states = request.states if isinstance(request, ReplicaPuts | HintPuts) else []
     states = [request.state] if type(request) is ReplicaPut else states
     return sum(len(state) for state in states if latest_stored_expiry_ms(state) != 0)
 

@@ -3,7 +3,7 @@
 A request to a peer passes through these layers, each of which passes on whatever it does not
 handle:
 
-    put_batches.py      batches the small writes and hints of one event loop iteration
+    put_batches.py      batches the small writes of one event loop iteration
     chunked_puts.py     supplies the chunks of a large collection (in `node/extensions/chunks/`)
     dispatch.py         handles the request locally if this node is the receiver
     large_states.py     splits a large state into parts

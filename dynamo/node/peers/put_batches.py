@@ -19,10 +19,10 @@ from dynamo.rpc.failures import to_error
 from dynamo.rpc.messages.base import Done, Failed, Reply, Request
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
+    HintPuts,
     PutsFailed,
     ReplicaPut,
     ReplicaPuts,
-    empty_if_all_blank,
 )
 
 log = logging.getLogger(__name__)
@@ -101,10 +101,20 @@ class ReplicaPutBatcher:
             self._send(node, puts[0], remaining_s, batch.callbacks[0])
         else:
             keys, states = [put.key for put in puts], [put.state for put in puts]
-            request = ReplicaPuts(
-                keys, states, batch.epoch, empty_if_all_blank([put.stamp for put in puts])
-            )
+            request = make_put_message(keys, states, "", batch.epoch, [put.stamp for put in puts])
             self._send(node, request, remaining_s, batch.on_reply)
+
+
+def make_put_message(
+    keys: list[bytes], states: list[bytes], stands_in_for: str, epoch: int, stamps: list[bytes]
+) -> ReplicaPut | ReplicaPuts | HintPuts:
+    """The smallest message that carries these writes. `stamps` may be empty."""
+    if len(keys) == 1:
+        return ReplicaPut(keys[0], states[0], stands_in_for, epoch, stamps[0] if stamps else b"")
+    stamps = stamps if any(stamps) else []
+    if stands_in_for:
+        return HintPuts(keys, states, stands_in_for, epoch, stamps)
+    return ReplicaPuts(keys, states, epoch, stamps)
 
 
 def split_batch_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:

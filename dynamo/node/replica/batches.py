@@ -4,7 +4,7 @@ from collections.abc import Callable, Sized
 from contextlib import suppress
 from functools import partial
 
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import BadRequest, DynamoError, HintsFull
 from dynamo.node.calls import DONE
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.peers.large_states import LARGE_BYTES
@@ -12,8 +12,16 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import ANY_EPOCH
-from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, PutsFailed, ReplicaGets, ReplicaPuts
+from dynamo.rpc.messages.replicas import (
+    KEYS_MAX,
+    CopiesReply,
+    HintPuts,
+    PutsFailed,
+    ReplicaGets,
+    ReplicaPuts,
+)
 from dynamo.rpc.server import Respond
+from dynamo.storage.hints.hints import OnDone
 from dynamo.storage.objects import ObjectStore
 
 _BACKLOG_KEYS_MIN = 16
@@ -24,7 +32,7 @@ Such a batch is recognised by having no placement epoch.
 
 
 class BatchRequestHandler(Part):
-    """Handles batched reads and writes of this node's copies."""
+    """Handles batched reads and writes of this node's copies, and batched hints."""
 
     def __init__(
         self,
@@ -50,6 +58,7 @@ class BatchRequestHandler(Part):
         return {
             ReplicaGets: immediate_handler(self.get),
             ReplicaPuts: lambda request, asked: self.put(request, asked.respond),
+            HintPuts: lambda request, asked: self.put(request, asked.respond),
         }
 
     def get(self, request: ReplicaGets) -> CopiesReply:
@@ -78,8 +87,8 @@ class BatchRequestHandler(Part):
             found.append(data)
         return CopiesReply(found, skipped)
 
-    def put(self, request: ReplicaPuts, respond: Respond) -> None:
-        """Merge the states into the local copies, and reply once each is durable or has failed.
+    def put(self, request: ReplicaPuts | HintPuts, respond: Respond) -> None:
+        """Merge the states into copies or hints, and reply once each is durable or has failed.
 
         Raises:
             BadRequest: the batch is malformed.
@@ -91,6 +100,9 @@ class BatchRequestHandler(Part):
         if not request.keys:
             raise BadRequest("write batch is empty")
         self._counters.vnode_puts += len(request.keys)
+        if isinstance(request, HintPuts):  # the hint store combines them into one commit
+            self._put_each(request, self._replica.prepare_hint_batch(request), respond)
+            return
         if self._objects.has_free_space:
             with suppress(DynamoError):
                 for key, stamp in zip(request.keys, request.stamps, strict=False):
@@ -100,9 +112,14 @@ class BatchRequestHandler(Part):
                 if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
                     self._on_backlog()
                 return
-        self._put_each(request, respond)
+        self._put_each(request, self._objects.merge, respond)
 
-    def _put_each(self, request: ReplicaPuts, respond: Respond) -> None:
+    def _put_each(
+        self,
+        request: ReplicaPuts | HintPuts,
+        merge: Callable[[bytes, bytes, OnDone], None],
+        respond: Respond,
+    ) -> None:
         """Store a batch key by key, so that a bad key or a full disk does not fail all of it.
 
         A full disk still accepts deletes.
@@ -112,7 +129,8 @@ class BatchRequestHandler(Part):
         def ended(position: int, error: DynamoError | None) -> None:
             nonlocal awaited
             if error is not None:
-                self._outcome(error)
+                if not isinstance(error, HintsFull):  # the quota counts and logs its own refusals
+                    self._outcome(error)
                 why = to_failed(error)
                 failed.positions.append(position)
                 failed.codes.append(why.code)
@@ -126,7 +144,7 @@ class BatchRequestHandler(Part):
             try:
                 if request.stamps:
                     self._replica.check_ballot(key, request.stamps[position])
-                self._objects.merge(key, request.states[position], partial(ended, position))
+                merge(key, request.states[position], partial(ended, position))
             except DynamoError as error:
                 ended(position, error)
 

@@ -5,8 +5,9 @@ immediately or from a commit callback. No tasks are created, which keeps replica
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import repeat
 from typing import Protocol
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
@@ -32,8 +33,9 @@ from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
-from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, HintPuts, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Respond
+from dynamo.storage.hints.hints import OnDone
 from dynamo.storage.pages import Page
 from dynamo.storage.records import partition_prefix, storage_key_of
 
@@ -132,15 +134,24 @@ class Replica(Part):
         self.check_ballot(request.key, request.stamp)
         self._counters.vnode_puts += 1
         if request.stands_in_for:
-            primary = _primary_of(request)
-            _check_has_no_chunks(request.state)
-            self._hints.merge(primary, request.key, request.state, self._wall_ms(), stored)
+            self._merge_hint(_primary_of(request), request.key, request.state, stored)
             return
         try:
             self._objects.merge(request.key, request.state, stored)
         except NoDiskSpace as error:
             self.record_commit_and_get_reply(error)
             raise
+
+    def prepare_hint_batch(self, request: HintPuts) -> Callable[[bytes, bytes, OnDone], None]:
+        """Return the function that merges each of the batch's hints. For the errors see `put`."""
+        primary = _primary_of(request)
+        # A cache miss in the middle of the batch would queue its first hints twice.
+        self._hints.end_restarts(zip(repeat(primary), request.keys))
+        return partial(self._merge_hint, primary)
+
+    def _merge_hint(self, primary: NodeId, key: bytes, state: bytes, on_done: OnDone) -> None:
+        _check_has_no_chunks(state)
+        self._hints.merge(primary, key, state, self._wall_ms(), on_done)
 
     def check_ballot(self, key: bytes, condition: bytes) -> None:
         """Raise if this replica must reject a write with the Paxos stamp `condition`, if any."""
@@ -372,7 +383,7 @@ def _check_has_no_chunks(state: bytes) -> None:
         raise refusal
 
 
-def _primary_of(request: ReplicaPut | ReplicaGet | ListKeys) -> NodeId:
+def _primary_of(request: ReplicaPut | HintPuts | ReplicaGet | ListKeys) -> NodeId:
     if not is_node_id(request.stands_in_for):
         raise BadRequest(f"{request.stands_in_for!r:.80} is not a valid node id")
     return NodeId(request.stands_in_for)

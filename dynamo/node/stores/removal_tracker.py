@@ -100,9 +100,10 @@ class RemovalTracker:
         if not key:
             self._has_unknown_hints = True
             return
-        self._hints[self._partition_of(key)] += change
+        partition = self._partition_of(key)
+        self._hints[partition] += change
         if change <= 0:
-            self.record_key_removal(key)
+            self.record_removal(storage_key_of(partition.to_bytes(_PARTITION_BYTES, "big"), key))
 
     # -- queries ---------------------------------------------------------------------------------
 

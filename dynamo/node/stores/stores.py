@@ -211,7 +211,8 @@ class Stores(Part):
             return EMPTY
         known = decode_siblings(copy or b"")
         for state in hints.values():
-            known = known.merge(decode_siblings(state))
+            if state != copy:  # a coordinator's hint usually equals its copy
+                known = known.merge(decode_siblings(state))
         return known
 
     def _n_vals_hash(self) -> bytes:

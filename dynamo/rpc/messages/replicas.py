@@ -156,6 +156,23 @@ class ReplicaPuts(Request[Done | PutsFailed]):
     stamps: Items[bytes] = field(default_factory=list)
 
 
+@request(
+    247, fence=EpochCheck.KEYS, is_write=True, awaits=Precondition.STATES, is_step=True, level=9
+)
+class HintPuts(Request[Done | PutsFailed]):
+    """A batch of `ReplicaPut`s that are all hints for the node `stands_in_for`.
+
+    This is not a field of `ReplicaPuts`, because an older node would skip the field, and store the
+    hints as its own copies.
+    """
+
+    keys: Items[bytes]
+    states: Items[bytes]
+    stands_in_for: str
+    epoch: int
+    stamps: Items[bytes]
+
+
 @reply(79)
 class CopyPartReply(Reply):
     """One part of an encoded state.

@@ -2,7 +2,13 @@
 
 from typing import NamedTuple
 
-from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.encoding.codec import (
+    clock_of,
+    decode_siblings,
+    encode_siblings,
+    has_one_sibling,
+    supersedes,
+)
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest
 
@@ -24,6 +30,8 @@ class HintLimits(NamedTuple):
         Raises:
             BadRequest: the hint would grow past a limit.
         """
+        if has_one_sibling(incoming) and supersedes(incoming, held):  # the usual overwrite
+            return incoming
         if clock_of(held) == clock_of(incoming):
             return None
         ours, theirs = decode_siblings(held), decode_siblings(incoming)

@@ -5,7 +5,6 @@ anything is stored anywhere, and a hint that was accepted is never refused for w
 """
 
 import logging
-from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
@@ -42,7 +41,7 @@ class HintQuota:
         self.refused = 0
         self._totals = totals
         self._reserved_bytes = 0
-        self._pending_keys: dict[NodeId, Counter[bytes]] = {}
+        self._pending_keys: dict[NodeId, dict[bytes, int]] = {}
 
     @property
     def fullness(self) -> float:
@@ -68,7 +67,7 @@ class HintQuota:
             HintsFull: there is no free space for that.
             StorageError: the disk cannot be read.
         """
-        if not self._has_space_for(target):
+        if target not in self._pending_keys and not self._has_space_for(target):
             raise self._refusal(f"hints are already stored for the maximum of {TARGETS_MAX} nodes")
         needed_bytes = len(key) + len(state)
         free_bytes = max(self.bytes_max - self._totals.size_bytes - self._reserved_bytes, 0)
@@ -85,7 +84,7 @@ class HintQuota:
         return needed_bytes
 
     def _has_space_for(self, target: NodeId) -> bool:
-        if self._totals.totals_for(target).hints or target in self._pending_keys:
+        if self._totals.totals_for(target).hints:
             return True
         return len(self._totals.counts_by_target().keys() | self._pending_keys.keys()) < TARGETS_MAX
 
@@ -98,7 +97,8 @@ class HintQuota:
     def reserve(self, target: NodeId, key: bytes, size_bytes: int) -> None:
         """Reserve space for a state that is queued for merging into its hint."""
         self._reserved_bytes += size_bytes
-        self._pending_keys.setdefault(target, Counter())[key] += 1
+        keys = self._pending_keys.setdefault(target, {})
+        keys[key] = keys.get(key, 0) + 1
 
     def release(self, target: NodeId, key: bytes, size_bytes: int) -> None:
         """Release a reservation, once the state is durable or its commit has failed."""

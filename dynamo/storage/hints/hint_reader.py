@@ -18,7 +18,7 @@ from dynamo.storage.hints.hint_format import (
 )
 from dynamo.storage.hints.hint_totals import HintBacklog, HintChange, HintTotals, TargetTotals
 from dynamo.storage.pages import Page, read_page
-from dynamo.storage.records import CUT_BYTES, prefix_range_end
+from dynamo.storage.records import CUT_BYTES, prefix_range_end, storage_key_of
 from dynamo.storage.tables import Table
 
 _OPENING_ROWS = 1000
@@ -76,7 +76,7 @@ class HintReader:
             start = found[-1][0] + b"\x00"
 
     def _storage_key(self, target: NodeId, key: bytes) -> bytes:
-        return hint_storage_key(target, self._partition_of(key), key)
+        return storage_key_of(hint_prefix(target, self._partition_of(key)), key)
 
     # -- counted ---------------------------------------------------------------------------------
 

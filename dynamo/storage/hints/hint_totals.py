@@ -85,10 +85,12 @@ class HintTotals:
     def record_change(self, change: HintChange) -> None:
         """Count a hint that was added, removed or merged with another write."""
         before, after = change
-        if before is not None:
+        if before is not None and after is not None:
+            self._add(after.target, 0, after.size_bytes - before.size_bytes)
+        elif before is not None:
             self._add(before.target, -1, -before.size_bytes)
             self._on_change(before.key, -1)
-        if after is not None:
+        elif after is not None:
             self._add(after.target, 1, after.size_bytes)
             self._on_change(after.key, 1)
         if before is not None and (after is None or after.since > before.since):
@@ -96,7 +98,7 @@ class HintTotals:
                 backlog.record_removal(before)
 
     def _add(self, target: NodeId, hints: int, size_bytes: int) -> None:
-        held = self.totals_for(target)
+        held = self._held.get(target, _NOTHING)
         held = TargetTotals(held.hints + hints, held.size_bytes + size_bytes)
         self.size_bytes += size_bytes
         self._held[target] = held

@@ -13,13 +13,13 @@ than a write of the node's own.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice, starmap
+from itertools import islice, repeat, starmap
 from typing import Final, Literal, NamedTuple
 
-from dynamo.core.encoding.codec import clock_of, decode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_siblings, has_one_sibling
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
 from dynamo.storage.commits import fits_in_queue
@@ -74,11 +74,8 @@ class _Merge(NamedTuple):
     state: bytes
     hinted_at_ms: int
     reserved_bytes: int
+    size_bytes: int
     on_done: OnDone
-
-    @property
-    def size_bytes(self) -> int:
-        return len(self.name[1]) + len(self.state) + _MERGE_BYTES
 
 
 class _Removal(NamedTuple):
@@ -187,9 +184,8 @@ class HintStore(HintReader):
         if not (self._is_busy or self._totals):
             return False
         # An unreadable hint does not count: it will never be delivered.
-        return self.quota.has_reservation(key) or any(
-            self.get(target, key) is not None for target in self.counts_by_target()
-        )
+        stored = map(self.get, self._totals.counts_by_target(), repeat(key))
+        return self.quota.has_reservation(key) or any(stored)
 
     # -- what is asked for -----------------------------------------------------------------------
 
@@ -210,7 +206,8 @@ class HintStore(HintReader):
         if self._is_closing:  # a write may still arrive just after the connections were closed
             raise Overloaded("this node is stopping")
         # Decode only to validate: a malformed state or key would be stored, but never be readable.
-        decode_siblings(incoming)
+        if not has_one_sibling(incoming):
+            decode_siblings(incoming)
         decode_key(key)
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
         if not fits_in_queue(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
@@ -219,12 +216,19 @@ class HintStore(HintReader):
                 f" is {self._queued_bytes_max}"
             )
         reserved_bytes = self.require_room_for_merge(target, key, incoming)
-        merge = _Merge((target, key), incoming, hinted_at_ms, reserved_bytes, on_done)
+        size_bytes = len(key) + len(incoming) + _MERGE_BYTES
+        merge = _Merge((target, key), incoming, hinted_at_ms, reserved_bytes, size_bytes, on_done)
         self.quota.reserve(target, key, reserved_bytes)
         self._on_change(key, 1)
         self._waiting_bytes += merge.size_bytes
         self._merges.setdefault(merge.name, []).append(merge)
         self._begin_soon()
+
+    def end_restarts(self, names: Iterable[Name]) -> None:
+        """In a restartable read, wait until these hints are cached, and then forbid restarts."""
+        if self.steps.may_restart:
+            self.steps.require_cached(Table.HINTS, [*starmap(self._storage_key, names)])
+            self.steps.may_restart = False
 
     def require_room_for_merge(self, target: NodeId, key: bytes, incoming: bytes) -> int:
         """By how many bytes the hints would grow if `incoming` were merged into this hint now.
@@ -332,9 +336,7 @@ class HintStore(HintReader):
 
     def _fill(self, names: list[Name], merges: dict[Name, list[_Merge]], batch: _HintBatch) -> None:
         """Fill a batch with the queued changes of some hints."""
-        if self.steps.may_restart:
-            self.steps.require_cached(Table.HINTS, [*starmap(self._storage_key, names)])
-            self.steps.may_restart = False  # a restart would lose the changes dequeued below
+        self.end_restarts(names)  # a restart would lose the changes dequeued below
         for name in names:
             waiting = merges.get(name, [])
             taken = self._change(batch, name, self._removals.get(name, ()), waiting)
@@ -423,7 +425,7 @@ class HintStore(HintReader):
         elif batch.repaired:
             # The repair failed. Fail the target's queued changes too, or each would retry it.
             self._take_waiting(batch)
-        for (target, key), _, _, reserved_bytes, _ in batch.merges:
+        for (target, key), _, _, reserved_bytes, _, _ in batch.merges:
             self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)
         if self._merges or self._removals or self._unreadable:

@@ -1,4 +1,4 @@
-"""What a request costs three nodes, in counts that are the same on every machine.
+"""What a request costs a cluster, in counts that are the same on every machine.
 
 A round trip between nodes takes 1 ms here and a flush 2 ms, so `ms` tells how many lie in series.
 `calls` counts the store's Python functions, without comprehensions, which Python 3.12 inlines.
@@ -17,6 +17,7 @@ import pytest
 import dynamo
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
+from tests.simulation.support import lasting_faults
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import HttpSocket, RedisSocket
@@ -42,6 +43,21 @@ SPREAD = {
     "incr": lambda n: [("INCR", f"k{n}")],
     "hset": lambda n: [("HSET", f"k{n}", "f", TEXT)],
 }
+# Workloads with these prefixes run in a lasting state, and the others on three healthy nodes.
+STATES = {
+    "3down": (3, lasting_faults.down),
+    "5healthy": (5, lasting_faults.healthy),
+    "5down": (5, lasting_faults.down),
+    "5lagging": (5, lasting_faults.lagging),
+    "5partitioned": (5, lasting_faults.partitioned),
+    "5moving": (4, lasting_faults.moving),
+}
+DEGRADED = {
+    f"{state}_{name}": (32, SPREAD[name])
+    for state in STATES
+    for name in ("http_get", "http_put", "incr")
+    if (state, name) != ("5partitioned", "incr")  # it needs a majority of the key's primaries
+}
 # The number of clients, the pipeline of turn n, and the commands that come first.
 WORKLOADS = {
     "idle": (0, None),
@@ -55,12 +71,21 @@ WORKLOADS = {
     "pipeline_limit": (1, lambda n: [("INCR", f"k{n}"), ("EXPIRE", f"k{n}", "60")]),
     "pipeline_counter": (1, lambda _: [("INCR", "k")] * 32),
     "pipeline_backlog": (1, lambda _: [("RPUSH", "k", TEXT), ("LPOP", "k")] * 16, *BACKLOG),
+    **DEGRADED,
 }
+
+
+def _state_of(name):
+    return STATES.get(name.partition("_")[0], (3, lasting_faults.healthy))
+
+
+def _running(world):
+    return [machine for machine in world.machines.values() if machine.node]
 
 
 def _totals(world):
     counts = Counter()
-    for machine in world.machines.values():
+    for machine in _running(world):
         server, (flushes, _, stored_bytes) = machine.node.links.server, machine.engine.commit_counts
         slow = sum(one.read() for one in machine.node.metrics if "keys_declined" in one.name)
         counts.update(requests=server.requests_in, wire_bytes=server.bytes_in + server.bytes_out)
@@ -73,8 +98,9 @@ async def _measure(world, name, calls):
     turns = 128 if clients > 1 else 6 if turn and len(turn(0)) > 2 else 48
     await world.start_all()
     await asyncio.sleep(1)
+    nodes = await _state_of(name)[1](world)
     kind, waits_s = HttpSocket if "http" in name else RedisSocket, []
-    sockets = [kind(world, world.names[at % 3]) for at in range(max(clients, 3))]
+    sockets = [kind(world, nodes[at % len(nodes)]) for at in range(max(clients, 3))]
 
     async def client(at, turn):
         for n in range(at, turns, clients):
@@ -86,7 +112,7 @@ async def _measure(world, name, calls):
     async def run(turn):
         waits_s.clear()
         await asyncio.gather(*(client(at, turn) for at in range(clients)))
-        await asyncio.sleep(0.025 if clients else 10)
+        await asyncio.sleep(10 if not clients else 0.8 if "lagging" in name else 0.025)
 
     def count(frame, event, _argument):
         if event == "call":
@@ -97,7 +123,7 @@ async def _measure(world, name, calls):
     if name.endswith("get"):
         await run(SPREAD["http_put" if "http" in name else "set"])
     await run(turn)  # begins the terms, and fills the caches
-    for machine in world.machines.values():
+    for machine in _running(world):
         machine.engine.cache.evict_all()
     before = _totals(world)
     sys.setprofile(count)
@@ -117,10 +143,14 @@ async def _measure(world, name, calls):
 def costs_of(name, calls):
     """The counts for one command. `calls` gets those of each function."""
     options = replace(OPTIONS, read_s=(0.0001, 0.0001)) if "cold" in name else OPTIONS
+    options = replace(options, nodes=_state_of(name)[0])
     return in_world(0, options, lambda world: _measure(world, name, calls))
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.slow if name in DEGRADED else ()) for name in WORKLOADS],
+)
 def test_request_costs_match_recorded_baseline(name):
     """A gain fails too until it is recorded, so that it cannot be lost unseen."""
     recorded = json.loads(RECORD.read_text())[name]

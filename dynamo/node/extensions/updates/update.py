@@ -49,6 +49,7 @@ from dynamo.core.datatypes.versions import make_unpacker, pack
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_context
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.rules import ALL_SLOTS, SHORT
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -58,7 +59,6 @@ from dynamo.errors import (
     CodecError,
     DynamoError,
     OutcomeUnknown,
-    QuorumError,
 )
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import CannotCoordinate, TermRegistry
@@ -79,7 +79,6 @@ from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
 from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
 from dynamo.node.requests.reads.get import Reader
-from dynamo.node.requests.writes.slow_write import new_write_tally
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import ForwardUpdate, UpdateDone
@@ -261,12 +260,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         await self._updater.read_all_if_incomplete(request, until_s)
 
     def admit(self, request: AnyUpdateRequest, route: Route) -> FallbackReason | None:
-        quorum = request.write
-        if len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms:
-            try:
-                new_write_tally(route, quorum)
-            except QuorumError:  # skip the read of an update whose write would be refused
-                return FallbackReason.PLACEMENT
+        if self._writer.rules.rule_for(route, request.write)(ALL_SLOTS) is SHORT:
+            return FallbackReason.PLACEMENT  # skip the read, since the write would be rejected
         if request.is_ordinary_conditional_write and (
             self._handover.former_coordinators(request.encoded)
             or not self._rivals.is_uncontested(request)

@@ -6,11 +6,13 @@ A peer that is quick on average but often stalls is therefore avoided.
 
 from bisect import bisect_left, insort
 from collections import defaultdict, deque
-from collections.abc import Callable, Set
+from collections.abc import Callable, Hashable
+from functools import partial
 from typing import NamedTuple
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.rules import COMPLETE, QuorumRule
 
 SAMPLES = 64
 """Latencies kept per peer.
@@ -27,8 +29,10 @@ It is low, so that reads try the peer soon, and quickly ask another replica if i
 OTHER_ZONE_FACTOR = 2
 """A peer in another zone must be this many times as quick to be preferred."""
 
-SLOW_FACTOR = 2
-"""A peer is too slow to be chosen if it takes over this many times as long as the quickest one."""
+NEWCOMER_FACTOR = 2
+"""The same for a replica that is still copying the partition, which is more likely to differ."""
+
+CHOICES_MAX = 4096
 
 
 class ReplicaChoice(NamedTuple):
@@ -38,11 +42,13 @@ class ReplicaChoice(NamedTuple):
         source: is asked for the object; this node if it is a primary.
         clock_replicas: are asked only for their vector clocks of the key.
         spares: are not needed for the quorum.
+        bits: each primary's bit in the masks that the read's rule judges.
     """
 
     source: NodeId
     clock_replicas: list[NodeId]
     spares: list[NodeId]
+    bits: dict[NodeId, int]
 
 
 class _PeerLatency:
@@ -60,7 +66,7 @@ class PeerLatencies:
         self._me = me
         self._zone_of = zone_of
         self._peers: defaultdict[NodeId, _PeerLatency] = defaultdict(_PeerLatency)
-        self._choices: dict[tuple[tuple[Slot, ...], int], ReplicaChoice | None] = {}
+        self._choices: dict[Hashable, ReplicaChoice | None] = {}
 
     def p95_s(self, node: NodeId) -> float:
         """The time within which 95 % of the peer's recent answers came."""
@@ -88,44 +94,38 @@ class PeerLatencies:
             peer.overdue -= was_overdue
             self._choices.clear()
 
-    def choose_replicas(self, slots: tuple[Slot, ...], needed: int) -> ReplicaChoice | None:
-        """Choose the replicas to ask for `needed` answers; None with stand-ins or too few nodes."""
+    def choose_replicas(self, route: Route, rule: QuorumRule) -> ReplicaChoice | None:
+        """Choose the quickest primaries that complete a read; None if it needs a stand-in."""
+        newcomers = route.preference.newcomers
+        name = route.slots, newcomers, rule
         try:
-            return self._choices[slots, needed]
+            return self._choices[name]
         except KeyError:
-            nodes = [node for node, stands_in_for in slots if stands_in_for is None]
+            if len(self._choices) >= CHOICES_MAX:
+                self._choices.clear()
+        bits = {node: 1 << at for at, (node, primary) in enumerate(route.slots) if primary is None}
+        if self._me in newcomers:  # a batch uses the local copy only as its source
+            bits.pop(self._me, None)
+        ranked = sorted(bits, key=partial(self._rank, newcomers))
+        # Drop the slowest peers for as long as the others suffice. The local copy costs nothing.
+        mask = sum(bits.values())
+        for node in reversed(ranked):
+            if node != self._me and rule(mask ^ bits[node]) is COMPLETE:
+                mask ^= bits[node]
+        chosen = sorted([node for node in ranked if mask & bits[node]], key=newcomers.__contains__)
         choice = None
-        if needed <= len(nodes) == len(slots):
-            nodes.sort(key=self._rank)
-            choice = ReplicaChoice(nodes[0], nodes[1:needed], nodes[needed:])
-        self._choices[slots, needed] = choice
+        if rule(mask) is COMPLETE and chosen[0] not in newcomers:
+            spares = [node for node in ranked if node not in chosen]
+            choice = ReplicaChoice(chosen[0], chosen[1:], spares, bits)
+        self._choices[name] = choice
         return choice
 
-    def choose_replicas_among(
-        self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
-    ) -> ReplicaChoice | None:
-        """As `choose_replicas`, but only the nodes in `counting` count towards `needed`.
-
-        None also if one of the nodes needed is a slow peer.
-        """
-        if (free := self.choose_replicas(slots, needed)) is None:
-            return None
-        ranked = [free.source, *free.clock_replicas, *free.spares]
-        chosen = [node for node in ranked if node in counting][:needed]
-        if len(chosen) < needed or any(self._is_slow(node, ranked) for node in chosen):
-            return None
-        source, *clock_replicas = (node for node in ranked if node in chosen or node == self._me)
-        spares = [node for node, _ in slots if node != source and node not in clock_replicas]
-        return ReplicaChoice(source, clock_replicas, spares)
-
-    def _is_slow(self, node: NodeId, others: list[NodeId]) -> bool:
-        peer = self._peers[node]
-        known_s = [one.p95_s for other in others if (one := self._peers[other]).recent_s]
-        return peer.overdue > 0 or (bool(peer.recent_s) and peer.p95_s > SLOW_FACTOR * min(known_s))
-
-    def _rank(self, node: NodeId) -> tuple[bool, float]:
+    def _rank(self, newcomers: tuple[NodeId, ...], node: NodeId) -> tuple[bool, float]:
         if node == self._me:
             return False, -1.0
         peer = self._peers[node]
         is_near = self._zone_of(node) == self._zone_of(self._me)
-        return peer.overdue > 0, peer.p95_s * (1 if is_near else OTHER_ZONE_FACTOR)
+        factor = (1 if is_near else OTHER_ZONE_FACTOR) * (
+            NEWCOMER_FACTOR if node in newcomers else 1
+        )
+        return peer.overdue > 0, peer.p95_s * factor

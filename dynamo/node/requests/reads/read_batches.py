@@ -6,8 +6,9 @@ the next primary is asked as well.
 
 A batch handles only the usual case: enough primaries answer from complete copies, with the same
 clock, and the key exists or `notfound_ok` is set. In any other case the read takes the slow path
-(`get.py`), which asks the remaining primaries at once and merges what differs. So a batched read
-behaves like a read of all primaries whose other requests are slow, and has the same guarantees.
+(`get.py`), which asks the remaining primaries and the stand-ins at once, and merges what differs.
+So a batched read behaves like a read of all replicas whose other requests are slow, and has the
+same guarantees. `core/quorums/rules.py` says which primaries are enough.
 """
 
 import math
@@ -20,7 +21,7 @@ from msgspec import Struct
 from dynamo.core.cluster.ring import Route
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.requirements import min_acks, min_acks_outside_move, requirements_of
+from dynamo.core.quorums.rules import COMPLETE, QuorumRule, QuorumRules
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
@@ -53,20 +54,23 @@ class _BatchedRead(Struct, eq=False):
     Attributes:
         sources: the nodes that are asked for the object. The others are asked for its clock.
         answers: by node, the object or clock that it has returned, and the arrival time.
+        answered: the same nodes, as a bit mask for `rule`.
         hedges: how many extra primaries were asked because others were slow.
         state: the object, once a source has answered.
         clock: the clock of the first answer.
         is_open: the batch may still complete this read.
         is_unanimous: all answers so far have the same clock.
-        fallback_read: the slow-path read of all primaries, which gets all later answers.
+        fallback_read: the slow-path read of all replicas, which gets all later answers.
     """
 
     request: AnyKeyRequest
     me: NodeId
     route: Route
+    rule: QuorumRule
     choice: ReplicaChoice
     sources: tuple[NodeId, ...]
     answers: dict[NodeId, tuple[bytes, float]]
+    answered: int = 0
     state: bytes | None = None
     clock: bytes | None = None
     hedges: int = 0
@@ -74,10 +78,21 @@ class _BatchedRead(Struct, eq=False):
     is_unanimous: bool = True
     fallback_read: SlowPathRead | None = None
 
+    def asked_nodes(self) -> list[NodeId]:
+        """The primaries that have been asked so far."""
+        source, clock_replicas, spares, _ = self.choice
+        return [source, *clock_replicas, *spares[: self.hedges]]
+
+    def can_replace(self, late: NodeId, spare: NodeId) -> bool:
+        """Whether the read could complete with the answer of `spare` instead of `late`."""
+        if late in self.sources and spare in self.route.preference.newcomers:
+            return False
+        bits = [self.choice.bits[node] for node in (*self.asked_nodes(), spare) if node != late]
+        return self.rule(sum(bits)) is COMPLETE
+
     def reply_trace(self) -> QuorumTrace:
         """The replicas' answers so far, for a receipt. All show the first answer's vector clock."""
-        source, clock_replicas, spares = self.choice
-        slots = [(node, None) for node in (source, *clock_replicas, *spares[: self.hedges])]
+        slots = [(node, None) for node in self.asked_nodes()]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
         return trace_of_replies(self.me, self.request.began_s, slots, {}, replies)
 
@@ -110,6 +125,7 @@ class ReadBatches:
         self._senders = senders
         self._on_reads_done = on_reads_done
         self._to_slow_path = fall_back
+        self._rules = QuorumRules()
         self._latencies = PeerLatencies(ctx.me, self._zone_of)
         self._read_repair = BackgroundReadRepair(ctx, view, time, senders, self._latencies)
 
@@ -126,32 +142,13 @@ class ReadBatches:
             route = request.attempt.route  # set only if this read is the first half of a write
             if route is None or quorum.n != write.n or quorum.sloppy != write.sloppy:
                 route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
-            if route.preference.sets:
-                choice = self._choose_during_move(request, route)
-            elif count := min_acks_outside_move(quorum, bool(route.preference.machines)):
-                choice = self._latencies.choose_replicas(route.slots, count)
-            else:
-                choice = None
+            rule = self._rules.rule_for(route, quorum)
+            choice = self._latencies.choose_replicas(route, rule)
             if choice is None:
                 self._to_slow_path(request, FallbackReason.PLACEMENT)
             else:
-                reads.append(_BatchedRead(request, me, route, choice, (choice.source,), {}))
+                reads.append(_BatchedRead(request, me, route, rule, choice, (choice.source,), {}))
         return reads
-
-    def _choose_during_move(self, request: AnyKeyRequest, route: Route) -> ReplicaChoice | None:
-        """Choose primaries that are a quorum of both a moving partition's old and new replicas.
-
-        None if there are no such primaries, so that the read needs the slow path.
-        """
-        slots, preference = route.slots, route.preference
-        acks = min_acks(requirements_of(request.read, slots, preference.sets, preference.machines))
-        if acks is None:
-            return None
-        if acks.required_nodes is None:
-            return self._latencies.choose_replicas(slots, acks.count)
-        if self._ctx.me in preference.newcomers:
-            return None
-        return self._latencies.choose_replicas_among(slots, acks.count, acks.required_nodes)
 
     def _zone_of(self, node: NodeId) -> str:
         placement = self._view.ring.placement
@@ -170,7 +167,7 @@ class ReadBatches:
             self._replica.skip_stalled(own, copies)
         own_states, now_s = iter(copies), self._ctx.stopwatch_s()
         for read in reads:
-            source, clock_replicas, _ = read.choice
+            source, clock_replicas, _, _ = read.choice
             if source != me:
                 questions.append(_Question(source, read, wants_object=True))
             elif why := self._add_answer(read, me, next(own_states), now_s, is_object=True):
@@ -238,7 +235,7 @@ class ReadBatches:
                     self.hand_over_to_slow_path(read, why, needs_object=False)
                 elif why:
                     self._fall_back(read, why)
-                elif len(read.answers) > len(read.choice.clock_replicas) and read.state is not None:
+                elif read.rule(read.answered) is COMPLETE and read.state is not None:
                     agreed.append(read)
         self.finish_agreed_reads(agreed)
 
@@ -252,8 +249,11 @@ class ReadBatches:
         if data is None:
             is_large = node != read.me or self._replica.fetcher.is_large(read.request.encoded)
             return FallbackReason.LARGE if is_large else FallbackReason.DISK
-        is_first = not read.answers
         read.answers[node] = data, at_s
+        read.answered |= read.choice.bits[node]
+        if not data and node in read.route.preference.newcomers:  # it has yet to copy the key
+            read.is_unanimous = False
+            return None
         clock = data
         if is_object:
             read.state = data
@@ -261,7 +261,7 @@ class ReadBatches:
                 clock = clock_of(data)
             except CodecError:
                 return FallbackReason.DIFFER
-        if is_first:
+        if read.clock is None:
             read.clock = clock
         elif clock != read.clock and not self._adopt_newest_local_state(read, clock):
             return FallbackReason.DIFFER
@@ -302,13 +302,15 @@ class ReadBatches:
                 self.hand_over_to_slow_path(read, FallbackReason.FAILED, needs_object=False)
                 continue
             read.is_open, request.phase, request.reply_trace = False, HAS_READ, read.reply_trace
-            request.primaries, request.holders = len(answers), len(answers) * read.is_unanimous
+            newcomers = read.route.preference.newcomers
+            request.primaries = len(answers.keys() - newcomers if newcomers else answers)
+            request.holders = request.primaries if read.is_unanimous else 0
             requests.append(request)
             # A write needs no read repair: it goes to all primaries.
             if not isinstance(request, WriteRequest) and request.is_counted:
-                key, clock, route = request.encoded, read.clock or b"", read.route
-                for node in dict(route.slots) if read.hedges else read.choice.spares:
-                    if node not in answers and node not in route.preference.newcomers:
+                key, clock = request.encoded, read.clock or b""
+                for node in read.choice.bits:
+                    if node not in answers and node not in newcomers:
                         self._read_repair.schedule_check(node, key, clock, request.read.n)
         if requests:
             self._on_reads_done(requests)
@@ -343,13 +345,13 @@ class ReadBatches:
     ) -> None:
         """Add a request to one more primary to `questions`, because the node `late` is overdue.
 
-        While the partition moves, that primary's answer may not count, so the slow path takes over.
+        If that primary cannot take the late one's place, the slow path asks all nodes instead.
         """
         spares = read.choice.spares[read.hedges :]
         self._ctx.counters.reads_hedged += bool(spares) and not read.hedges
         if not spares and (read.state is not None or not read.hedges):
             return  # there is nobody else to ask
-        if not spares or read.route.preference.sets:
+        if not spares or not read.can_replace(late, spares[0]):
             self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
             return
         read.hedges += 1
@@ -379,8 +381,9 @@ class ReadBatches:
     def hand_over_to_slow_path(
         self, read: _BatchedRead, why: FallbackReason, *, needs_object: bool
     ) -> None:
-        """Move a read to the slow path, which asks all primaries and reuses its answers."""
+        """Move a read to the slow path, which asks all replicas and reuses its answers."""
         request, unasked = read.request, read.choice.spares[read.hedges :]
+        unasked += [node for node, _ in read.route.slots if node not in read.choice.bits]
         key, ballot = request.encoded, request.attempt.read_condition
         read.fallback_read = of_all = SlowPathRead(
             self._ctx,

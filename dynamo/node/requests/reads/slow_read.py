@@ -164,15 +164,15 @@ class SlowPathRead:
             began_s: its start, by the stopwatch.
             object_from: the nodes that were or are to be asked for the object.
             answers: by node, the state or clock that the batch has received, and its arrival time.
-            unasked: the peers to ask now.
+            unasked: the nodes to ask now.
         """
         self._asked_s = dict.fromkeys(unasked, self.began_s)
         self._repair_until_s -= self.began_s - began_s
         self.began_s, self._object_from = began_s, object_from
-        for node in unasked:
-            self.ask_replica(node)
         for node, (data, came_s) in answers.items():
             self._count(node, CopyReply(data), came_s)
+        for node in unasked:  # last, because this node may be one of them and answers at once
+            self.ask_replica(node)
         self._advance()
 
     def ask_replica(self, node: NodeId) -> None:

@@ -74,6 +74,11 @@ class CoordinatorHints:
         for primary in primaries:
             self._store(primary, StoreCollectionHint(self._key, state, primary), on_end)
 
+    def record_reply(self, reply: Done | DynamoError) -> None:
+        """Record the outcome of a hint that was in flight."""
+        self.in_flight -= 1
+        self.may_exist |= not (isinstance(reply, DynamoError) and reply.definite)
+
     def _store(
         self, primary: NodeId, request: ReplicaPut | StoreCollectionHint, on_end: Callable[[], None]
     ) -> None:
@@ -83,8 +88,7 @@ class CoordinatorHints:
         def on_reply(node: NodeId, reply: Done | DynamoError) -> None:
             if trace_reply is not None:
                 trace_reply(node, reply)
-            self.in_flight -= 1
-            self.may_exist |= not (isinstance(reply, DynamoError) and reply.definite)
+            self.record_reply(reply)
             on_end()
 
         ctx.counters.hints_kept_by_coordinator += 1

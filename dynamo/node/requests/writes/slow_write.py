@@ -212,18 +212,30 @@ class SlowPathWrite:
                 self._ask(node, stands_in_for)
             elif node != stored_by:
                 self._send(node, request, ctx.config.replica_timeout_s, self.on_reply)
-        if len(self._stands_in_for) < len(self._preference.primaries):
-            self._hint_primaries_without_stand_in()
+        for primary in self._preference.primaries_missing_from(self._stands_in_for.items()):
+            self._keep_hint(primary)
 
     def continue_from_batch(
-        self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
+        self,
+        state: bytes,
+        began_s: float,
+        stored: Replies,
+        condition: bytes,
+        *,
+        hints_in_flight: int,
     ) -> None:
         """Instead of `start`: take over a write that a batch has sent, and its acks (`stored`)."""
         self._state, self._condition, self.began_s = state, condition, began_s
         self._counts_own_copy = True
-        for node in self._stands_in_for.keys() & stored.keys():
-            self._replies[node] = stored[node]
+        self._hints.in_flight = hints_in_flight
+        self._replies |= stored
+        for node in stored:
             self._tally.record_success(node)
+
+    def on_hint_reply(self, reply: Done | DynamoError) -> None:
+        """Handle the outcome of a hint that the batch has given to this node."""
+        self._hints.record_reply(reply)
+        self._conclude()
 
     def _note_start(self, trace_recorder: TraceRecorder) -> None:
         trace_recorder.record_version(
@@ -231,13 +243,6 @@ class SlowPathWrite:
         )
         for node, stands_in_for in self._stands_in_for.items():
             trace_recorder.record_request(node, stands_in_for)
-
-    def _hint_primaries_without_stand_in(self) -> None:
-        """Keep a hint on this node for each unreachable primary that has no stand-in."""
-        placed = {stands_in_for or node for node, stands_in_for in self._stands_in_for.items()}
-        for primary in self._preference.primaries:
-            if primary not in placed:
-                self._keep_hint(primary)
 
     def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
         condition = b"" if stands_in_for else self._condition

@@ -2,15 +2,11 @@
 
 from itertools import product
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, quorum_to_replica_count
 from dynamo.core.quorums.requirements import (
-    min_acks,
-    min_acks_outside_move,
-    requirements_of,
     scaled_quorum,
 )
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
@@ -45,27 +41,6 @@ def test_outcome_is_decided_as_soon_as_both_replica_sets_allow(old, new, needed,
             min(len(old - bad), len(new - bad)) < needed
         )
     assert write.good == good
-
-
-@given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
-def test_min_acks_is_enough_to_meet_joint_quorum(old, new, w, pw, order):
-    quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
-    acks = min_acks(requirements_of(quorum, slots, (old, new), {}))
-    count, among = acks.count, acks.required_nodes
-    tally = asking(Tally, quorum, old, new)
-    tell(tally.record_success, [node for node in order if node in among][:count])
-    assert tally.verdict is QuorumVerdict.MET or len(among) < count
-
-
-@pytest.mark.parametrize("machines", [{}, {"n1": "m1", "n2": "m1"}])
-def test_min_acks_without_rebalance_matches_quorum_requirements(machines):
-    for count, of_primaries, confirms in product(range(4), repeat=3):
-        for quorum in (
-            WriteQuorum(n=3, w=count, pw=of_primaries, node_confirms=confirms),
-            ReadQuorum(n=3, r=count, pr=of_primaries, node_confirms=confirms),
-        ):
-            acks = min_acks(requirements_of(quorum, (), (), machines))
-            assert min_acks_outside_move(quorum, bool(machines)) == (acks and acks.count)
 
 
 def test_scaled_quorums_intersect_for_any_set_size_and_n_val():

@@ -2,13 +2,16 @@
 
 import asyncio
 import random
+from types import SimpleNamespace
 
 import pytest
 
-from dynamo.core.encoding.codec import clock_of, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_siblings, encode_value
 from dynamo.core.ids import Key, encode_key
+from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.errors import BadRequest, CodecError, NotReady, PeerLost
+from dynamo.errors import BadRequest, BallotTooLow, CodecError, NotReady, PeerLost
+from dynamo.node.peers.cold_reads import defer_if_space_short
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.stats import Counters
@@ -16,11 +19,13 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
     CopiesReply,
+    HintPuts,
     PutsFailed,
     ReplicaGets,
     ReplicaPut,
     ReplicaPuts,
 )
+from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.asking import ask
@@ -104,6 +109,8 @@ async def test_invalid_reply_fails_all_writes(reply):
     "batch",
     [
         ReplicaPuts([], [], 1),
+        HintPuts([A], [], N2, 1, []),
+        HintPuts([A], [STATE], "", 1, []),
         ReplicaPuts([A], [], 1),
         ReplicaGets([A] * 2 * KEYS_MAX, [True] * 2 * KEYS_MAX, 1),
     ],
@@ -111,3 +118,29 @@ async def test_invalid_reply_fails_all_writes(reply):
 async def test_malformed_batch_is_rejected(batch):
     with pytest.raises(BadRequest):
         ask(answering(), batch)
+
+
+async def test_each_batched_hint_is_checked_and_reported_to_tombstone_collection():
+    def check_write(_key, stamp):
+        if stamp == b"low":
+            raise BallotTooLow
+
+    engine, changed = MemoryEngine(SimulatedDisk()), set()
+    objects = ObjectStore(engine, lambda _: 0, random.Random(1))
+    hints = HintStore(engine, lambda _: 0, bytes_max=200, on_change=lambda key, _: changed.add(key))
+    replica = replica_with(objects=objects, hints=hints, partitions=1)
+    replica._conditions = SimpleNamespace(check_write=check_write)
+    handler = BatchRequestHandler(replica, objects, Counters(), state_bytes_max=200)
+    batch = HintPuts([A, A, B, C], [b"junk", *[STATE] * 3], N2, 1, [b"", b"low", b"high", b""])
+    assert (await stored(handler, batch)).positions == [0, 1, 3]
+    assert [hints.get(N2, key) for key in (A, B, C)] == [None, STATE, None]
+    assert (changed, objects.get(B)) == ({B}, None)
+
+
+def test_batched_hints_wait_for_disk_space():
+    waits = []
+    space = SimpleNamespace(would_wait=bool, call_when_free=lambda size, *_: waits.append(size))
+    state = encode_siblings(EMPTY.write(b"a" * 8, encode_value(Value(body=b"v")), {}, 0))
+    batch = HintPuts([A, B], [state] * 2, N2, 1, [])
+    assert defer_if_space_short(space, batch, SimpleNamespace(deadline_s=1), None)
+    assert waits == [2 * len(state)]

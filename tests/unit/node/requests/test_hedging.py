@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from dynamo.core.cluster.ring import Ring, Slot
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.quorums.quorum import ReadQuorum
+from dynamo.core.quorums.rules import QuorumRules
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import PeerLost
 from dynamo.node.requests.key_request import KeyRequest
@@ -19,7 +20,7 @@ from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.rpc.messages.replicas import MISSING, CopiesReply, CopyReply, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, TIME, Replicas, route
 
-ROUTE = route(())
+ROUTE, RULES = route(()), QuorumRules()
 OLD = EMPTY.write(b"a" * 8, b"old", {}, 0)
 NEW = OLD.write(b"a" * 8, b"new", OLD.context(), 0)
 HELD = [
@@ -86,7 +87,7 @@ async def outcome(replicas, done, held):
 
 async def check_ends_alike(way, quorum):
     for copies in product(HELD, repeat=len(way.slots)):
-        held = dict(zip(way.preference.primaries, copies, strict=True))
+        held = dict(zip(dict(way.slots), copies, strict=True))
         few, every = Replicas(), Replicas()
         hedged = begun(few, way, quorum)
         of_all = every.read(every.context(N5, read_repair=False), b"key", way, quorum)
@@ -112,45 +113,67 @@ async def test_hedged_read_matches_full_read_during_rebalance(r, notfound_ok):
     await check_ends_alike(route((), new=(N1, N2, N4)), quorum)
 
 
+@pytest.mark.parametrize("notfound_ok", [True, False])
+@pytest.mark.parametrize(
+    "way",
+    [
+        route((Slot(N1), Slot(N2), Slot(N4, N3))),
+        route((Slot(N1), Slot(N3), Slot(N4)), new=(N1, N2, N4)),
+    ],
+)
+async def test_hedged_read_matches_full_read_with_a_primary_down(way, notfound_ok):
+    await check_ends_alike(way, ReadQuorum(n=3, r=2, notfound_ok=notfound_ok, sloppy=False))
+
+
 async def test_read_during_rebalance_prefers_nodes_in_both_replica_sets():
     replicas = Replicas()
     begun(replicas, route((), new=(N4, N2, N3)), ReadQuorum(n=3, r=2))
     await replicas.until([N2, N3])
 
 
+def choose(latencies, way=ROUTE):
+    return latencies.choose_replicas(way, RULES.rule_for(way, ReadQuorum(n=3, r=2)))
+
+
 @pytest.mark.parametrize("slots", [(), (Slot(N1),)])
 def test_no_replicas_are_chosen_if_too_few_are_reachable(slots):
-    assert PeerLatencies(N5, lambda _: "").choose_replicas_among(slots, 2, {N1, N2}) is None
+    assert choose(PeerLatencies(N5, lambda _: ""), replace(ROUTE, slots=slots)) is None
 
 
 def test_departing_replica_reads_local_copy_without_counting_it():
-    slots = route((), new=(N4, N2, N3)).slots
-    assert PeerLatencies(N1, lambda _: "").choose_replicas_among(slots, 2, {N2, N3}) == (
-        N1,
-        [N2, N3],
-        [N4],
-    )
+    choice = choose(PeerLatencies(N1, lambda _: ""), route((), new=(N4, N2, N3)))
+    assert choice[:3] == (N1, [N2, N3], [N4])
 
 
 def test_read_during_rebalance_avoids_slow_peer():
-    latencies = PeerLatencies(N1, lambda _: "")
+    latencies, moving = PeerLatencies(N1, lambda _: ""), route((), new=(N1, N2, N4))
     latencies.record_answer(N3, 0.002)
+    latencies.record_answer(N4, 0.002)
     latencies.record_overdue(N2)
-    assert latencies.choose_replicas_among(ROUTE.slots, 2, {N1, N2}) is None
+    assert choose(latencies, moving).clock_replicas == [N3, N4]
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert latencies.choose_replicas_among(ROUTE.slots, 2, {N1, N2}) == (N1, [N2], [N3])
+    assert choose(latencies, moving).clock_replicas == [N2]
     latencies.record_answer(N2, 0.005)
-    assert latencies.choose_replicas_among(ROUTE.slots, 2, {N1, N2}) is None
+    assert choose(latencies, moving).clock_replicas == [N3, N4]
 
 
 @pytest.mark.parametrize(
-    "way",
+    ("way", "asked"),
     [
-        route((), new=(N1, N4, "n6")),
-        route((), new=(N1, N2, N5)),
-        route((), new=(N1, N2, N4, "n6")),
-        route((Slot(N1), Slot(N2), Slot(N4, N3))),
+        (route((), new=(N1, N4, "n6")), [N1, N2, N4]),
+        (route((), new=(N1, N2, N5)), [N1, N2]),
+        (route((), new=(N1, N2, N4, "n6")), [N1, N2, N4]),
+        (route((Slot(N1), Slot(N2), Slot(N4, N3))), [N1, N2]),
     ],
+)
+async def test_read_asks_only_the_primaries_that_it_needs(way, asked):
+    replicas = Replicas()
+    assert begun(replicas, way, ReadQuorum(n=3, r=2)) is not None
+    assert replicas.names() == asked
+
+
+@pytest.mark.parametrize(
+    "way", [route((Slot(N1), Slot(N4, N3))), route((Slot(N4), Slot("n6")), new=(N1, N4, "n6"))]
 )
 async def test_hedging_is_skipped_for_unsuitable_routes(way):
     assert begun(Replicas(), way, ReadQuorum(n=3, r=2)) is None
@@ -172,13 +195,13 @@ def test_remote_zone_is_chosen_only_if_faster_or_local_peer_is_overdue():
     latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
     latencies.record_answer(N1, 0.002)
     latencies.record_answer(N2, 0.003)
-    assert latencies.choose_replicas(ROUTE.slots, 2) == (N3, [N2], [N1])
+    assert choose(latencies)[:3] == (N3, [N2], [N1])
     latencies.record_overdue(N2)
-    assert latencies.choose_replicas(ROUTE.slots, 2).clock_replicas == [N1]
+    assert choose(latencies).clock_replicas == [N1]
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert latencies.choose_replicas(ROUTE.slots, 2).clock_replicas == [N2]
+    assert choose(latencies).clock_replicas == [N2]
     latencies.record_answer(N2, 0.005)
-    assert latencies.choose_replicas(ROUTE.slots, 2).clock_replicas == [N1]
+    assert choose(latencies).clock_replicas == [N1]
 
 
 def test_p95_ignores_rare_and_old_delays():

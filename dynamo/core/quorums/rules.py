@@ -1,0 +1,101 @@
+"""Decides which successful replies complete a request, once for all routes of the same shape.
+
+A batch cannot afford a `Tally` for each request. It only records who has replied, as one bit for
+each slot of the route, and looks that number up in a *rule*. The rule asks `Tally` and the majority
+rule (`grace.py`) the first time, and then remembers the answer. Dead primaries, stand-ins, moves
+and `node_confirms` therefore need no quorum logic of their own on the fast path.
+
+    slots A, B and D (standing in for C), W = 2
+    A        0b001   SHORT
+    A, D     0b101   LACKS_PRIMARIES
+    A, B     0b011   COMPLETE
+
+A rule assumes that the other nodes may still reply. After a failure, the request needs a `Tally`.
+"""
+
+import enum
+from collections.abc import Callable, Hashable
+from functools import lru_cache, partial
+from typing import Final
+
+from dynamo.core.cluster.ring import Route, Slot
+from dynamo.core.quorums.grace import primaries_to_await
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.requirements import Sets
+from dynamo.core.quorums.tally import QuorumVerdict, Tally
+
+RULES_MAX: Final = 512
+"""The most cached rules. Clients choose their quorums, so the number has no natural limit."""
+
+ANSWERS_MAX: Final = 128
+"""The most answers that one rule remembers. This covers all subsets of seven nodes."""
+
+ALL_SLOTS: Final = -1
+"""The bit mask in which every node of a route has replied."""
+
+
+class Progress(enum.Enum):
+    """How far a set of successful replies takes a request."""
+
+    SHORT = "they do not meet the quorum"
+    LACKS_PRIMARIES = "they meet the quorum, but not the majority rule"
+    COMPLETE = "they meet both"
+
+
+# Aliases, because each reply is tested and a global is faster than an enum member.
+SHORT: Final = Progress.SHORT
+LACKS_PRIMARIES: Final = Progress.LACKS_PRIMARIES
+COMPLETE: Final = Progress.COMPLETE
+
+QuorumRule = Callable[[int], Progress]
+"""Judges a bit mask, in which bit i is set if the node in the route's slot i has succeeded."""
+
+
+class QuorumRules:
+    """A bounded cache of rules. Routes that differ only in their nodes' names share a rule."""
+
+    def __init__(self) -> None:
+        self._rules: dict[Hashable, QuorumRule] = {}
+        self._shape_of = lru_cache(maxsize=4096)(_shape_of)
+
+    def rule_for(self, route: Route, quorum: ReadQuorum | WriteQuorum) -> QuorumRule:
+        """The rule for a request. For a read, it is valid only for the replies of primaries."""
+        preference = route.preference
+        shape = self._shape_of(route.slots, len(preference.primaries), preference.sets)
+        if quorum.node_confirms and preference.machines:
+            machines = [preference.machines[node] for node, _ in route.slots]
+            shape = shape, *map(machines.index, machines)
+        rule = self._rules.get((shape, quorum))
+        if rule is None:
+            if len(self._rules) >= RULES_MAX:
+                self._rules.clear()
+            rule = lru_cache(maxsize=ANSWERS_MAX)(partial(judge_replies, route, quorum))
+            self._rules[shape, quorum] = rule
+        return rule
+
+
+def judge_replies(route: Route, quorum: ReadQuorum | WriteQuorum, mask: int) -> Progress:
+    """What a rule returns, computed without a cache."""
+    preference = route.preference
+    tally = Tally(quorum, route.slots, preference.sets, preference.machines)
+    for node, _ in slots_in(route, mask):
+        tally.record_success(node)
+    if tally.verdict is not QuorumVerdict.MET:
+        return SHORT
+    if primaries_to_await(quorum, preference.replica_sets, tally.good, tally.awaited):
+        return LACKS_PRIMARIES
+    return COMPLETE
+
+
+def slots_in(route: Route, mask: int) -> list[Slot]:
+    """The slots of a route whose bits are set in `mask`."""
+    return [slot for position, slot in enumerate(route.slots) if mask >> position & 1]
+
+
+def _shape_of(slots: tuple[Slot, ...], primary_count: int, sets: Sets) -> Hashable:
+    """The sizes of the replica sets, and for each slot its role and the sets in which it counts."""
+    roles = [
+        (stands_in_for is None, *[(stands_in_for or node) in nodes for nodes in sets])
+        for node, stands_in_for in slots
+    ]
+    return primary_count, *map(len, sets), *roles
