@@ -26,7 +26,8 @@ nodes resume their actors safely (`actors/`, or `--only actors`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
-`--only conditions` the same for the keys of consistent buckets (`conditions/`).
+`--only conditions` the same for the keys of consistent buckets (`conditions/`). `--only late`
+delivers client requests after their timeout, and twice (`late/`).
 """
 
 import argparse
@@ -58,6 +59,8 @@ from tests.simulation.swarm.grace import trial as of_grace
 from tests.simulation.swarm.grace.plans import draw as draw_grace
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
+from tests.simulation.swarm.late import trial as of_late
+from tests.simulation.swarm.late.plans import draw as draw_late
 from tests.simulation.swarm.onset import trial as of_onset
 from tests.simulation.swarm.onset.plans import draw as draw_onset
 from tests.simulation.swarm.ordering import trial as of_ordering
@@ -69,7 +72,7 @@ from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
-RETRIES, ACTORS = "retries", "actors"
+RETRIES, ACTORS, LATE = "retries", "actors", "late"
 
 
 def run(
@@ -140,6 +143,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_ordering.follow(seed, draw_ordering(seed), **how)
     if only == CONDITIONS:
         return of_conditions.follow(seed, of_conditions.draw(seed), **how)
+    if only == LATE:
+        return of_late.follow(seed, draw_late(seed), keep_all=keep_all)
     if only == GUARDS or (not only and has_guards(seed, regions=regions)):
         return of_guards.follow(seed, draw_guards(seed), **how)
     if only == ONSET or (not only and has_onset(seed, regions=regions)):
@@ -240,7 +245,7 @@ def main() -> None:
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
         "--only",
-        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, RETRIES, ACTORS, *FEATURES],
+        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, RETRIES, ACTORS, LATE, *FEATURES],
         help="the clients of this feature alone",
     )
     asked = parser.parse_args()

@@ -1,0 +1,31 @@
+"""Turns a seed into the plan for a simulation in which client requests arrive late or twice."""
+
+import random
+from dataclasses import dataclass
+
+OUTAGES = ("client link", "node network", "freeze")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LatePlan:
+    """One simulation.
+
+    Attributes:
+        outages: the kind and duration in seconds of each outage in which clients abandon writes.
+        resent_writes: the number of writes that are delivered twice.
+        sends_keys: false makes the clients resend writes without the retry headers.
+    """
+
+    nodes: int = 3
+    outages: tuple[tuple[str, float], ...] = tuple((kind, 2.5) for kind in OUTAGES)
+    resent_writes: int = 40
+    sends_keys: bool = True
+
+
+def draw(seed):
+    """The plan for a seed."""
+    rng = random.Random(f"{seed}/late")
+    return LatePlan(
+        nodes=rng.choice((3, 3, 4, 5)),
+        outages=tuple((kind, rng.choice((2.1, 2.5, 7.0))) for kind in rng.sample(OUTAGES, 2)),
+    )

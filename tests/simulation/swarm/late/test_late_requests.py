@@ -1,0 +1,37 @@
+"""Late and resent requests keep their guarantees, and the checks detect missing safeguards."""
+
+import pytest
+
+from tests.search import SEARCH
+from tests.simulation.swarm.late.plans import LatePlan
+from tests.simulation.swarm.late.trial import follow
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+
+def broken_rules(plan):
+    return {violation.rule for violation in follow(1, plan).violations}
+
+
+def test_late_and_resent_writes_do_not_destroy_newer_data():
+    result = follow(SEARCH.seed, LatePlan(resent_writes=100))
+    assert not result.violations, str(result)
+    assert result.seen["tombstones_collected"]
+
+
+@pytest.mark.parametrize(
+    ("outage", "name", "value"),
+    [
+        ("client link", "dynamo.client.network.pool.LINGER_RESET", bytes(8)),
+        ("freeze", "dynamo.api.freezes.FREEZE_S_MIN", 10.0),
+    ],
+    ids=["no reset", "no freeze guard"],
+)
+def test_abandoned_write_that_starts_is_detected(monkeypatch, outage, name, value):
+    monkeypatch.setattr(name, value)
+    assert broken_rules(LatePlan(outages=((outage, 2.1),), resent_writes=0)) == {"abandoned write"}
+
+
+def test_resending_without_idempotency_keys_is_detected():
+    rules = broken_rules(LatePlan(outages=(), resent_writes=100, sends_keys=False))
+    assert rules >= {"definite response", "at most once", "own sibling", "discarded record"}
