@@ -94,14 +94,14 @@ class Value:
         return self.policy is Conflicts.SIBLINGS or bool(self.datatype_state and not self.deleted)
 
     @property
-    def is_reclaimed(self) -> bool:
-        """Whether this is a tombstone that stands for expired values rather than for a delete."""
-        return self.deleted and self.content_type == EXPIRED_TYPE
-
-    @property
     def is_touch(self) -> bool:
         """Whether this is a touch: a marker that changes the expiry of its siblings."""
         return self.deleted and self.content_type == TOUCH_TYPE
+
+
+def is_reclaimed(value: Value) -> bool:
+    """Whether a value is a tombstone that stands for expired values rather than for a delete."""
+    return value.deleted and value.content_type == EXPIRED_TYPE
 
 
 class _Unfrozen:

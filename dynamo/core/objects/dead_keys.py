@@ -22,7 +22,7 @@ from dynamo.core.encoding.codec import (
 )
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.values import EXPIRED_TYPE, Value
+from dynamo.core.values import EXPIRED_TYPE, Value, is_reclaimed
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.core.versioning.stamps import inherited_stamps
 from dynamo.errors import CodecError
@@ -124,7 +124,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = Fa
         return encode_value(encode_version(version, at_ms))
     policies = {value.policy for value in values}
     policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
-    has_delete = any(one.deleted and not (one.is_touch or one.is_reclaimed) for one in values)
+    has_delete = any(one.deleted and not (one.is_touch or is_reclaimed(one)) for one in values)
     kind = EXPIRED_TYPE if has_expired and not has_delete else ""
     tombstone = Value(
         body=b"", content_type=kind, modified_at_ms=at_ms, deleted=True, policy=policy

@@ -13,7 +13,7 @@ from dynamo.core.encoding.codec import encoded_context_of
 from dynamo.core.ids import Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.values import Value
+from dynamo.core.values import Value, is_reclaimed
 from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, etag_of_siblings
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import only_stand_ins
@@ -92,7 +92,7 @@ def object_view_of(
         exists = exists or not value.deleted
         may_expire = may_expire or value.expires_at_ms is not None
         if value.deleted:
-            may_expire = may_expire or value.is_reclaimed
+            may_expire = may_expire or is_reclaimed(value)
         elif value.datatype_state:
             is_typed = True
     if not (may_expire or is_typed):
@@ -106,7 +106,7 @@ def object_view_of(
     shown = [
         (dot, value)
         for dot, value in values
-        if not (value.has_expired(now_ms) or value.is_reclaimed)
+        if not (value.has_expired(now_ms) or is_reclaimed(value))
     ]
     expired = len(values) - len(shown)
     exists = any(not value.deleted for _, value in shown)
