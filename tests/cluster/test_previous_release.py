@@ -111,7 +111,7 @@ async def test_upgrade_with_a_node_down_loses_no_write_and_delivers_every_hint(o
         for node in nodes:  # with R=1, a primary returns its own copy
             async with Client([node.url], direct=False) as client:
                 found = await client.bucket("b").get_many(written, r=1, timeout_s=60)
-            assert [one.value for one in found] == [key.encode() for key in written]
+            assert [one.value.body for one in found] == [key.encode() for key in written]
 
     for node in nodes:  # only hints may repair the replicas
         settings = node.settings.read_text() + "anti_entropy = false\nread_repair = false\n"
