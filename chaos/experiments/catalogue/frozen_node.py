@@ -154,7 +154,7 @@ class FrozenNode(Experiment):
     name = "frozen-node"
     hypothesis = (
         "Requests route around a paused node even before it is suspected. When the node resumes, it"
-        " executes old requests; each such write becomes a sibling and hides nothing."
+        " rejects the client writes that were waiting, and writes in progress hide nothing."
     )
     faults = (
         "One node receives SIGSTOP, which leaves its connections open, and SIGCONT about seven"
