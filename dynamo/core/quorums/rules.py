@@ -59,7 +59,7 @@ class QuorumRules:
         self._shape_of = lru_cache(maxsize=4096)(_shape_of)
 
     def rule_for(self, route: Route, quorum: ReadQuorum | WriteQuorum) -> QuorumRule:
-        """The rule for a request. For a read, it is valid only for the replies of primaries."""
+        """The rule for a request. A read may count a stand-in only through a `ReadTally`."""
         preference = route.preference
         shape = self._shape_of(route.slots, len(preference.primaries), preference.sets)
         if quorum.node_confirms and preference.machines:

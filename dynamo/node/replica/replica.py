@@ -25,7 +25,7 @@ from dynamo.errors import (
     NotReady,
     StorageError,
 )
-from dynamo.node.calls import DONE
+from dynamo.node.calls import DONE, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, immediate_handler
@@ -246,6 +246,18 @@ class Replica(Part):
             return self._held(key, None, version_only)
         except StorageError:
             return None
+
+    def has_newer_hint(self, primary: NodeId, key: bytes, clock: bytes) -> bool:
+        """Whether a hint that can be read immediately has a write that `clock` does not cover."""
+        try:
+            if self.fetcher.is_cold and not self._hints.is_cached(primary, key):
+                return False
+            held = self._held(key, primary, version_only=True)
+            if held in (MISSING, clock):
+                return False
+            return not decode_clock_reply(clock).covers(decode_clock_reply(held))
+        except DynamoError:
+            return False
 
     def newest_copy(self, key: bytes) -> bytes:
         """The state that the next write of a key builds on, even if it is not durable yet.

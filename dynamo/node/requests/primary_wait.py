@@ -26,7 +26,7 @@ class PrimaryWait:
         self._detector = detector
         self._quorum = quorum
         self._sets = preference.replica_sets
-        self._until_s = until_s
+        self.until_s = until_s
         self._past_grace: set[NodeId] = set()
         self._probed_from_s: float | None = None
         self._delivered_s: dict[NodeId, float] = {}
@@ -34,7 +34,7 @@ class PrimaryWait:
 
     def awaited(self, included: Set[NodeId], pending: Set[NodeId]) -> set[NodeId]:
         """The primaries in `pending` that the request must wait for, given the evidence so far."""
-        if self._ctx.stopwatch_s() >= self._until_s - TIMER_SLACK_S:
+        if self._ctx.stopwatch_s() >= self.until_s - TIMER_SLACK_S:
             return set()
         return primaries_to_await(
             self._quorum, self._sets, included | self._serving, pending - self._past_grace

@@ -13,12 +13,12 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
-from dynamo.errors import NoDiskSpace, OutOfSpace
+from dynamo.errors import HintsFull, NoDiskSpace, OutOfSpace
 from dynamo.node.peers.dispatch import RequestDispatcher
 from dynamo.rpc.messages.replicas import HintPuts
 from dynamo.storage.tables import Table
 from tests.simulation.support import lasting_faults
-from tests.simulation.support.asking import get, key_of, seen_in
+from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, misplaced, unsettled
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
@@ -105,7 +105,10 @@ def test_hints_share_a_message_only_at_their_feature_level(hint_messages, level,
 
 def test_acknowledgement_as_primary_does_not_count_for_a_rejected_hint():
     async def scenario(world):
-        world.node("n2").stores.hints.quota.bytes_max = 1
+        def reject_later(*arguments):
+            world.loop.call_later(0.02, arguments[-1], HintsFull("full"))
+
+        world.node("n2").stores.hints.merge = reject_later
         keys = keys_with(world, n2=None, n4=None) + keys_with(world, n2="n3")
         errors = await put_batch(world, keys, W3)
         assert [*map(type, errors)] == [type(None)] * 4 + [OutOfSpace] * 4
@@ -240,6 +243,52 @@ def test_read_asks_the_stand_in_once_a_second_primary_stalls(coordinator):
         world.pause("n4")
         began_s = world.loop.time()
         assert seen_in(await get(world, coordinator, key, R2)).values == {"v"}
-        assert world.loop.time() - began_s < 0.3
+        assert world.loop.time() - began_s < 0.02
 
     with_n3_down(scenario, nodes=4)
+
+
+@pytest.mark.parametrize(("timeout_s", "min_s", "max_s"), [(0.1, 0, 0.02), (0.33, 0.03, 0.07)])
+def test_read_without_siblings_asks_the_stand_in_when_its_grace_ends(timeout_s, min_s, max_s):
+    async def read(node, key):
+        request = node.coordinator.get(key, R2, timeout_s=timeout_s)
+        request.conflicts = Conflicts.LATEST
+        return await request
+
+    async def scenario(world):
+        key = keys_with(world, n2="n3")[0]
+        assert await put_batch(world, [key], W3) == [None]
+        world.pause("n4")
+        began_s = world.loop.time()
+        assert seen_in(await world.call("n1", partial(read, key=key))).values == {"v"}
+        assert min_s < world.loop.time() - began_s < max_s
+
+    with_n3_down(scenario, nodes=4)
+
+
+def test_write_that_only_stand_ins_had_space_for_can_be_read():
+    async def scenario(world):
+        key = keys_with(world, n2="n3", n4=None)[0]
+        world.note_lack_of_space()
+        world.machines["n1"].disk.full = world.machines["n4"].disk.full = True
+        await put(world, "n2", key, "v", W2)
+        world.network.link("n1", "n4").base_s = 0.0004
+        for pair in ("n1", "n2"), ("n2", "n1"), ("n4", "n1"), ("n2", "n4"), ("n4", "n2"):
+            world.network.link(*pair).base_s = 0.0001
+        for name in ("n1", "n2"):
+            assert seen_in(await get(world, name, key, R2)).values == {"v"}
+
+    still = replace(OPTIONS.weather, jitter_s=0)
+    with_n3_down(scenario, excused=["failed to store a write"], weather=still)
+
+
+def test_cached_route_follows_further_failures_and_lagging_nodes():
+    async def scenario(world):
+        key, view = keys_with(world, n2="n3", n4=None)[0], world.node("n1").view
+        view.reachable.remove("n2")
+        assert slots_of(world, key) == {"n1": None, "n4": None, "n5": "n3"}
+        for name in ("n1", "n4"):
+            view.lagging = {name}
+            assert [*slots_of(world, key)][-1] == name
+
+    with_n3_down(scenario)

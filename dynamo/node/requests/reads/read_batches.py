@@ -18,11 +18,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynamo.core.cluster.ring import Route
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.rules import COMPLETE, QuorumRule, QuorumRules
-from dynamo.core.receipts import QuorumTrace
+from dynamo.core.quorums.rules import COMPLETE, QuorumRules
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -33,10 +31,10 @@ from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, WriteRequest
 from dynamo.node.requests.phases import HAS_READ, ReadingPhase
 from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair
+from dynamo.node.requests.reads.batched_read import BatchedRead
 from dynamo.node.requests.reads.hedged_call import HedgedCall
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.slow_read import SlowPathRead
-from dynamo.node.requests.tracing import Replies, trace_of_replies
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
     CopiesReply,
@@ -48,60 +46,11 @@ from dynamo.rpc.messages.replicas import (
 _CLOCK_REPLICAS: Final = attrgetter("choice.clock_replicas")
 
 
-class _BatchedRead(Struct, eq=False):
-    """One read in a batch.
-
-    Attributes:
-        sources: the nodes that are asked for the object. The others are asked for its clock.
-        answers: by node, the object or clock that it has returned, and the arrival time.
-        answered: the same nodes, as a bit mask for `rule`.
-        hedges: how many extra primaries were asked because others were slow.
-        state: the object, once a source has answered.
-        clock: the clock of the first answer.
-        is_open: the batch may still complete this read.
-        is_unanimous: all answers so far have the same clock.
-        fallback_read: the slow-path read of all replicas, which gets all later answers.
-    """
-
-    request: AnyKeyRequest
-    me: NodeId
-    route: Route
-    rule: QuorumRule
-    choice: ReplicaChoice
-    sources: tuple[NodeId, ...]
-    answers: dict[NodeId, tuple[bytes, float]]
-    answered: int = 0
-    state: bytes | None = None
-    clock: bytes | None = None
-    hedges: int = 0
-    is_open: bool = True
-    is_unanimous: bool = True
-    fallback_read: SlowPathRead | None = None
-
-    def asked_nodes(self) -> list[NodeId]:
-        """The primaries that have been asked so far."""
-        source, clock_replicas, spares, _ = self.choice
-        return [source, *clock_replicas, *spares[: self.hedges]]
-
-    def can_replace(self, late: NodeId, spare: NodeId) -> bool:
-        """Whether the read could complete with the answer of `spare` instead of `late`."""
-        if late in self.sources and spare in self.route.preference.newcomers:
-            return False
-        bits = [self.choice.bits[node] for node in (*self.asked_nodes(), spare) if node != late]
-        return self.rule(sum(bits)) is COMPLETE
-
-    def reply_trace(self) -> QuorumTrace:
-        """The replicas' answers so far, for a receipt. All show the first answer's vector clock."""
-        slots = [(node, None) for node in self.asked_nodes()]
-        replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
-        return trace_of_replies(self.me, self.request.began_s, slots, {}, replies)
-
-
 class _Question(Struct):
     """What one read asks of one peer: the object, or only its clock."""
 
     node: NodeId
-    read: _BatchedRead
+    read: BatchedRead
     wants_object: bool
 
 
@@ -135,7 +84,7 @@ class ReadBatches:
 
     # -- 1. choose R primaries from the key's preference list (4.3) --------------------------------
 
-    def _choose_replicas(self, requests: list[AnyKeyRequest]) -> list[_BatchedRead]:
+    def _choose_replicas(self, requests: list[AnyKeyRequest]) -> list[BatchedRead]:
         me, reads = self._ctx.me, []
         for request in requests:
             quorum, write = request.read, request.write
@@ -144,11 +93,18 @@ class ReadBatches:
                 route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
             rule = self._rules.rule_for(route, quorum)
             choice = self._latencies.choose_replicas(route, rule)
-            if choice is None:
+            if choice is None or (
+                len(choice.bits) < len(route.slots) and self._is_impaired(choice)
+            ):
                 self._to_slow_path(request, FallbackReason.PLACEMENT)
             else:
-                reads.append(_BatchedRead(request, me, route, rule, choice, (choice.source,), {}))
+                reads.append(BatchedRead(request, me, route, rule, choice, (choice.source,), {}))
         return reads
+
+    def _is_impaired(self, choice: ReplicaChoice) -> bool:
+        """Whether a chosen primary is known to be slow or full, so a stand-in may do better."""
+        is_full = choice.source == self._ctx.me and not self._replica.has_free_space
+        return is_full or not self._view.lagging.isdisjoint([choice.source, *choice.clock_replicas])
 
     def _zone_of(self, node: NodeId) -> str:
         placement = self._view.ring.placement
@@ -157,7 +113,7 @@ class ReadBatches:
 
     # -- 2. ask them for their versions ------------------------------------------------------------
 
-    def _ask_replicas(self, reads: list[_BatchedRead]) -> None:
+    def _ask_replicas(self, reads: list[BatchedRead]) -> None:
         """Read the copies that this node holds, and ask the peers for the rest."""
         me, questions, agreed = self._ctx.me, [], []
         own = [read.request.encoded for read in reads if read.choice.source == me]
@@ -236,11 +192,19 @@ class ReadBatches:
                 elif why:
                     self._fall_back(read, why)
                 elif read.rule(read.answered) is COMPLETE and read.state is not None:
-                    agreed.append(read)
+                    if len(read.choice.bits) < len(read.route.slots) and self._has_newer_hint(read):
+                        self.hand_over_to_slow_path(read, FallbackReason.DIFFER, needs_object=False)
+                    else:
+                        agreed.append(read)
         self.finish_agreed_reads(agreed)
 
+    def _has_newer_hint(self, read: BatchedRead) -> bool:
+        """Whether this node is the read's stand-in, and holds a write that the primaries lack."""
+        primary, key = dict(read.route.slots).get(read.me), read.request.encoded
+        return primary is not None and self._replica.has_newer_hint(primary, key, read.clock or b"")
+
     def _add_answer(
-        self, read: _BatchedRead, node: NodeId, data: bytes | None, at_s: float, *, is_object: bool
+        self, read: BatchedRead, node: NodeId, data: bytes | None, at_s: float, *, is_object: bool
     ) -> FallbackReason | None:
         """Record a replica's object or clock. Returns why the read needs the slow path, if it does.
 
@@ -267,7 +231,7 @@ class ReadBatches:
             return FallbackReason.DIFFER
         return None if data or read.request.read.notfound_ok else FallbackReason.DIFFER
 
-    def _adopt_newest_local_state(self, read: _BatchedRead, clock: bytes) -> bool:
+    def _adopt_newest_local_state(self, read: BatchedRead, clock: bytes) -> bool:
         """For a Paxos read, adopt the newest local state if it covers a peer's `clock`.
 
         A peer is often behind while a key is being written. The merge of the two answers is then
@@ -290,7 +254,7 @@ class ReadBatches:
 
     # -- 4. answer, and compare the other primaries afterwards for read repair (5) -----------------
 
-    def finish_agreed_reads(self, reads: list[_BatchedRead]) -> None:
+    def finish_agreed_reads(self, reads: list[BatchedRead]) -> None:
         """Finish the reads on which enough primaries agree."""
         requests = []
         for read in reads:
@@ -334,30 +298,31 @@ class ReadBatches:
             return False
         awaited, preference = {node: reads[0].request.began_s}, reads[0].route.preference
         needed = min(one.request.read_witnesses for one in reads)
-        if not self._senders.stragglers.find(awaited, needed, preference).stragglers:
-            return True
-        for read in reads:
+        stragglers, _ = self._senders.stragglers.find(awaited, needed, preference)
+        now_s = self._ctx.stopwatch_s()
+        for read in [one for one in reads if stragglers or one.leaves_at_s <= now_s]:
             self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
-        return False
+        return not stragglers
 
     def hedge_with_spare_primary(
-        self, read: _BatchedRead, late: NodeId, questions: list[_Question]
+        self, read: BatchedRead, late: NodeId, questions: list[_Question]
     ) -> None:
-        """Add a request to one more primary to `questions`, because the node `late` is overdue.
+        """Add requests to further primaries to `questions`, because the node `late` is overdue.
 
-        If that primary cannot take the late one's place, the slow path asks all nodes instead.
+        If they cannot take its place, the slow path asks all nodes as soon as that could help.
         """
-        spares = read.choice.spares[read.hedges :]
-        self._ctx.counters.reads_hedged += bool(spares) and not read.hedges
-        if not spares and (read.state is not None or not read.hedges):
-            return  # there is nobody else to ask
-        if not spares or not read.can_replace(late, spares[0]):
-            self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
+        ctx = self._ctx
+        ctx.counters.reads_hedged += bool(read.choice.spares) and not read.hedges
+        if spares := read.spares_to_replace(late):
+            read.hedges += len(spares)
+            if late in read.sources:
+                read.sources += (spares[0],)
+            questions += [_Question(node, read, node in read.sources) for node in spares]
             return
-        read.hedges += 1
-        if is_source := late in read.sources:
-            read.sources += (spares[0],)
-        questions.append(_Question(spares[0], read, wants_object=is_source))
+        if len(read.asked_nodes()) < len(read.route.slots):
+            read.leaves_at_s = read.earliest_without_s(late, ctx, self._senders.stragglers)
+        if read.leaves_at_s <= ctx.stopwatch_s() or (read.hedges and read.state is None):
+            self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
 
     def _on_deadline(self, questions: list[_Question]) -> None:
         """At the batch's earliest deadline, move its open reads to the slow path.
@@ -379,7 +344,7 @@ class ReadBatches:
                 read.fallback_read.on_reply(node, error)
 
     def hand_over_to_slow_path(
-        self, read: _BatchedRead, why: FallbackReason, *, needs_object: bool
+        self, read: BatchedRead, why: FallbackReason, *, needs_object: bool
     ) -> None:
         """Move a read to the slow path, which asks all replicas and reuses its answers."""
         request, unasked = read.request, read.choice.spares[read.hedges :]
@@ -406,7 +371,7 @@ class ReadBatches:
         of_all.continue_from_batch(request.began_s, sources, read.answers, unasked)
         self._fall_back(read, why)
 
-    def _fall_back(self, read: _BatchedRead, why: FallbackReason) -> None:
+    def _fall_back(self, read: BatchedRead, why: FallbackReason) -> None:
         """Move a read to the slow path, which starts over unless `read.fallback_read` is set."""
         read.is_open = False
         self._to_slow_path(read.request, why)

@@ -4,6 +4,7 @@ from collections.abc import Set
 
 from msgspec import Struct
 
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.rules import COMPLETE, LACKS_PRIMARIES, QuorumRule, slots_in
@@ -61,10 +62,14 @@ class BatchedWrite(Struct, eq=False):
         )
         return wait is not None and bool(wait.awaited(*self.stored_and_awaited()))
 
-    def is_past_grace(self) -> bool:
+    def is_released(self) -> bool:
         """Whether the majority rule has held the write back, and no longer does. May probe."""
-        wait = self.primary_wait
-        return wait is not None and not wait.poll(*self.stored_and_awaited())
+        if (wait := self.primary_wait) is None:
+            return False
+        attempt, (stored, awaited) = self.request.attempt, self.stored_and_awaited()
+        if not (attempt.write_condition or root_chunk_ids_in_encoded(attempt.written)):
+            wait.track_delivery(awaited)  # replicas can serve such a write before it is durable
+        return not wait.poll(stored, awaited)
 
     def needs_any_of(self, nodes: Set[NodeId]) -> bool:
         """Whether the write would still be waiting after all other nodes have stored it."""
@@ -84,7 +89,7 @@ class BatchedWrite(Struct, eq=False):
     def hand_over(self, writer: Writer, sent_s: float, replied_s: ReplyTimes) -> SlowPathWrite:
         """Continue as a `SlowPathWrite`. Even an acknowledged write must still reach N nodes."""
         request, attempt = self.request, self.request.attempt
-        self.slow_write = write = writer.new_write(request, self.route)
+        self.slow_write = write = writer.new_write(request, self.route, self.primary_wait)
         write.continue_from_batch(
             attempt.written,
             sent_s,

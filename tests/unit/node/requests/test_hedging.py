@@ -36,7 +36,7 @@ def begun(replicas, way, quorum):
     """The future of a key request whose batch has begun to read it; None if the batch falls back at
     once.
     """
-    view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way, reachable=set())
+    view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way, reachable=set(), lagging=set())
     nothing = SimpleNamespace(own_copies=lambda *_: [])
     ctx = replicas.context(N5, read_repair=False, stopwatch_s=lambda: 0.0)
     done, tasks = ctx.loop.create_future(), []
