@@ -12,9 +12,9 @@ from typing import Any, Final
 from zlib import crc32
 
 from dynamo.api.objects import ObjectService
+from dynamo.core.cluster.route_rules import ALL_SLOTS, COMPLETE, SHORT, QuorumRules
 from dynamo.core.objects import conflicts
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
-from dynamo.core.quorums.rules import ALL_SLOTS, COMPLETE, SHORT, QuorumRules
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import ConditionFailed

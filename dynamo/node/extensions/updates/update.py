@@ -36,6 +36,7 @@ from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.route_rules import ALL_SLOTS, SHORT
 from dynamo.core.datatypes.operations import (
     GroupUpdate,
     ObjectOperation,
@@ -49,7 +50,6 @@ from dynamo.core.datatypes.versions import make_unpacker, pack
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_context
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.quorums.rules import ALL_SLOTS, SHORT
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY

@@ -5,8 +5,8 @@ import math
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.route_rules import COMPLETE, LACKS_PRIMARIES, SHORT, QuorumRule
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.rules import COMPLETE, LACKS_PRIMARIES, SHORT, QuorumRule
 from dynamo.core.receipts import QuorumTrace
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.straggler_detector import StragglerDetector

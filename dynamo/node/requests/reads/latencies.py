@@ -11,8 +11,8 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.route_rules import COMPLETE, QuorumRule
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.rules import COMPLETE, QuorumRule
 
 SAMPLES = 64
 """Latencies kept per peer.

@@ -8,7 +8,7 @@ A batch handles only the usual case: enough primaries answer from complete copie
 clock, and the key exists or `notfound_ok` is set. In any other case the read takes the slow path
 (`get.py`), which asks the remaining primaries and the stand-ins at once, and merges what differs.
 So a batched read behaves like a read of all replicas whose other requests are slow, and has the
-same guarantees. `core/quorums/rules.py` says which primaries are enough.
+same guarantees. `core/cluster/route_rules.py` says which primaries are enough.
 """
 
 import math
@@ -18,9 +18,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from dynamo.core.cluster.route_rules import COMPLETE, QuorumRules
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.rules import COMPLETE, QuorumRules
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime

@@ -4,10 +4,9 @@ from collections.abc import Set
 
 from msgspec import Struct
 
-from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.ring import Route, Slot
+from dynamo.core.cluster.route_rules import COMPLETE, LACKS_PRIMARIES, QuorumRule, slots_in
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.rules import COMPLETE, LACKS_PRIMARIES, QuorumRule, slots_in
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE
@@ -17,6 +16,7 @@ from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.phases import WritingPhase
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.requests.tracing import Replies, trace_of_replies
+from dynamo.node.requests.writes.hooks import WriteHooks
 from dynamo.node.requests.writes.slow_write import SlowPathWrite
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.base import Done
@@ -49,6 +49,11 @@ class BatchedWrite(Struct, eq=False):
     primary_wait: PrimaryWait | None = None
     slow_write: SlowPathWrite | None = None
 
+    def needs_collection_hint(self, hooks: WriteHooks) -> bool:
+        """Whether it is a large collection with a primary down, whose hint awaits the quorum."""
+        is_root = hooks.is_collection_root(self.request.attempt.written)
+        return is_root and {*self.route.slots} != {*self.route.preference.slots}
+
     def stored_and_awaited(self) -> tuple[set[NodeId], set[NodeId]]:
         """The nodes that have stored the write, and those that have not replied."""
         stored = {node for node, _ in slots_in(self.route, self.acked)}
@@ -62,12 +67,12 @@ class BatchedWrite(Struct, eq=False):
         )
         return wait is not None and bool(wait.awaited(*self.stored_and_awaited()))
 
-    def is_released(self) -> bool:
+    def is_released(self, hooks: WriteHooks) -> bool:
         """Whether the majority rule has held the write back, and no longer does. May probe."""
         if (wait := self.primary_wait) is None:
             return False
         attempt, (stored, awaited) = self.request.attempt, self.stored_and_awaited()
-        if not (attempt.write_condition or root_chunk_ids_in_encoded(attempt.written)):
+        if not (attempt.write_condition or hooks.is_collection_root(attempt.written)):
             wait.track_delivery(awaited)  # replicas can serve such a write before it is durable
         return not wait.poll(stored, awaited)
 

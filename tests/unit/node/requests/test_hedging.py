@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.core.cluster.ring import Ring, Slot
+from dynamo.core.cluster.route_rules import QuorumRules
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.quorums.quorum import ReadQuorum
-from dynamo.core.quorums.rules import QuorumRules
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import PeerLost
 from dynamo.node.requests.key_request import KeyRequest

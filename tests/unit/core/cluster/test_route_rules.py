@@ -3,8 +3,7 @@
 from random import Random
 
 from dynamo.core.cluster.ring import PreferenceList, Route, Slot
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.quorums.rules import (
+from dynamo.core.cluster.route_rules import (
     ALL_SLOTS,
     ANSWERS_MAX,
     COMPLETE,
@@ -15,6 +14,7 @@ from dynamo.core.quorums.rules import (
     judge_replies,
     slots_in,
 )
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from tests.search import sized
 
