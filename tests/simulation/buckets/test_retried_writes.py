@@ -12,7 +12,13 @@ from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.objects.generations import Generation
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
-from dynamo.errors import AttemptRejected, ConditionFailed, IdempotencyKeyReused, RequestError
+from dynamo.errors import (
+    AttemptRejected,
+    ConditionFailed,
+    IdempotencyKeyReused,
+    OutcomeUnknown,
+    RequestError,
+)
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import CARTS, on_globe
 from tests.simulation.support.copies import holders, primaries
@@ -169,8 +175,25 @@ def test_flush_rejects_only_earlier_writes(key, fault):
         if fault == "restart":
             world.crash(third)
             await world.start_all()
-        with pytest.raises(AttemptRejected):
+        with pytest.raises(OutcomeUnknown if fault == "restart" else AttemptRejected):
             await put(world, third, uuid, 1, key=key)
         assert bodies(await read(world, second, key)) == []
         await flush(world, first, key)
         await put(world, third, new_uuid(world), 1, key=key)
+
+
+def test_restarted_node_does_not_reject_a_write_from_after_the_flush():
+    @story()
+    async def _(world, first, second, third):
+        await flush(world, first, KEY)
+        await put(world, second, uuid := new_uuid(world), 1)
+        await remove(world, second, KEY)
+        world.crash(third)
+        await asyncio.sleep(1)
+        await world.start_all()
+        with pytest.raises(OutcomeUnknown):
+            await put(world, third, uuid, 1)
+        with pytest.raises(AttemptRejected):  # a client can still correct its clock
+            await put(world, third, new_uuid(world, -60_000), 1)
+        await put(world, second, uuid, 2)
+        assert bodies(await read(world, second, KEY)) == []

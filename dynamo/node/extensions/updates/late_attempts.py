@@ -12,7 +12,7 @@ from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.ledger import retry_window_ms
-from dynamo.errors import AttemptRejected
+from dynamo.errors import AttemptRejected, OutcomeUnknown
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -43,6 +43,10 @@ class LateAttemptGuard:
         """Raise `AttemptRejected` if the write may have taken effect and been forgotten.
 
         A ledger checks the retry window itself, because it may still have an older result.
+
+        Raises:
+            OutcomeUnknown: the key predates this node's start, so another node must decide. After a
+                rejection, the client would repeat a write that may still be stored.
         """
         now_ms = self._cluster_ms()
         if not has_ledger:
@@ -51,6 +55,12 @@ class LateAttemptGuard:
             since_flush_s = self._stopwatch_s() - self._flushed_s.get(encoded, self._started_s)
             # Both times are rounded down, so their difference can be too large by a millisecond.
             if now_ms - attempt.time_ms - 1 > 1000 * since_flush_s:
+                attempt.require_within_window(now_ms, self._window_ms)
+                if encoded not in self._flushed_s:
+                    raise OutcomeUnknown(
+                        "this node started after the idempotency key was generated; retry the"
+                        " write on another node"
+                    )
                 raise AttemptRejected("the idempotency key may predate the bucket's last flush")
 
     def _record_flush(self, fact: Fact) -> None:
