@@ -27,6 +27,7 @@ from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
+from dynamo.version import VERSION
 
 _ENDPOINT_CONNECTIONS_MAX = 100
 """The size of each endpoint's pool. There is no shared limit, which stalled nodes could exhaust."""
@@ -76,7 +77,7 @@ class Transport:
         connector = partial(ReportingConnector, ssl=tls, resolver=ThreadedDnsResolver(), limit=0)
         session = partial(
             aiohttp.ClientSession,
-            headers=credentials.headers,
+            headers={"User-Agent": f"dynamo-kv/{VERSION}", **credentials.headers},
             cookie_jar=aiohttp.DummyCookieJar(),
             # The application handles Content-Encoding: values are returned exactly as stored.
             auto_decompress=False,

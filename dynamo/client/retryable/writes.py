@@ -23,6 +23,7 @@ from dynamo.client.requests import ClientRequest, RetryState
 from dynamo.client.retryable.attempts import overdue_answers, time_of_rejection
 from dynamo.client.retryable.keys import IdempotencyKeys, Lane
 from dynamo.client.retryable.support import RetryMode, RetryModes, Send
+from dynamo.client.usage_warnings import NO_VALUE_FOUND
 from dynamo.core.ids import Bucket
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError, OutOfSpace
@@ -139,4 +140,5 @@ class WriteRetrier:
 def _settles_outcome(answer: HttpAnswer) -> bool:
     """Whether the response to a retry is the outcome of the whole write."""
     is_negative = answer.status == 412 or is_not_found(answer)
-    return answer.status <= 300 or (is_negative and has_reached_primary(answer))
+    is_stored = answer.status <= 300 or NO_VALUE_FOUND in answer.headers.get(WARNING, "")
+    return is_stored or (is_negative and has_reached_primary(answer))

@@ -6,6 +6,7 @@ key has the status that a request for it alone would have had.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec.json import Decoder
@@ -51,6 +52,7 @@ from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.resources.objects import warn_if_n_val_is_ignored
+from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
 from dynamo.http.value_headers import SESSION, VCLOCK
 
 _ONLY_FOR_ONE_KEY: Final = text_reply(
@@ -105,7 +107,8 @@ class BulkHandlers:
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Delete many keys."""
         run = self._api.bulk.delete_many
-        kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, _render_deleted)
+        show = partial(_render_deleted, request)
+        kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, show)
         return self._answer(kind, request, target, parse_parameters(query))
 
     async def _answer(
@@ -249,9 +252,12 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
         result.primaries = 0
 
 
-def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
+def _render_deleted(request: HttpRequest, result: BulkResult, deleted: DeleteResult) -> None:
     result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
+        if deleted.is_from_stand_ins and result.status == 404 and may_be_older_client(request):
+            result.warning = ONLY_STAND_INS
+            return
     if deleted.is_from_stand_ins:
         result.primaries = 0

@@ -44,6 +44,7 @@ from dynamo.http.resources.object_view import (
     single_value_header_lines,
     with_datatype_rendered,
 )
+from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
 from dynamo.http.resources.retries import attempt_of
 from dynamo.http.value_headers import (
     IF_NOT_MODIFIED,
@@ -239,6 +240,9 @@ class ObjectWriteHandlers:
             request.warnings += (UNSERIALIZED_CONDITION,)
         if deleted.is_precautionary:
             request.warnings += (NO_VALUE_FOUND,)
+            if deleted.is_from_stand_ins and context is None and may_be_older_client(request):
+                request.warnings += (ONLY_STAND_INS,)
+                return NOT_FOUND
         # A delete with a context never gets 404, which would claim that the key is absent.
         reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
         return with_stand_in_header(reply, deleted.is_from_stand_ins)

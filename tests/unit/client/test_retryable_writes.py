@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 from click.testing import CliRunner
 
-from dynamo import Client, ConditionFailed, DynamoError, SyncClient
+from dynamo import Client, ConditionFailed, DynamoError, StandInWarning, SyncClient
 from dynamo.client.network import transport
 from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.retryable import support
@@ -256,3 +256,11 @@ async def test_failure_after_a_rejection_is_not_definite_in_an_ordinary_bucket()
         with pytest.raises(DynamoError) as caught:
             await bucket.put("k", b"v")
     assert not caught.value.definite
+
+
+async def test_precautionary_delete_on_stand_ins_settles_the_outcome():
+    stored = says(404, b"not found", X_Dynamo_Primaries="0", X_Dynamo_Warning="no-value-found: x")
+    script = reports(consistent=False), hangs_up, stored
+    async with scripted(*script, retry_writes=True) as (_, bucket):
+        with pytest.warns(StandInWarning):
+            assert await bucket.delete("k") is False
