@@ -3,9 +3,9 @@
 The target is the Dynamo paper's example SLA (section 2.2).
 """
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from typing import Final
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import fields, replace
+from typing import Any, Final
 
 from chaos.checkers.findings import (
     Finding,
@@ -21,6 +21,7 @@ from chaos.checkers.rules.last_write_wins import find_anomalies
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
+from chaos.experiments.trial.deployments.dynamo_nodes import NODE
 from chaos.experiments.trial.plan import NODES, PARTITIONS, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
@@ -30,18 +31,30 @@ from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 from chaos.workloads.serial_updates import SerialUpdates
 from dynamo.core.quorums.quorum import majority
+from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 LIMIT_MS: Final = 300
 ON_TIME_PERCENT_MIN: Final = 99.9
 
-GRACE_S: Final = 1.0
+_DEFAULTS: Final[Mapping[str, Any]] = {
+    one.name: one.default for one in (*fields(NodeConfig), *fields(ClusterConfig))
+}
+
+GRACE_S: Final[float] = _DEFAULTS["primary_grace_s"]
 
 HEDGED, UNHEDGED, NO_GRACE = "hedging-on", "hedging-off", "no-grace"
 
 WITHOUT_SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
+_TARGET: Final = f"{ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms"
+_EXCLUSION: Final = "excluding writes in flight when a fault begins"
+
 MEETS_SLA: Final = Rule(
-    f"with hedging, {ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms",
+    f"in the bucket with siblings, {_TARGET} ({_EXCLUSION})", "request", needs_cases=True
+)
+MEETS_SLA_AFTER_GRACE: Final = Rule(
+    f"in the last-write-wins bucket, {_TARGET}, plus the {GRACE_S:g} s grace period if cut off"
+    f" from most of their primaries ({_EXCLUSION})",
     "request",
     needs_cases=True,
 )
@@ -69,12 +82,10 @@ _UPDATED_KEYS: Final = 12
 _LAB_DELAY_S_MAX: Final = 0.1
 """If the lab falls this far behind its own schedule, the machine may have caused an SLA miss."""
 
-_PRODUCTION_TIMING: Final = {
-    "heartbeat_interval_s": 0.5,
-    "gossip_interval_s": 0.5,
-    "replica_timeout_s": 2.0,
-    "primary_grace_s": GRACE_S,
-}
+_CLIENT_TIMEOUT_S: Final = 10.0
+"""The Python client's default. Nodes would shorten the grace period to fit the lab's usual 1 s."""
+
+_PRODUCTION_TIMING: Final = {name: _DEFAULTS[name] for name in NODE if name.endswith("_s")}
 """The store's defaults. The lab's usual, shorter intervals would understate the detection time."""
 
 
@@ -94,7 +105,8 @@ def measure_sla(trials: Sequence[Trial]) -> Iterator[Finding]:
             **results,
         )
         if trial.name == HEDGED:
-            yield _check_sla(trial)
+            yield _check_sla(trial, SLOPPY, MEETS_SLA)
+            yield _check_sla(trial, WITHOUT_SIBLINGS, MEETS_SLA_AFTER_GRACE)
             yield _check_reads(trial)
     yield Table(
         "Results by fault",
@@ -163,8 +175,8 @@ def _is_within_grace(request: Operation, trial: Trial) -> bool:
     )
 
 
-def _check_sla(trial: Trial) -> RuleOutcome:
-    requests = requests_under_load(trial)
+def _check_sla(trial: Trial, mode: ConsistencyMode, rule: Rule) -> RuleOutcome:
+    requests = [request for request in requests_under_load(trial) if request.mode == mode.name]
     covered = [request for request in requests if not _is_interrupted_write(request, trial)]
     slow = [*filter(_misses_sla, covered)]
     misses = [
@@ -173,14 +185,15 @@ def _check_sla(trial: Trial) -> RuleOutcome:
         if not _is_within_grace(op, trial)
     ]
     numbers = {
+        "p99.9_ms": quantile([1000 * request.latency_s for request in covered], 0.999),
         "missed": len(misses),
         "waited_for_primaries": len(slow) - len(misses),
         "excluded_writes": len(requests) - len(covered),
     }
     if (percent(len(covered) - len(misses), len(covered)) or 0) >= ON_TIME_PERCENT_MIN:
-        return MEETS_SLA.judge(trial, len(covered), numbers)
+        return rule.judge(trial, len(covered), numbers)
     unknown = _describe_busy_machine(trial)
-    return MEETS_SLA.judge(trial, len(covered), numbers, breaches=misses, unknown=unknown)
+    return rule.judge(trial, len(covered), numbers, breaches=misses, unknown=unknown)
 
 
 def _check_reads(trial: Trial) -> RuleOutcome:
@@ -238,11 +251,11 @@ class Sla(Experiment):
         f" except {_FAULTY_NODE}, and do not retry."
     )
     must_hold = (
-        f"With hedging, {ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms. Writes"
-        " that are in flight when a fault begins are excluded from this check, but are included in"
-        " the chart and measurements. In the bucket without siblings, a request that is cut off"
-        f" from most of its primaries may wait for the first {GRACE_S:g} s of a fault, and no read"
-        " is stale before the partition."
+        f"With the default settings, {_TARGET} in the bucket with siblings. In the last-write-wins"
+        " bucket, a request that is cut off from most of its primaries may also wait for the first"
+        f" {GRACE_S:g} s of a fault, and no read is stale before the partition. Writes that are in"
+        " flight when a fault begins are excluded from the latency checks, but are included in the"
+        " chart and measurements."
     )
     expect = (measure_sla,)
 
@@ -256,9 +269,11 @@ class Sla(Experiment):
             title="hedging and grace period (default)",
             sides={"clients": NODES[:-1]},
             node=_PRODUCTION_TIMING,
+            cluster={"stragglers_s_max": _DEFAULTS["stragglers_s_max"]},
             load=[replace(load, seed=f"{seed} {load.mode.name}") for load in loads],
             faults=_schedule_faults(preferred_cut(cuts)),
             after_s=_RECOVERY_S,
+            client_timeout_s=_CLIENT_TIMEOUT_S,
             light_sampling=True,
             latency_spikes=False,  # they would be unrecorded faults on the healthy nodes
         )

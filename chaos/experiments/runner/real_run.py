@@ -51,9 +51,6 @@ from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from dynamo.local.cluster_directory import remove_secrets
 from dynamo.version import VERSION
 
-REQUEST_TIMEOUT_S: Final = 1.0
-"""How long a client waits for a response."""
-
 _LAST_LOOK_S_MAX: Final = 15.0
 _PROBLEMS_MAX: Final = 20
 
@@ -219,7 +216,7 @@ async def perform_trial(
                         for node in one.nodes
                     },
                     history,
-                    timeout_s=REQUEST_TIMEOUT_S,
+                    timeout_s=plan.client_timeout_s,
                     login=deployment.login,
                     redis=deployment.redis_servers(one),
                 )
@@ -254,7 +251,7 @@ async def perform_trial(
         with _collect_lab_error(lab_errors):
             final = await stage.dump_replicas()
         progress.print_line("reading every key")
-        last_reads = await stage.read_all_objects(REQUEST_TIMEOUT_S)
+        last_reads = await stage.read_all_objects(stage.plan.client_timeout_s)
     return Trial(
         head=replace(
             head,

@@ -16,6 +16,7 @@ NODES: Final = ("n1", "n2", "n3", "n4", "n5")
 
 PARTITIONS: Final = 64
 
+REQUEST_TIMEOUT_S: Final = 1.0
 CALM_S: Final = 2.0
 AFTER_S: Final = 1.5
 CONVERGENCE_S_MAX: Final = 30.0
@@ -117,6 +118,7 @@ class TrialPlan:
         calm_s: how long the load lasts before the first fault.
         after_s: how long the load lasts after the last fault.
         convergence_s_max: how long replicas may take to become equal after all faults have ended.
+        client_timeout_s: how long a client waits for each response.
         direct: nodes and clients reach each other directly, without the proxies.
         redis_only: the clients' proxies lead to the Redis ports. Otherwise they lead to the HTTP
             ports, and Redis clients connect directly.
@@ -146,6 +148,7 @@ class TrialPlan:
     calm_s: float = CALM_S
     after_s: float = AFTER_S
     convergence_s_max: float = CONVERGENCE_S_MAX
+    client_timeout_s: float = REQUEST_TIMEOUT_S
     direct: bool = False
     redis_only: bool = False
     light_sampling: bool = False

@@ -1,5 +1,6 @@
 """The SLA experiment's check, plan and chart."""
 
+import inspect
 from dataclasses import fields, replace
 
 import msgspec
@@ -9,21 +10,28 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import LATE, Action, StoredSibling
 from chaos.experiments.catalogue.sla import (
+    GRACE_S,
     HEDGED,
     MEETS_SLA,
+    MEETS_SLA_AFTER_GRACE,
     READS_ARE_CURRENT,
     UNHEDGED,
     WITHOUT_SIBLINGS,
     Sla,
     measure_sla,
 )
+from chaos.experiments.trial.deployments.dynamo_nodes import NODE
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes
 from chaos.report.charts.sla import draw_sla
 from chaos.simulation.loop import simulate
+from dynamo.client.client import Client
+from dynamo.core.quorums.grace import longest_wait_s
 from dynamo.settings.schema import NodeConfig
 from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.findings import measured, rule
 from tests.unit.chaos.experiments.recordings import Cut
+
+RULES = {SLOPPY.name: MEETS_SLA, WITHOUT_SIBLINGS.name: MEETS_SLA_AFTER_GRACE}
 
 
 def make_trial(action, sent_s, name=HEDGED, **outcome):
@@ -35,7 +43,35 @@ def make_trial(action, sent_s, name=HEDGED, **outcome):
 
 
 def verdict_of(trial):
-    return rule(measure_sla([trial]), MEETS_SLA, HEDGED).verdict
+    """The latency verdict of the trial's only bucket."""
+    return rule(measure_sla([trial]), RULES[trial.operations[0].mode], HEDGED).verdict
+
+
+@pytest.mark.parametrize(("slow", "fast"), [tuple(RULES), tuple(reversed(RULES))])
+def test_each_bucket_has_its_own_verdict(slow, fast):
+    trial = make_trial(Action.GET, [5], took_s=0.4)
+    operations = tuple(
+        msgspec.structs.replace(one, mode=slow if one.latency_s > 0.3 else fast)
+        for one in trial.operations
+    )
+    head = msgspec.structs.replace(trial.head, modes=(SLOPPY, WITHOUT_SIBLINGS))
+    findings = measure_sla([msgspec.structs.replace(trial, head=head, operations=operations)])
+    assert rule(findings, RULES[slow], HEDGED).verdict is Verdict.FAIL
+    assert rule(findings, RULES[fast], HEDGED).verdict is Verdict.PASS
+
+
+def test_no_rule_passes_without_requests():
+    findings = measure_sla([Cut(mode=SLOPPY).trial(HEDGED)])
+    assert [one.verdict for one in findings.rules] == [Verdict.INVALID] * 3
+
+
+def test_default_trial_measures_the_whole_grace_period_with_default_timing():
+    *_, plan = Sla().plan_trials(["drop"], 1)
+    defaults = {one.name: one.default for one in fields(NodeConfig)}
+    changed = {name for name, value in {**NODE, **plan.node}.items() if value != defaults[name]}
+    assert changed == {"log_format"}
+    assert plan.client_timeout_s == inspect.signature(Client).parameters["timeout_s"].default
+    assert longest_wait_s(GRACE_S, plan.client_timeout_s, defaults["hedge_delay_s"]) == GRACE_S
 
 
 @pytest.mark.parametrize("outcome", [{"answered": False}, {"took_s": 0.31}])
