@@ -46,6 +46,9 @@ _SLOWER: Final = 1.3
 _SLOWER_S: Final = 0.0005
 _REQUESTS_MIN: Final = 10
 
+_STALLED_S: Final = 1.0
+"""With the lab's usual client timeout, a request that takes this long would have failed."""
+
 _CLOCK_SLACK_MS: Final = 10.0
 _CLOCK_NOISE_S: Final = 0.5
 
@@ -270,6 +273,15 @@ def _slower(window: _Window) -> Numbers:
     return {}
 
 
+def _stalled(window: _Window) -> Numbers:
+    """Some requests succeeded only after `_STALLED_S`, which none did without faults."""
+    calm, stalled = (
+        sum(one.is_answered and one.returned_s - one.invoked_s > _STALLED_S for one in requests)
+        for requests in (window.scene.calm, window.asked)
+    )
+    return {"stalled_requests": stalled} if stalled and window.scene.calm and not calm else {}
+
+
 def _concerns(operation: Operation, end: str) -> bool:
     """Whether a request involves this node or client; "" matches all."""
     return end in ("", operation.node, operation.client, operation.client.partition(".")[0])
@@ -449,7 +461,7 @@ _OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "rese
 # Higher latency is no evidence of a cut: a busy machine often causes it without one.
 _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "cut": (_taken_for_down, _disconnected, _lagged, _failed_more, _in_trouble),
-    "latency": (_slower, _in_trouble, _hedged_more, _probed),
+    "latency": (_slower, _in_trouble, _hedged_more, _stalled, _probed),
     "slow-disk": (_flushed_slower, _slower, _in_trouble, _hedged_more),
     "bandwidth": (_slower, _in_trouble, _hedged_more, _failed_more, _probed),
     "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),

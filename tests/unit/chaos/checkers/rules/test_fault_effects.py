@@ -160,6 +160,16 @@ def test_latency_increase_does_not_confirm_fault_that_blocks_traffic(
     assert _check(history).verdict is Verdict.INVALID
 
 
+def test_stalled_request_confirms_delay_unless_requests_also_stall_without_it() -> None:
+    history = _hit("latency", "n1>n2")
+    for span in ((1.0, 9.0), (10.0, 19.0)):
+        _asked(history, 0.01, *span)
+    history.read(at=(11.0, 12.6))
+    assert _check(history).numbers == {"stalled_requests": 1}
+    history.read(at=(2.0, 3.6))
+    assert _check(history).verdict is Verdict.INVALID
+
+
 def test_slow_node_is_confirmed_by_per_node_latency() -> None:
     history = _hit("latency", "n1>n5", "n5>n1")
     for node in (*NODES[:4] * 3, "n5"):
