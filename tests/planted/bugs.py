@@ -49,6 +49,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.planted.cluster_bugs import CLUSTER_BUGS
+from tests.planted.condition_bugs import creation_checks_then_writes
 from tests.planted.data_bugs import DATA_BUGS
 from tests.planted.expiry_bugs import drops_by_time, shortest_ttl_counts, trusts_its_own_clock
 from tests.planted.ordering_bugs import own_copy_ignored
@@ -401,6 +402,7 @@ BUGS: Final[Mapping[str, Bug]] = {
         trusts_its_own_clock,
         shortest_ttl_counts,
         own_copy_ignored,
+        creation_checks_then_writes,
         queries_find_expired_values,
         *CLUSTER_BUGS,
         *DATA_BUGS,

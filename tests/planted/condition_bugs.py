@@ -4,6 +4,7 @@ import copy
 from contextlib import contextmanager
 from dataclasses import replace
 
+from dynamo.api import conditions
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.objects import ObjectService
 from dynamo.client.requests import ClientRequest
@@ -13,6 +14,7 @@ from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.encoding.codec import consistent_version_of
 from dynamo.core.ids import Dot
+from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.extensions.coverage import dump_restorer
 from dynamo.node.extensions.updates import objects as object_updates
@@ -150,6 +152,33 @@ def _unordered(method, is_wrong=lambda _objects: True):
 def reads_are_not_ordered():
     """A majority's answer is taken for linearizable."""
     return _unordered("read")
+
+
+@contextmanager
+def creation_checks_then_writes():
+    """A creation reads the key and then writes it unconditionally, so two creations can win."""
+    checked = Condition()
+
+    def wrong_put(right):
+        async def put(objects, key, value, context, asked, timeout_s, *rest, **options):
+            if not context and objects._properties(key.bucket_type, key.bucket).consistent:
+                found = await objects.read(key, asked, timeout_s, objects.view_of_finished_read)
+                if not found.exists:
+                    options["condition"] = checked
+            return await right(objects, key, value, context, asked, timeout_s, *rest, **options)
+
+        return put
+
+    def wrong_condition(right):
+        return lambda given, *rest, **more: (
+            given if given is checked else right(given, *rest, **more)
+        )
+
+    with (
+        replaced(ObjectService, "put", wrong_put),
+        replaced(conditions, "condition_in_consistent_bucket", wrong_condition),
+    ):
+        yield
 
 
 def bulk_puts_are_not_ordered():

@@ -1,6 +1,7 @@
 """The experiment and the rule that must detect each planted bug in the chaos lab."""
 
 from chaos.checkers.rules import (
+    consistent_buckets,
     copies,
     datatypes,
     expiry,
@@ -32,6 +33,7 @@ FOUND_BY = {
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
     "counts_stand_ins_as_primaries": ("half-split", primaries.RULE.name),
     "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
+    "creation_checks_then_writes": ("consistent", consistent_buckets.RULE.name),
     "cuts_long_values": ("baseline", "every value read was written to that key"),
     "dates_writes_by_the_second": ("wrong-clock", PREDICTED),
     "delivers_hints_to_a_neighbour": ("hinted-handoff", EQUAL),

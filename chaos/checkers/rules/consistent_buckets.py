@@ -1,67 +1,91 @@
-"""The keys of a consistent bucket are linearizable compare-and-set registers.
+"""Checks that the keys of a consistent bucket are linearizable compare-and-set registers.
 
-Each write either names the value that it replaces or is create-only, and all values are distinct.
-Therefore:
-
-1. The reads and writes have an order, in which an acknowledged write also reads what it replaces.
-2. Of the writes that replace one value, at most one takes effect.
-3. A write fails its condition only after another write may have replaced that value.
+Recordings do not contain contexts. All values are distinct, so a value stands for its own context:
+a write expects the value that its `based_on` request returned, and otherwise creates the key.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import count
+from operator import attrgetter
 from typing import Final
 
-from msgspec.structs import replace
-
-from chaos.checkers.linearizability import history_check
+from chaos.checkers.linearizability.compare_and_set import (
+    MISSING,
+    KeyRequest,
+    Version,
+    find_unexplained_response,
+)
+from chaos.checkers.linearizability.history_check import SearchGivenUp
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Operation, Outcome, Trial
+from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import group_by_key
 
 RULE: Final = Rule("the keys of a consistent bucket are linearizable", "key", is_safety=True)
 
-_Shown = tuple[str, ...]
+_Contexts = Mapping[int | None, str]
+"""The value that each operation returned, by index."""
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Check that each key's requests, including the final reads, are linearizable."""
-    last_reads, keys = group_by_key(trial.last_reads), group_by_key(trial.operations)
-    breaches, unknown = list[Breach](), list[str]()
-    for place, own in keys.items():
-        shown: dict[int | None, _Shown] = {one.index: one.shown or () for one in own}
-        expected = {one.index: shown.get(one.based_on, ()) for one in own if one.is_write}
-        conditions = [
-            replace(one, action=Action.GET, shown=expected[one.index])
-            for one in own
-            if one.is_write and one.outcome is Outcome.OK
-        ]
-        history = [*own, *last_reads.get(place, ())]
-        match history_check.check_linearizable([*history, *conditions]):
-            case history_check.NotLinearizable(description=description):
-                breaches.append(Breach(description, place=place))
-            case history_check.SearchGivenUp():
-                unknown.append(f"the search for {'/'.join(place)} was abandoned")
-        breaches += _find_wrong_decisions(own, expected, {one.shown for one in history})
-    answers = sum(one.is_answered for one in trial.operations)
-    return RULE.judge(trial, len(keys), {"answers": answers}, breaches=breaches, unknown=unknown)
+    last_reads = group_by_key(trial.last_reads)
+    contexts: _Contexts = {op.index: " ".join(op.shown) for op in trial.operations if op.shown}
+    checked, breaches, unknown = 0, list[Breach](), list[str]()
+    for place, own in group_by_key(trial.operations).items():
+        final = last_reads.get(place, ())
+        history = [op for op in (*own, *final) if op.is_answered or op.outcome is Outcome.INFO]
+        checked += any(op.is_answered for op in history)
+        match find_unexplained_response([*_to_requests(history, contexts)]):
+            case int(position):
+                breaches.append(_describe_breach(history[position], own, contexts))
+            case SearchGivenUp():
+                unknown.append(f"the search for {key_path(place)} was abandoned")
+    answers = sum(op.is_answered for op in trial.operations)
+    return RULE.judge(trial, checked, {"answers": answers}, breaches=breaches, unknown=unknown)
 
 
-def _find_wrong_decisions(
-    own: Sequence[Operation], expected: Mapping[int, _Shown], shown: set[_Shown | None]
-) -> Iterator[Breach]:
-    rivals = defaultdict[_Shown, list[Operation]](list)
-    for write in (one for one in own if expected.get(one.index)):
-        rivals[expected[write.index]].append(write)
-    for writes in rivals.values():
-        won = [one for one in writes if one.outcome is Outcome.OK or (one.written,) in shown]
-        if len(won) > 1:
-            indexes = tuple(one.index for one in won)
-            yield Breach(f"{won[0].label} and {won[1].label} replaced the same value", indexes)
-        possible_s = [one.invoked_s for one in writes if one.outcome is not Outcome.FAIL]
-        for one in writes:
-            if one.status == CONDITION_FAILED and all(s > one.returned_s for s in possible_s):
-                yield Breach(
-                    f"{one.label} was rejected although its expected value was current",
-                    (one.index,),
-                )
+def _to_requests(history: Sequence[Operation], contexts: _Contexts) -> Iterator[KeyRequest]:
+    numbers = defaultdict[str | None, int](count(1).__next__)
+    for op in history:
+        shown = " ".join(op.shown or ())  # several values match no write
+        if op.is_write:
+            status = 204 if op.outcome is Outcome.OK else CONDITION_FAILED
+        else:
+            status = 200 if shown else 404
+        yield KeyRequest(
+            verb=op.action,
+            began_s=op.invoked_s,
+            ended_s=op.returned_s if op.is_answered else math.inf,
+            status=status,
+            value=numbers[op.written],
+            expects=contexts.get(op.based_on),
+            shown=Version(numbers[shown], context=shown) if shown else MISSING,
+        )
+
+
+def _describe_breach(wrong: Operation, own: Sequence[Operation], contexts: _Contexts) -> Breach:
+    """Describe an unexplained response, and the last write that was acknowledged before it."""
+    writes = [op for op in own if op.is_write and op.outcome is Outcome.OK and op is not wrong]
+    earlier = [op for op in writes if op.returned_s <= wrong.returned_s]
+    evidence = [*sorted(earlier, key=attrgetter("returned_s"))[-1:], wrong]
+    story = ", and then ".join(f"{op.label} {_describe_result(op, contexts)}" for op in evidence)
+    return Breach(
+        f"no order of the requests explains that {story}",
+        tuple(op.index for op in evidence if op in own),  # final reads have their own indexes
+        wrong.bucket_and_key,
+        read=None if wrong in own else wrong,
+    )
+
+
+def _describe_result(op: Operation, contexts: _Contexts) -> str:
+    if not op.is_write:
+        return f"returned {' and '.join(repr(text[:60]) for text in op.shown or ()) or 'nothing'}"
+    if op.status == CONDITION_FAILED:
+        return "failed its condition"
+    if op.action is Action.DELETE:
+        return "deleted the key"
+    expected = contexts.get(op.based_on)
+    return f"replaced {expected[:60]!r}" if expected else "created the key"

@@ -13,6 +13,7 @@ import math
 from collections import Counter
 from contextlib import suppress
 
+from chaos.checkers.linearizability.compare_and_set import ANY_VALUE, Version
 from chaos.simulation.process import ProcessDied
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.codec import decode_siblings
@@ -23,7 +24,7 @@ from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, answer_of
 from tests.simulation.support.restoring import dumped
 from tests.simulation.swarm.conditions.http_ports import Reply, bucket_path_of, path_of
-from tests.simulation.swarm.conditions.register import ANY_VALUE, Call, Version, broken_rules
+from tests.simulation.swarm.conditions.register import Call, broken_rules
 from tests.simulation.swarm.ordering.rules import SearchTooLong
 
 CONSISTENT = "consistent"

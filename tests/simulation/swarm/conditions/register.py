@@ -1,41 +1,26 @@
 """Invariants for one key of a consistent bucket, checked against responses and the true time.
 
 linearizable  A single order of the requests explains every response, as for a compare-and-set
-              register. A completed request takes effect between its start and its response, and a
-              412 counts as a read. A definite failure never takes effect. A request with an unknown
-              outcome takes effect at any later time, or never. A value expires once, at the time
-              set by its TTL. A restore creates a new version.
+              register. The model is the lab's `linearizability/compare_and_set.py`.
 unstable      A value keeps its ETag and its context.
 returned      An ETag or a context never identifies a second value.
 
-Each write uses a unique value. The check uses the lab's linearizability search.
+Each write uses a unique value.
 """
 
 import math
 from collections import defaultdict
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
-from chaos.checkers.linearizability.order_search import OrderSearch
+from chaos.checkers.linearizability.compare_and_set import (
+    MISSING,
+    KeyRequest,
+    Version,
+    find_unexplained_response,
+)
+from chaos.checkers.linearizability.history_check import SearchGivenUp
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.ordering.rules import STEPS_MAX, SearchTooLong
-
-ANY_VALUE = "*"
-
-
-class Version(NamedTuple):
-    """The result of a read. The ETag and the context are None if no response included them."""
-
-    value: int | None = None
-    etag: str | None = None
-    context: str | None = None
-
-    @property
-    def tokens(self):
-        return {self.etag, self.context} - {None}
-
-
-MISSING = Version()
 
 
 @dataclass(eq=False, slots=True)
@@ -92,10 +77,13 @@ def broken_rules(history, error_s):
     history = [one for one in history if one.outcome is not Outcome.FAILED]
     if found := [*_wrong_tokens(history)]:
         return [(rule, _listed(text, history)) for rule, text in found[:1]]
-    if _has_order(history, error_s):
+    requests = [KeyRequest(*(getattr(one, name) for name in KeyRequest._fields)) for one in history]
+    wrong = find_unexplained_response(requests, clock_error_s=error_s, steps_max=STEPS_MAX)
+    if isinstance(wrong, SearchGivenUp):
+        raise SearchTooLong
+    if wrong is None:
         return []
-    prefixes = (_as_known(history, at_s) for at_s in sorted(one.ended_s for one in history))
-    shortest = next(some for some in prefixes if not _has_order(some, error_s))
+    shortest = _as_known(history, history[wrong].ended_s)
     return [("linearizable", _listed("no order explains", shortest))]
 
 
@@ -125,77 +113,3 @@ def _as_known(history, at_s):
         for one in history
         if one.began_s <= at_s
     ]
-
-
-def _has_order(history, error_s):
-    if (found := _RegisterSearch(history, error_s).run(STEPS_MAX)) is None:
-        raise SearchTooLong
-    return found.complete
-
-
-class _RegisterSearch(OrderSearch):
-    """The state is the current `Version`, and the call whose TTL it has."""
-
-    def __init__(self, history, error_s):
-        calls = [one for one in history if one.is_acknowledged or one.verb != "get"]
-        super().__init__(calls, (MISSING, None), lambda one: (one.began_s, one.ended_s))
-        self._error_s, self._shown_by = error_s, defaultdict(int)
-        for number, one in enumerate(self.calls):
-            for token in one.shown.tokens:
-                self._shown_by[token] |= 1 << number
-
-    def possible_moves(self, state, ready):
-        expiring, vanishes_from_s, expired_by_s = state[1], math.inf, math.inf
-        if expiring:
-            vanishes_from_s = expiring.began_s + expiring.ttl_s - self._error_s
-            expired_by_s = expiring.ended_s + expiring.ttl_s + self._error_s
-        ready.sort(key=lambda number: self.calls[number].ended_s)
-        for number in ready:
-            one = self.calls[number]
-            for status, (version, ttl_of) in _results(one, *state):
-                if one.began_s > expired_by_s:
-                    break
-                if not one.is_acknowledged:
-                    if (version, ttl_of) != state:
-                        yield [number], (version, ttl_of)
-                elif status == one.status and (next_version := self._after_showing(version, one)):
-                    yield [number], (next_version, ttl_of)
-        if expiring and vanishes_from_s <= self.calls[ready[0]].ended_s:
-            yield [], (MISSING, None)
-
-    def _after_showing(self, version, one):
-        """The version with what an answer tells of it; None if the answer is of another one."""
-        if one.shown.value is None:
-            return version
-        if one.shown.value != version.value:
-            return None
-        for name in ("etag", "context"):
-            shown, known = getattr(one.shown, name), getattr(version, name)
-            if shown and shown != known:
-                if known or self._shown_by[shown] & self.placed:
-                    return None
-                version = version._replace(**{name: shown})
-        return version
-
-
-def _results(one, version, expiring):
-    """Each status that a call may get in a state, with the state after it."""
-    same, gone, exists = (version, expiring), (MISSING, None), version.value is not None
-    ttl_of = one if one.ttl_s else None
-    written = Version(one.value), ttl_of
-    holds = one.expects in version.tokens or (exists and one.expects == ANY_VALUE)
-    match one.verb:
-        case "get":
-            return [(200 if exists else 404, same)]
-        case "touch":
-            return [(204, (version, ttl_of)) if exists else (404, same)]
-        case "flush":
-            return [(204, gone)]
-        case "restore":
-            may_write = not exists or one.replaces or version.value < one.value
-            return [(204, written)] if may_write else []
-        case "put":
-            return [(204, written) if holds or not (exists or one.expects) else (412, same)]
-        case "delete" if exists:
-            return [(204, gone) if holds or not one.expects else (412, same)]
-    return [(404, same), (412, same)] if one.expects else [(404, same)]

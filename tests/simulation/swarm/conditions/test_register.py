@@ -2,8 +2,9 @@
 
 import pytest
 
+from chaos.checkers.linearizability.compare_and_set import Version
 from tests.simulation.support.checks import Outcome
-from tests.simulation.swarm.conditions.register import Call, Version, broken_rules
+from tests.simulation.swarm.conditions.register import Call, broken_rules
 
 UNKNOWN, REFUSED = Outcome.UNKNOWN, Outcome.FAILED
 

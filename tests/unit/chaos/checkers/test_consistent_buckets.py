@@ -19,6 +19,9 @@ def put(at_s, value, based_on=None, status=204, action=Action.PUT):
     return {"action": action, "at_s": at_s, "outcome": OUTCOMES[status], **fields}
 
 
+DELETED = put(4, "gone", 1, action=Action.DELETE)
+
+
 def verdict_of(*requests):
     """Request 0 creates "a", and request 1 reads it. Each takes a second."""
     where = dict.fromkeys(("workload", "client", "side", "node", "bucket", "key"), "x")
@@ -59,6 +62,10 @@ def test_one_successful_compare_and_set_per_value_passes(requests):
         pytest.param([put(4, "b", 1), get(6, "a")], id="a stale read"),
         pytest.param([put(4, "b")], id="a creation of what exists"),
         pytest.param([put(4, "b", 1, 412), put(6, "c", 1)], id="a needless refusal"),
+        pytest.param([DELETED, put(6, "b"), put(6, "c"), get(8, "c")], id="two creations"),
+        pytest.param([DELETED, put(6, "b", status=412)], id="a creation without a winner"),
+        pytest.param([put(4, "b", status=503), get(6, "b")], id="an unknown second creation"),
+        pytest.param([put(4, "b", 1), get(4, "a", "b")], id="siblings"),
     ],
 )
 def test_incorrect_compare_and_set_result_fails(requests):
