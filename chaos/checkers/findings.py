@@ -232,6 +232,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """What an experiment concludes from a recording. `observations` summarise it in words.
 
     Reports show the CAP map in `cap_whole_fault`. `cap` omits requests sent before detection.
+    In a `RunJudgement`, the rules that had nothing to examine are in `skipped_rules`, not `rules`.
     """
 
     observations: tuple[Observation, ...] = ()
@@ -245,6 +246,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     tables: tuple[Table, ...] = ()
     cap_whole_fault: tuple[CapMapPoint, ...] = ()
     latency_targets: tuple[LatencyTarget, ...] = ()
+    skipped_rules: tuple[RuleOutcome, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:

@@ -25,6 +25,9 @@ class Verdict(enum.StrEnum):
     INVALID = "invalid"
     """The faults or the load deviated from the plan, so no conclusion can be drawn."""
 
+    SKIPPED = "skipped"
+    """The rule had nothing to examine. This does not affect the result of a run."""
+
 
 def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
     """FAIL if any verdict is FAIL, else INVALID if any is INVALID, else PASS."""
@@ -68,6 +71,7 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
         remark: further information, in words.
         evidence: indexes of a few operations that show it.
         is_safety: a violation counts even if the faults or the load deviated from the plan.
+        exported_as: see `Rule`.
     """
 
     rule: str
@@ -81,18 +85,23 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
     remark: str = ""
     evidence: tuple[int, ...] = ()
     is_safety: bool = False
+    exported_as: str = ""
 
 
 class Rule(NamedTuple):
     """A property that must hold for each `subject` of a trial, such as each read.
 
-    With `needs_cases`, the outcome is INVALID if the trial had no such subject to check.
+    A rule that examined no subject never passes: it is SKIPPED, or INVALID with `needs_cases`.
+
+    `name` states exactly what is checked. Programs identify a rule by its name in JSON and JUnit
+    files, so a rule that is reworded keeps its released name there, as `exported_as`.
     """
 
     name: str
     subject: str = ""
     is_safety: bool = False
     needs_cases: bool = False
+    exported_as: str = ""
 
     def judge(
         self,
@@ -105,7 +114,7 @@ class Rule(NamedTuple):
         unknown: Iterable[str] | str = "",
         remark: str = "",
     ) -> RuleOutcome:
-        """Build the rule's outcome: FAIL if there is a violation or `holds` is false, else PASS.
+        """Build the rule's outcome: FAIL if there is a violation or `holds` is false.
 
         If anything is `unknown`, the outcome is INVALID, unless a safety rule is violated.
         """
@@ -113,7 +122,9 @@ class Rule(NamedTuple):
         reasons = tuple(filter(None, [unknown] if isinstance(unknown, str) else unknown))
         if self.needs_cases and not checked and not reasons:
             reasons = (f"no {self.subject} was available to check",)
-        verdict = Verdict.FAIL if found or not holds else Verdict.PASS
+        verdict = Verdict.PASS if checked else Verdict.SKIPPED
+        if found or not holds:
+            verdict = Verdict.FAIL
         if reasons and not (verdict is Verdict.FAIL and self.is_safety):
             verdict = Verdict.INVALID
         evidence = dict.fromkeys(index for breach in found for index in breach.operations)
@@ -129,6 +140,7 @@ class Rule(NamedTuple):
             remark=remark,
             evidence=tuple(evidence)[:EVIDENCE_MAX],
             is_safety=self.is_safety,
+            exported_as=self.exported_as,
         )
 
 

@@ -59,7 +59,7 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
 BASELINE: Final = "no-faults"
 """The name of the trial that runs the same load without faults."""
 
-OLD_DISK: Final = Rule("a node refuses to run on a rolled-back disk")
+OLD_DISK: Final = Rule("a node refuses to run on a rolled-back disk", "trial")
 
 
 class FileExperiment(Experiment):
@@ -221,7 +221,9 @@ def check_old_disk_refused(trial: Trial) -> RuleOutcome:
     refusals = trial.head.figures.get(OLD_DISKS_REFUSED)
     is_untested = refusals is None and trial.name != BASELINE
     remark = "no peer was reachable to detect the old disk" if is_untested else ""
-    return OLD_DISK.judge(trial, numbers={"refusals": refusals}, holds=refusals != 0, remark=remark)
+    return OLD_DISK.judge(
+        trial, int(refusals is not None), {"refusals": refusals}, holds=refusals != 0, remark=remark
+    )
 
 
 def _changes_members(file: ExperimentFile) -> bool:

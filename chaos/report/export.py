@@ -18,7 +18,9 @@ def encode_summary(judgement: RunJudgement) -> bytes:
     summary, found = msgspec.to_builtins(judgement), judgement.findings
     encoded = summary["findings"]
     encoded["observed"] = describe_findings(found)
-    for fields, outcome in zip(encoded["rules"], found.rules, strict=True):
+    rules = (*encoded["rules"], *encoded["skipped_rules"])
+    for fields, outcome in zip(rules, (*found.rules, *found.skipped_rules), strict=True):
+        fields.update(rule=fields.pop("exported_as") or outcome.rule, statement=outcome.rule)
         fields["said"] = describe_outcome(outcome)
         if outcome.verdict is Verdict.FAIL and not outcome.breaches:  # a number beyond its limit
             fields["breaches"] = [{"said": fields["said"]}]
@@ -34,7 +36,8 @@ def encode_junit(judgement: RunJudgement) -> bytes:
     """Encode one test case for the result, and one for each rule and checked prediction.
 
     FAIL becomes a failure and INVALID an error. If the whole run is invalid, its failing cases
-    are marked as skipped, since nothing may be concluded from them.
+    are marked as skipped, since nothing may be concluded from them. So are the rules that had
+    nothing to examine.
     """
     cases = list(_cases(judgement))
     suite = ElementTree.Element(
@@ -63,7 +66,7 @@ def _cases(judgement: RunJudgement) -> Iterator[RuleOutcome]:
     found = judgement.findings
     text = f"{explain_verdict(judgement.verdict, found.rules)} {describe_findings(found)}"
     yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=text)
-    yield from found.rules
+    yield from (*found.rules, *found.skipped_rules)
     for one in found.checked_predictions:
         name, text = describe_comparison(one)
         verdict = Verdict.PASS if one.is_as_predicted else Verdict.FAIL
@@ -71,6 +74,8 @@ def _cases(judgement: RunJudgement) -> Iterator[RuleOutcome]:
 
 
 def _is_skipped(case: RuleOutcome, judgement: RunJudgement) -> bool:
+    if case.verdict is Verdict.SKIPPED:
+        return True
     return judgement.verdict is Verdict.INVALID and case.verdict is Verdict.FAIL
 
 
@@ -81,9 +86,13 @@ def _is_failure(case: RuleOutcome, judgement: RunJudgement) -> bool:
 def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: RunJudgement) -> None:
     place = ".".join(part for part in ("chaos", judgement.experiment, case.trial) if part)
     element = ElementTree.SubElement(
-        suite, "testcase", classname=make_printable(place), name=make_printable(case.rule)
+        suite,
+        "testcase",
+        classname=make_printable(place),
+        name=make_printable(case.exported_as or case.rule),
     )
-    message = make_printable(describe_outcome(case))
+    statement = f"{case.rule}: " if case.exported_as else ""
+    message = make_printable(statement + describe_outcome(case))
     if _is_skipped(case, judgement):
         ElementTree.SubElement(element, "skipped", message=message)
     elif case.verdict is Verdict.FAIL:

@@ -7,14 +7,16 @@ from chaos.checkers.rules import (
     expiry,
     integrity,
     lists,
+    lost_writes,
     primaries,
     redis_clients,
+    resurrection,
     sessions,
 )
 from chaos.experiments.measurements import tombstones
 
 PREDICTED = "measurements match the predictions"
-LOST = "no acknowledged write is lost"
+LOST = lost_writes.RULE.name
 OVERLAP = "with strict quorums and R + W > N, no read misses an acknowledged write"
 SIBLINGS = "siblings are exactly the writes that were not overwritten"
 EQUAL = "replicas converge after the load stops"
@@ -42,14 +44,14 @@ FOUND_BY = {
         "final reads through every node match the replicas",
     ),
     "detached_write_replaces_its_siblings": ("cart", LOST),
-    "drops_by_time": ("expiry", "no deleted or overwritten value is resurrected"),
+    "drops_by_time": ("expiry", resurrection.RULE.name),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
     "drops_old_copies_when_the_move_begins": ("stalled-move", copies.KEPT_IN_MOVE.name),
     "failed_updates_claim_no_effect": ("contention", REFUSED),
     "forgets_the_context_of_a_delete": (
         "deletes",
-        "no deleted or overwritten value is resurrected",
+        resurrection.RULE.name,
     ),
     "collects_tombstones_early": ("deletes", tombstones.WAITS.name),
     "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
@@ -68,7 +70,7 @@ FOUND_BY = {
     "never_flushes": ("power-cut", LOST),
     "own_copy_ignored": ("contention", expiry.ONE_HOLDER.name),
     "batches_ignore_clock_replicas": ("contention", redis_clients.RULE.name),
-    "prunes_long_clocks": ("kill-storm", "no deleted or overwritten value is resurrected"),
+    "prunes_long_clocks": ("kill-storm", resurrection.RULE.name),
     "repairs_with_the_older_state": (
         "read-repair",
         "a single read repairs all replicas of its key",

@@ -31,7 +31,7 @@ class HistoryRule(enum.StrEnum):
 
     def to_safety_rule(self, subject: str = "") -> Rule:
         """This rule as a safety `Rule`; `subject` names what it checks, such as `read`."""
-        return Rule(self, subject, is_safety=True)
+        return Rule(self, subject, is_safety=True, needs_cases=True)
 
 
 LEVELS: Final[Mapping[str, frozenset[HistoryRule]]] = {

@@ -72,7 +72,8 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     ]
     given_up = [place for place, one in results.items() if isinstance(one, SearchGivenUp)]
     unknown = [f"the search for {key_path(place)} was abandoned" for place in given_up]
-    return RULE.judge(trial, len(keys), numbers, breaches=breaches, unknown=unknown)
+    checked = sum(any(one.is_answered for one in own) for own in keys.values())
+    return RULE.judge(trial, checked, numbers, breaches=breaches, unknown=unknown)
 
 
 def commands_by_key(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:

@@ -11,9 +11,17 @@ from chaos.checkers.support.messages import join_words, key_path
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
 ON_W_NODES: Final = Rule(
-    "every acknowledged write is stored on W nodes", "sampled write", is_safety=True
+    "every sampled acknowledged write is stored on W nodes",
+    "sampled write",
+    is_safety=True,
+    exported_as="every acknowledged write is stored on W nodes",
 )
-KEPT_IN_MOVE: Final = Rule("rebalancing never reduces a key's replica count", "key", is_safety=True)
+KEPT_IN_MOVE: Final = Rule(
+    "rebalancing never reduces a sampled key's replica count",
+    "key",
+    is_safety=True,
+    exported_as="rebalancing never reduces a key's replica count",
+)
 
 
 def check_w_copies(trial: Trial) -> RuleOutcome:

@@ -9,7 +9,13 @@ from chaos.checkers.support.arrivals import describe_load_deviation
 from chaos.checkers.support.processes import samples_by_process
 from dynamo.core.reports.wording import pluralize
 
-RULE: Final = Rule("nothing crashed", "sample", is_safety=True, needs_cases=True)
+RULE: Final = Rule(
+    "no node crashed, hung at startup or reported an internal error",
+    "sample",
+    is_safety=True,
+    needs_cases=True,
+    exported_as="nothing crashed",
+)
 
 _FAILURES: Final = "task_failures_total"
 

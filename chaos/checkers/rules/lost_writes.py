@@ -12,7 +12,12 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Operation, Trial
 from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
-RULE: Final = Rule("no acknowledged write is lost", "acknowledged write", is_safety=True)
+RULE: Final = Rule(
+    "with siblings, no acknowledged write is lost",
+    "acknowledged write",
+    is_safety=True,
+    exported_as="no acknowledged write is lost",
+)
 
 _HOW_LOST: Final = {
     Action.PUT: "was never overwritten, but is missing from every primary",

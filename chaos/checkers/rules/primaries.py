@@ -24,13 +24,14 @@ def check(trial: Trial) -> RuleOutcome:
     """Check that no request succeeded that could reach fewer primaries than its PR or PW."""
     modes = {mode.name: mode for mode in trial.head.modes}
     primaries = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
-    beyond_reach, breaches = 0, []
+    checked, beyond_reach, breaches = 0, 0, []
     for request in trial.operations:
         mode = modes[request.mode]
         what, needed = ("PW", mode.pw) if request.is_write else ("PR", mode.pr)
         if not needed or request.bucket_and_key not in primaries:
             continue
         reached = len(_reachable(trial, request).intersection(primaries[request.bucket_and_key]))
+        checked += 1
         beyond_reach += reached < needed
         if reached < needed and request.outcome is Outcome.OK:
             text = (
@@ -43,7 +44,7 @@ def check(trial: Trial) -> RuleOutcome:
     # and a violation proves nothing.
     rule = RULE._replace(is_safety=all(probe.passed for probe in trial.head.probes))
     numbers = {"could_reach_too_few_primaries": beyond_reach}
-    return rule.judge(trial, len(trial.operations), numbers, breaches=breaches)
+    return rule.judge(trial, checked, numbers, breaches=breaches)
 
 
 def _reachable(trial: Trial, request: Operation) -> set[str]:

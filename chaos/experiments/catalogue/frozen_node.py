@@ -43,7 +43,11 @@ PATIENCE_S: Final = 1.3
 
 TAKEN_IN_S_MAX: Final = 10.0
 
-TAKEN_IN: Final = Rule("a resumed node is marked up again")
+TAKEN_IN: Final = Rule(
+    f"a resumed node is marked up again within {TAKEN_IN_S_MAX:g} s",
+    "pause",
+    exported_as="a resumed node is marked up again",
+)
 
 
 @conclude_each_trial
@@ -92,7 +96,7 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
     holds = after_s is not None and after_s <= TAKEN_IN_S_MAX
     unknown = "" if pause.ended else "the node never resumed"
-    yield TAKEN_IN.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
+    yield TAKEN_IN.judge(trial, 1, numbers, holds=holds, unknown=unknown)
     yield Measurement("until_all_saw_all_as_up_s", after_s)
 
 

@@ -49,8 +49,18 @@ TIMES_PROMISED: Final = 3.0
 ANSWERED_MIN: Final = 99.0
 LEFT_SHARE_MAX: Final = 0.02
 
-SERVED: Final = Rule("clients are served while the cluster recovers", "request", needs_cases=True)
-DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True)
+SERVED: Final = Rule(
+    f"{ANSWERED_MIN:g}% of requests succeed while the cluster recovers",
+    "request",
+    needs_cases=True,
+    exported_as="clients are served while the cluster recovers",
+)
+DRAINED: Final = Rule(
+    f"the backlog of hints shrinks by {1 - LEFT_SHARE_MAX:.0%} under load",
+    "hint",
+    needs_cases=True,
+    exported_as="hints are delivered under load",
+)
 
 
 @conclude_each_trial

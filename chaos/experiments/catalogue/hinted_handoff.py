@@ -35,8 +35,8 @@ DELIVERED_S_MAX: Final = 15.0
 LEFT: Final = "hints left while their holder was not the one that was dead"
 
 SURVIVE: Final = Rule("hints survive a crash of the node that holds them", "hint", needs_cases=True)
-ALONE: Final = Rule("replicas were repaired only by hints")
-AT_ONCE: Final = Rule("a node delivers its hints while another hint holder is down")
+ALONE: Final = Rule("replicas were repaired only by hints", "sample")
+AT_ONCE: Final = Rule("a node delivers its hints while another hint holder is down", "hint")
 
 
 @conclude_each_trial
@@ -57,11 +57,14 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     }
     yield ALONE.judge(
         trial,
-        numbers=helped,
+        len(trial.samples),
+        helped,
         unknown="other repair mechanisms contributed" if any(helped.values()) else "",
     )
     uncounted = "the remaining hints were not counted" if left is None else ""
-    yield AT_ONCE.judge(trial, numbers={"undelivered": left}, holds=not left, unknown=uncounted)
+    yield AT_ONCE.judge(
+        trial, int(max(hinted - kept, 0)), {"undelivered": left}, holds=not left, unknown=uncounted
+    )
     yield SURVIVE.judge(trial, int(kept), {"delivered": delivered}, holds=delivered == kept)
     yield Measurement("hints_held_when_the_load_ended", hinted, expected, max(2.0, 0.02 * expected))
     yield from make_measurements(

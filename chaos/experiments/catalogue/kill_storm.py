@@ -35,7 +35,11 @@ TURN_S: Final = 2.8
 RECOVERS_S_MAX: Final = 20.0
 """How long a restarted node may take until it serves; it is about a second on an idle machine."""
 
-RECOVERS: Final = Rule("every killed node resumes serving", "kill")
+RECOVERS: Final = Rule(
+    f"every killed node resumes serving within {RECOVERS_S_MAX:g} s",
+    "kill",
+    exported_as="every killed node resumes serving",
+)
 
 
 @conclude_each_trial

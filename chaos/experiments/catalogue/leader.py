@@ -50,7 +50,12 @@ FAULTS: Final = {
     "cut": "partitioned off with its local clients",
     "paused": "paused",
 }
-PROMISED: Final = Rule("the costs were measured, and dynamo's guarantees held", is_safety=True)
+PROMISED: Final = Rule(
+    "the costs were measured, and any that the setup rules out are zero",
+    "request",
+    is_safety=True,
+    exported_as="the costs were measured, and dynamo's guarantees held",
+)
 
 
 class ReplicationSetup(NamedTuple):
@@ -278,4 +283,6 @@ def _promised(trial: Trial) -> RuleOutcome:
     unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not numbers[of]]
     unknown += web_sessions.describe_unread_logins(trial)
     holds = not any(numbers[name] for name in never)
-    return PROMISED.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
+    return PROMISED.judge(
+        trial, cost.writes + cost.reads + cost.locks, numbers, holds=holds, unknown=unknown
+    )

@@ -34,7 +34,12 @@ LOST: Final = {
     REQUESTS: ("requests", f"requests from {MUTE} are dropped, but its replies arrive"),
 }
 
-ONCE: Final = Rule("no write took effect twice", "stored value", is_safety=True)
+ONCE: Final = Rule(
+    "no replica stores the same write twice",
+    "stored value",
+    is_safety=True,
+    exported_as="no write took effect twice",
+)
 
 
 class WriteOutcomes(NamedTuple):

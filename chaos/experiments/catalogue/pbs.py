@@ -61,7 +61,11 @@ on a busy machine, therefore makes the prediction too imprecise.
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""
 
-PREDICTED: Final = Rule("staleness matches the prediction from the link delays", "point")
+PREDICTED: Final = Rule(
+    f"staleness is within {APART_MAX:g} percentage points of the prediction from the link delays",
+    "point",
+    exported_as="staleness matches the prediction from the link delays",
+)
 
 
 class CurvePoint(NamedTuple):

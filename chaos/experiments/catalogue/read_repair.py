@@ -33,7 +33,10 @@ REPAIRED: Final = Rule(
 def check_read_repair(trial: Trial) -> Iterator[Finding]:
     """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
-    yield REPAIRED.judge(trial, before, {"after_the_reads": after}, holds=not after)
+    unknown = "" if LEFT in trial.head.figures else "replicas were not compared after the reads"
+    yield REPAIRED.judge(
+        trial, before, {"after_the_reads": after}, holds=not after, unknown=unknown
+    )
     yield from make_measurements(keys_that_differed=before, keys_left_after_the_reads=after)
     yield make_observation(
         "{keys_that_differed} of {keys} keys differed when the node restarted, and"

@@ -39,7 +39,9 @@ LAG: Final = "lag that us reported last, s"
 _LAG_SLACK_S: Final = 1.5
 """The most by which the reported lag may exceed the outage. A larger lag would excuse any loss."""
 
-ANSWERED: Final = Rule("no request fails", "request")
+ANSWERED: Final = Rule(
+    "no request to a running region fails", "request", exported_as="no request fails"
+)
 WITHIN_LAG: Final = Rule(
     "writes lost with a region fall within its replication lag",
     "lost write",

@@ -22,7 +22,11 @@ CUT_S: Final = 4.0
 RATE_HZ: Final = 25.0
 """Additions per second to each set, across all five clients."""
 
-LOST: Final = Rule("last write wins loses acknowledged additions", "set")
+LOST: Final = Rule(
+    "with sloppy quorums, last write wins loses acknowledged additions",
+    "set",
+    exported_as="last write wins loses acknowledged additions",
+)
 
 
 class SetVariant(NamedTuple):

@@ -34,8 +34,16 @@ LOAD: Final = (
     *load_per_mode([REDIS], RedisUseCases, 30, name="counters", keys=20),
 )
 
-ANSWERED: Final = "requests succeed while a node is degraded"
-LATENCY_RULE: Final = "requests are about as fast as with a dead node"
+ANSWERED: Final = Rule(
+    f"{ANSWERED_PERCENT_MIN:g}% of requests succeed after a node has been slow for {NOTICED_S:g} s",
+    "request",
+    exported_as="requests succeed while a node is degraded",
+)
+FAST: Final = Rule(
+    f"after {NOTICED_S:g} s, the p99 latency is at most {P99_FACTOR_MAX}x that with a dead node",
+    "request",
+    exported_as="requests are about as fast as with a dead node",
+)
 
 
 @conclude_from_all_trials
@@ -50,10 +58,10 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
             latency_quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in trials
         )
         share, speed = {"answered_percent": answered}, {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
-        rule, holds = Rule(f"{protocol} {ANSWERED}", "request"), answered >= ANSWERED_PERCENT_MIN
+        rule, holds = _for_protocol(ANSWERED, protocol), answered >= ANSWERED_PERCENT_MIN
         yield rule.judge(sick, len(asked), share, holds=holds)
-        rule, holds = Rule(f"{protocol} {LATENCY_RULE}"), sick_ms <= P99_FACTOR_MAX * dead_ms
-        yield rule.judge(sick, numbers=speed, holds=holds)
+        rule, holds = _for_protocol(FAST, protocol), sick_ms <= P99_FACTOR_MAX * dead_ms
+        yield rule.judge(sick, len(asked) if sick_ms else 0, speed, holds=holds)
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", dead_ms, trial=dead.name, group=protocol)
@@ -68,6 +76,12 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
             " compared with {dead_p99_ms} for a dead node.",
             {"protocol": protocol, **share, **speed, **overall},
         )
+
+
+def _for_protocol(rule: Rule, protocol: str) -> Rule:
+    return rule._replace(
+        name=f"{rule.name} ({protocol})", exported_as=f"{protocol} {rule.exported_as}"
+    )
 
 
 def _requests(trial: Trial, mode: ConsistencyMode, after_s: float = NOTICED_S) -> list[Operation]:

@@ -52,8 +52,17 @@ HINTED_SHARE_MAX: Final = 0.02
 WAITS: Final = Rule(
     "a request for all three primaries waits for the slow one", "answer", needs_cases=True
 )
-GOES_ON: Final = Rule("a request for fewer primaries does not wait for the slow one")
-ALIVE: Final = Rule("a slow node is not suspected", "sample", needs_cases=True)
+GOES_ON: Final = Rule(
+    "the median request for fewer primaries does not wait for the slow one",
+    "median",
+    exported_as="a request for fewer primaries does not wait for the slow one",
+)
+ALIVE: Final = Rule(
+    f"a slow node is not suspected, and at most {HINTED_SHARE_MAX:.0%} of writes leave a hint",
+    "sample",
+    needs_cases=True,
+    exported_as="a slow node is not suspected",
+)
 
 _ROLES: Final = ("slow node is a primary", "not a primary", "coordinator")
 _PRIMARY, _NO_PRIMARY, _COORDINATOR = _ROLES
@@ -179,7 +188,7 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
         )
     numbers = {f"added to {name}_ms": ms for name, ms in added.items()} | {"limit_ms": ADDED_MS_MAX}
     holds = all((ms or 0.0) <= ADDED_MS_MAX for ms in added.values())
-    return GOES_ON.judge(found.trial, numbers=numbers, holds=holds, unknown=unknown)
+    return GOES_ON.judge(found.trial, len(added), numbers, holds=holds, unknown=unknown)
 
 
 def _alive(trial: Trial, window: Window) -> RuleOutcome:

@@ -46,8 +46,12 @@ FITTED: Final = "keys written before the first refusal"
 RECOVERED_S: Final = "from the heal until the space was free"
 EVICTED: Final = "keys evicted"
 
-TAKEN: Final = Rule("no write is rejected for lack of space", "large write")
-RECOVERS: Final = Rule("disk space is reclaimed automatically")
+TAKEN: Final = Rule(
+    "no large write is rejected for lack of space",
+    "large write",
+    exported_as="no write is rejected for lack of space",
+)
+RECOVERS: Final = Rule("disk space is reclaimed automatically", "trial")
 
 
 @conclude_each_trial
@@ -56,7 +60,8 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     figures = trial.head.figures
     refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
     unknown = "nothing was written" if refused is None else ""
-    yield TAKEN.judge(trial, LARGE_KEYS, {"refused": refused}, holds=not refused, unknown=unknown)
+    answered = max(LARGE_KEYS - int(figures.get(FAILED, 0)), 0)
+    yield TAKEN.judge(trial, answered, {"refused": refused}, holds=not refused, unknown=unknown)
     names = {FAILED: "writes_that_failed_for_another_reason", FITTED: "keys_that_fitted"}
     names |= {EVICTED: "keys_evicted", RECOVERED_S: "from_the_heal_until_the_space_was_free_s"}
     yield from (Measurement(name, figures[key]) for key, name in names.items() if key in figures)
@@ -64,7 +69,7 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     yield make_observation(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
     if FITTED in figures:
         numbers = {"free_after_s": recovered_s}
-        yield RECOVERS.judge(trial, numbers=numbers, holds=recovered_s is not None)
+        yield RECOVERS.judge(trial, 1, numbers, holds=recovered_s is not None)
         yield make_observation("There was then room for {keys_that_fitted:small key}.")
 
 

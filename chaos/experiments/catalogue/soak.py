@@ -37,7 +37,10 @@ WELL_S: Final = 2.0
 
 WELL_PERCENT: Final = 95.0
 RECOVERED: Final = Rule(
-    "requests succeed again after all faults are healed", "request", needs_cases=True
+    f"{WELL_PERCENT:g}% of requests succeed again after all faults are healed",
+    "request",
+    needs_cases=True,
+    exported_as="requests succeed again after all faults are healed",
 )
 
 CREW: Final = clients_for_sides({"all": NODES})

@@ -27,8 +27,12 @@ KILLED_S: Final = 2.0
 ANSWERED_PERCENT_MIN: Final = 99.0
 OUTAGE_S_MAX: Final = 1.0
 
-ANSWERED: Final = Rule("each node serves 99% of calls once the fault is detected", "call")
-SERVED_AGAIN: Final = Rule("the key is available again within a second of the kill")
+ANSWERED: Final = Rule(
+    "each running node serves 99% of calls once the fault is detected",
+    "call",
+    exported_as="each node serves 99% of calls once the fault is detected",
+)
+SERVED_AGAIN: Final = Rule("the key is available again within a second of the kill", "call")
 
 
 @conclude_each_trial
@@ -49,7 +53,7 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     pause_s = longest_outage_s([op for op in calls if op.is_answered], whole)
     if trial.name == KILLED:
         yield SERVED_AGAIN.judge(
-            trial, numbers={"outage_s": pause_s}, holds=pause_s <= OUTAGE_S_MAX
+            trial, len(calls), {"outage_s": pause_s}, holds=pause_s <= OUTAGE_S_MAX
         )
     yield Measurement("answered_since_the_fault_began_percent", percent_answered(calls))
     yield Measurement("longest_time_without_an_answer_ms", 1000 * pause_s)

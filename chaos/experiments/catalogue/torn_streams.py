@@ -40,8 +40,17 @@ BEFORE: Final = "files open before, "
 AFTERWARDS: Final = "files open after, "
 
 CLASSIFIED: Final = Rule("every request ends with a result or an explained error", "request")
-RECOVERS: Final = Rule("connections recover", "later request", needs_cases=True)
-CLOSED: Final = Rule("nodes close broken connections", "node")
+RECOVERS: Final = Rule(
+    f"nodes reconnect, and {ANSWERED_MIN:g}% of requests succeed after the faults",
+    "later request",
+    needs_cases=True,
+    exported_as="connections recover",
+)
+CLOSED: Final = Rule(
+    f"the faults leave at most {FILES_MORE_MAX} more files open on each node",
+    "node",
+    exported_as="nodes close broken connections",
+)
 
 _BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)
 """Bytes that a connection carries before it is torn, e.g. within a frame header or a handshake."""

@@ -40,9 +40,10 @@ GROUPS: Final = 3
 """The keys are written in this many groups, so that a key's two writes are under a second apart."""
 
 ORDERED: Final = Rule(
-    "a write supersedes the values its node has seen, regardless of clock skew",
+    "a write through a slow clock supersedes a value that every primary had",
     "write",
     needs_cases=True,
+    exported_as="a write supersedes the values its node has seen, regardless of clock skew",
 )
 TRUSTED: Final = Rule(
     "clock skew does not cause a node to be suspected", "sample", needs_cases=True

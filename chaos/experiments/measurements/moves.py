@@ -16,7 +16,12 @@ from chaos.experiments.measurements.availability import latency_quantile_ms, una
 from chaos.report.times import percent_answered
 
 ENDED: Final = Rule("rebalancing completes, and every serving node holds keys", "node")
-ANSWERED: Final = Rule("every request succeeds", "request", needs_cases=True)
+ANSWERED: Final = Rule(
+    "every request succeeds once the membership change, or else the fault, has begun",
+    "request",
+    needs_cases=True,
+    exported_as="every request succeeds",
+)
 
 
 def split_into_phases(trial: Trial) -> dict[str, Window]:

@@ -26,12 +26,19 @@ TORN: Final = "torn"
 
 NEVER_SHOWN: Final = Rule("a deleted value is never read again", "read", needs_cases=True)
 SHOWN: Final = Rule(
-    "every node returns the writes that followed a delete", "read", needs_cases=True
+    "after the deletes, every node returns the values that the primaries hold",
+    "read",
+    needs_cases=True,
+    exported_as="every node returns the writes that followed a delete",
 )
 WAITS: Final = Rule(
     "no tombstone is collected while a primary is down", "tombstone", needs_cases=True
 )
-FORGETS: Final = Rule("all tombstones are eventually collected")
+FORGETS: Final = Rule(
+    "all tombstones of deleted keys are eventually collected",
+    "delete",
+    exported_as="all tombstones are eventually collected",
+)
 
 
 def check_deletes(trial: Trial) -> tuple[RuleOutcome, ...]:
@@ -133,7 +140,8 @@ def _forgets(trial: Trial) -> RuleOutcome:
     ]
     after_s = tombstones_collected_after_s(trial)
     numbers = {"all_gone_after_s": after_s, "limit_s": FORGOTTEN_S_MAX}
-    return FORGETS.judge(trial, numbers=numbers, breaches=left, holds=after_s is not None)
+    deletes = sum(map(_is_deletion, trial.operations))
+    return FORGETS.judge(trial, deletes, numbers, breaches=left, holds=after_s is not None)
 
 
 def _is_deletion(operation: Operation) -> bool:

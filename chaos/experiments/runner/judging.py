@@ -27,8 +27,8 @@ from chaos.report.sentences import describe_comparison
 
 AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")
 SENT: Final = Rule("the planned load was sent", "request")
-TO_THE_END: Final = Rule("the trial ran to completion")
-TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
+TO_THE_END: Final = Rule("the trial ran to completion", "trial")
+TRIED: Final = Rule("the trial had the planned faults and acknowledged writes", "trial")
 
 
 def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
@@ -70,7 +70,12 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         must_hold=experiment.must_hold,
         predicted=experiment.predicted,
         verdict=verdict_of_run(rules),
-        findings=replace(findings, rules=rules, tables=(*findings.tables, *tables)),
+        findings=replace(
+            findings,
+            rules=tuple(one for one in rules if one.verdict is not Verdict.SKIPPED),
+            skipped_rules=tuple(one for one in rules if one.verdict is Verdict.SKIPPED),
+            tables=(*findings.tables, *tables),
+        ),
         seed=run.seed,
         command=run.command,
         started_at=run.started_at,
@@ -107,7 +112,7 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     missing = [] if _is_as_meant(trial, experiment) else ["no fault was injected"]
     missing += [] if acked else ["no write was acknowledged"]
     numbers = {"acknowledged_writes": acked, "faults": len(trial.head.faults)}
-    return TRIED.judge(trial, numbers=numbers, unknown=missing)
+    return TRIED.judge(trial, 1, numbers, unknown=missing)
 
 
 def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
@@ -136,7 +141,7 @@ def check_ran_to_end(trial: Trial) -> RuleOutcome:
         why and health.describe_start_under_overload(trial),
         why or "all planned steps completed",
     )
-    return TO_THE_END.judge(trial, holds=not why, unknown=excuse, remark=remark)
+    return TO_THE_END.judge(trial, 1, holds=not why, unknown=excuse, remark=remark)
 
 
 def check_load_was_sent(trial: Trial) -> RuleOutcome:

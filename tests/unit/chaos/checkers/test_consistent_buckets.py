@@ -68,5 +68,6 @@ def test_one_successful_compare_and_set_per_value_passes(requests):
         pytest.param([put(4, "b", 1), get(4, "a", "b")], id="siblings"),
     ],
 )
+@pytest.mark.violates("consistent_buckets.RULE")
 def test_incorrect_compare_and_set_result_fails(requests):
     assert verdict_of(*requests) is Verdict.FAIL

@@ -197,7 +197,13 @@ def test_optional_fields_are_applied_to_plan(read):
     assert plan.faults[0].trigger is KillTrigger.CHECKPOINT
 
 
-@pytest.mark.parametrize(("refusals", "verdict"), [(1, Verdict.PASS), (0, Verdict.FAIL)])
+@pytest.mark.parametrize(
+    ("refusals", "verdict"),
+    [
+        (1, Verdict.PASS),
+        pytest.param(0, Verdict.FAIL, marks=pytest.mark.violates("from_file.OLD_DISK")),
+    ],
+)
 def test_old_disk_fault_passes_only_if_node_rejects_the_disk(read, refusals, verdict):
     [check] = read(TEMPLATE.replace(SPLIT, '"old-disk n1"')).safety
     assert (

@@ -88,7 +88,7 @@ def test_junit_reports_invalid_run_as_error_and_skips_predictions() -> None:
     assert counts(suite) == (3, 0, 1, 2)
 
 
-@pytest.mark.parametrize("verdict", list(Verdict))
+@pytest.mark.parametrize("verdict", [Verdict.PASS, Verdict.FAIL, Verdict.INVALID])
 def test_junit_without_findings_follows_verdict(verdict: Verdict) -> None:
     judgement = msgspec.structs.replace(judged(verdict), findings=Findings())
     green = counts(suite_of(judgement))[1:3] == (0, 0)
@@ -128,3 +128,18 @@ def test_summary_reports_exceeded_limit_as_one_violation():
     slow = Rule("quick").judge(None, numbers={"p99_ms": 70}, holds=False)
     [rule] = json.loads(encode_summary(judged(Verdict.FAIL, slow)))["findings"]["rules"]
     assert (rule["breached"], rule["breaches"]) == (1, [{"said": rule["said"]}])
+
+
+def test_reworded_rule_keeps_its_released_name() -> None:
+    judgement = judged(Verdict.PASS, Rule("exact", "read", exported_as="released").judge(None, 1))
+    [rule] = json.loads(encode_summary(judgement))["findings"]["rules"]
+    assert (rule["rule"], rule["statement"]) == ("released", "exact")
+    assert "exact" in suite_of(judgement).findtext("testcase[@name='released']/system-out")
+
+
+def test_rule_that_examined_nothing_is_exported_as_skipped() -> None:
+    findings = Findings(skipped_rules=(Rule("fresh", "read").judge(None, 0),))
+    judgement = msgspec.structs.replace(judged(Verdict.PASS), findings=findings)
+    [rule] = json.loads(encode_summary(judgement))["findings"]["skipped_rules"]
+    assert (rule["rule"], rule["verdict"]) == ("fresh", "skipped")
+    assert counts(suite_of(judgement)) == (2, 0, 0, 1)

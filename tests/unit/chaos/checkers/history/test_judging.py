@@ -53,6 +53,8 @@ def shows(value: object, start: float = 5, **more: object) -> Line:
         (line("a", "write", 7, 8, value="x"), (1, 2)),
     ],
 )
+@pytest.mark.violates("HistoryRule.WRITTEN")
+@pytest.mark.violates("HistoryRule.ORDERED")
 def test_read_of_impossible_value_fails(write: Line, evidence: tuple[int, ...]) -> None:
     found = outcome(HistoryRule.WRITTEN, write, shows("x"))
     assert found.verdict is FAIL
@@ -76,6 +78,8 @@ def test_write_missing_from_last_read_is_lost() -> None:
     assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
 
 
+@pytest.mark.violates("HistoryRule.KEPT")
+@pytest.mark.violates("HistoryRule.FRESH")
 def test_lost_delete_is_detected() -> None:
     gone = line("a", "delete", 2, 3)
     assert outcome(HistoryRule.KEPT, OLD, gone, shows("old")).verdict is FAIL
@@ -104,12 +108,14 @@ def test_stale_reads_are_counted_and_measured() -> None:
     assert found.numbers == {"most_writes_missed": 1, "oldest_s": 2.0}
 
 
+@pytest.mark.violates("HistoryRule.OWN")
 def test_read_your_writes_violation_is_detected() -> None:
     own = shows("old") | {"client": "a"}
     assert outcome(HistoryRule.OWN, OLD, NEW, own).evidence == (2, 3)
     assert outcome(HistoryRule.OWN, OLD, NEW, shows("old")).verdict is OPEN
 
 
+@pytest.mark.violates("HistoryRule.ONWARD")
 def test_monotonic_reads_violation_is_detected() -> None:
     found = outcome(HistoryRule.ONWARD, OLD, NEW, shows("new"), shows("old", 7))
     assert found.verdict is FAIL

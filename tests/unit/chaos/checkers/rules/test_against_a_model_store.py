@@ -184,7 +184,9 @@ _FAULTY = _steps(
 def test_correct_store_passes_all_rules(steps: list[Step]) -> None:
     trial = Store().run(steps)
     outcomes = check_standard_rules(trial) if trial.operations else ()
-    assert [outcome for outcome in outcomes if outcome.verdict is not Verdict.PASS] == []
+    assert [
+        outcome for outcome in outcomes if outcome.verdict in (Verdict.FAIL, Verdict.INVALID)
+    ] == []
 
 
 @settings(max_examples=sized(100, thorough=1500))

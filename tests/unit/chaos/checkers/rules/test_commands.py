@@ -3,6 +3,7 @@
 from collections import Counter
 from random import Random
 
+import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.outcomes import Verdict
@@ -78,6 +79,7 @@ def test_search_handles_many_concurrent_commands():
     assert commands.find_unexplained_reply(drawn(Random(1), 300, slow_s=10).operations) is None
 
 
+@pytest.mark.violates("commands.RULE")
 def test_increment_missing_from_last_read_fails():
     trial = drawn(Random(1), 5, verbs=[RedisCommand.INCR], unknown=0).trial()
     read = replace(trial.operations[0], action=Action.GET, note="", invoked_s=9, returned_s=10)

@@ -25,6 +25,7 @@ def test_timely_convergence_passes() -> None:
     assert outcome.numbers["equal_after_s"] == 2.0
 
 
+@pytest.mark.violates("convergence.RULE")
 def test_divergent_replica_fails() -> None:
     history = _converged()
     history.ends(on=["n2"])

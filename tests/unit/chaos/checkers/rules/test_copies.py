@@ -33,6 +33,7 @@ def test_hints_and_unresponsive_nodes_count_toward_required_copies(enough):
 
 
 @pytest.mark.parametrize("few", [count(2), count(2, "n1"), count(2, "n1", hinted=("n1",))])
+@pytest.mark.violates("copies.ON_W_NODES")
 def test_under_replicated_write_fails_despite_later_repair(few):
     outcome = judged(ON_W_NODES, few, count(3, "n1", "n2", "n3"))
     assert (outcome.verdict, outcome.is_safety, outcome.evidence) == (Verdict.FAIL, True, (0,))
@@ -49,6 +50,7 @@ def test_key_may_change_nodes_during_rebalance():
     assert judged(KEPT_IN_MOVE, *counts).verdict is Verdict.PASS
 
 
+@pytest.mark.violates("copies.KEPT_IN_MOVE")
 def test_temporary_copy_loss_is_reported_once():
     before = count(2, "n1", "n2"), count(4, "n1", "n2", "n3")
     outcome = judged(KEPT_IN_MOVE, *before, count(6, "n1", "n2"), count(7, "n1"), count(8, *"abc"))

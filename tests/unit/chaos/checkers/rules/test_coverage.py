@@ -44,6 +44,7 @@ def with_unmet_quorum():
         (UNMET, with_unmet_quorum()),
     ],
 )
+@pytest.mark.violates("coverage.RULE")
 def test_one_trial_is_enough_to_cover_a_scenario(what, trial):
     assert check([quiet().trial(), trial], [what]).verdict is Verdict.PASS
     missed = check([quiet().trial()], [what])

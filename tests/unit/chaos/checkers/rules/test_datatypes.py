@@ -16,7 +16,9 @@ OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outco
 @pytest.mark.parametrize(
     ("datatype", "shown", "verdict"),
     [
-        (Conflicts.COUNTER, (), Verdict.FAIL),
+        pytest.param(
+            Conflicts.COUNTER, (), Verdict.FAIL, marks=pytest.mark.violates("datatypes.RULE")
+        ),
         (Conflicts.COUNTER, ("1",), Verdict.PASS),
         (Conflicts.COUNTER, ("2",), Verdict.PASS),
         (Conflicts.COUNTER, ("3",), Verdict.FAIL),

@@ -1,5 +1,7 @@
 """A write that definitely failed must never be read or stored."""
 
+import pytest
+
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import definite_failures
 from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder
@@ -21,6 +23,7 @@ def test_indeterminate_write_may_or_may_not_become_visible() -> None:
     assert outcome.checked == 1
 
 
+@pytest.mark.violates("definite_failures.RULE")
 def test_failed_write_returned_by_read_is_detected() -> None:
     history = HistoryBuilder()
     write = history.write("x", outcome=FAIL)

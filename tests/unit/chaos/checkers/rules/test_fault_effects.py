@@ -64,8 +64,11 @@ def test_fault_hidden_from_clients_is_confirmed_by_hedging_metrics(kind: str, ta
     assert (outcome.verdict, [*outcome.numbers]) == (Verdict.PASS, ["hedged_requests"])
 
 
-def test_trial_without_faults_passes() -> None:
-    assert (_check(HistoryBuilder()).verdict, _check(HistoryBuilder()).checked) == (Verdict.PASS, 0)
+def test_trial_without_faults_is_skipped() -> None:
+    assert (_check(HistoryBuilder()).verdict, _check(HistoryBuilder()).checked) == (
+        Verdict.SKIPPED,
+        0,
+    )
 
 
 @pytest.mark.parametrize(
@@ -75,6 +78,7 @@ def test_trial_without_faults_passes() -> None:
         *((kind, "n1") for kind in ("kill", "pause", "wipe", "clock", "slow-disk", "unheard of")),
     ],
 )
+@pytest.mark.violates("fault_effects.FELT")
 def test_fault_without_observed_effect_is_invalid(kind: str, target: str) -> None:
     history = _hit(kind, target)
     for span in ((1.0, 9.0), (10.0, 19.0), (22.0, 30.0)):
@@ -336,6 +340,7 @@ def test_adjusted_lww_timestamp_does_not_confirm_clock_skew() -> None:
     assert _check(history).verdict is Verdict.INVALID
 
 
+@pytest.mark.violates("fault_effects.PROVED")
 def test_a_failed_probe_makes_a_trial_invalid() -> None:
     history = HistoryBuilder(head={"probes": (probe("stall"), probe("leak test", passed=False))})
     outcome = fault_effects.check_probes(history.trial())
@@ -345,7 +350,7 @@ def test_a_failed_probe_makes_a_trial_invalid() -> None:
 
 def test_network_fault_without_probe_is_invalid() -> None:
     assert fault_effects.check_probes(_hit("cut", *CUT).trial()).verdict is Verdict.INVALID
-    assert fault_effects.check_probes(_hit("kill", "n1").trial()).verdict is Verdict.PASS
+    assert fault_effects.check_probes(_hit("kill", "n1").trial()).verdict is Verdict.SKIPPED
     history = HistoryBuilder(head={"probes": (probe("stall"),)})
     outcome = fault_effects.check_probes(history.trial())
     assert (outcome.verdict, outcome.checked) == (Verdict.PASS, 1)

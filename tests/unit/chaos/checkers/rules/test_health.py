@@ -1,5 +1,7 @@
 """Detection of crashes and failed background tasks, per process."""
 
+import pytest
+
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import ClusterSample, Trial
 from chaos.checkers.rules import health
@@ -13,6 +15,7 @@ def test_clean_logs_and_no_task_failures_pass() -> None:
     assert (outcome.checked, outcome.numbers) == (10, {"nodes": 5})
 
 
+@pytest.mark.violates("health.RULE")
 def test_logged_crash_fails_with_log_line() -> None:
     history = HistoryBuilder(head={"problems": ("n2: Traceback (most recent call last)",)})
     outcome = health.check(history.trial())

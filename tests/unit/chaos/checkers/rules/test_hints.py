@@ -33,6 +33,7 @@ def test_balanced_hint_counters_pass() -> None:
         ({"stored": 8, "expired": 1}, {"unaccounted": 0, "expired": 1}),
     ],
 )
+@pytest.mark.violates("hints.RULE")
 def test_unbalanced_hint_counters_fail(changes: dict[str, int], numbers) -> None:
     outcome = hints.check(_trial(**changes).trial())
     assert outcome.verdict is Verdict.FAIL

@@ -1,5 +1,7 @@
 """Every value that is read is whole, belongs to its key, and was written before."""
 
+import pytest
+
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import integrity
 from tests.unit.chaos.checkers.histories import FAIL, INFO, HistoryBuilder, kinds
@@ -20,6 +22,7 @@ def test_values_of_acked_and_in_flight_writes_pass() -> None:
     assert outcome.numbers == {"in_answers": 2, "held_in_the_end": 6}
 
 
+@pytest.mark.violates("integrity.RULE")
 def test_truncated_value_is_detected() -> None:
     history = HistoryBuilder()
     x = history.write("x")

@@ -14,7 +14,9 @@ from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder
     [
         (["a", "b", ""], 0, 0, Verdict.PASS),
         (["a", "b", "c", ""], 0, 0, Verdict.PASS),
-        (["a", "b", "a", ""], 0, 1, Verdict.FAIL),
+        pytest.param(
+            ["a", "b", "a", ""], 0, 1, Verdict.FAIL, marks=pytest.mark.violates("jobs.RULE")
+        ),
         (["a", INFO, ""], 1, 0, Verdict.PASS),
         (["a", FAIL, ""], 1, 0, Verdict.FAIL),
         ([INFO, ""], 2, 0, Verdict.FAIL),

@@ -28,6 +28,7 @@ def test_every_node_must_return_all_siblings():
     assert [one.read.node for one in outcome.breaches] == ["n5"]
 
 
+@pytest.mark.violates("last_reads.RULE")
 def test_empty_read_of_stored_value_fails():
     history = HistoryBuilder()
     history.ends(history.write("x"))
@@ -47,7 +48,7 @@ def test_divergent_replicas_are_skipped():
     history = HistoryBuilder()
     x = history.write("x")
     history.ends(x, on=["n1", "n2"])
-    assert judged(history, history.read(node="n2")).verdict is Verdict.PASS
+    assert judged(history, history.read(node="n2")).verdict is Verdict.SKIPPED
 
 
 @pytest.mark.parametrize(("mode", "verdict"), [(LWW, Verdict.PASS), (SIBLINGS, Verdict.FAIL)])

@@ -1,5 +1,7 @@
 """Last-write-wins buckets: lost updates are counted, and the remaining guarantees hold."""
 
+import pytest
+
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import last_write_wins
 from chaos.checkers.rules.last_write_wins import find_lost_updates
@@ -58,6 +60,7 @@ def test_lost_updates_depend_on_whether_delete_wins() -> None:
     assert find_lost_updates(history.trial()).lost_by_key == {("b", "k"): (x.index, delete.index)}
 
 
+@pytest.mark.violates("last_write_wins.RULE")
 def test_read_with_multiple_values_fails() -> None:
     history = HistoryBuilder(mode=LWW)
     x, y = history.write("x"), history.write("y", by="c2")
@@ -103,4 +106,4 @@ def test_trial_without_final_dump_is_invalid_and_counts_no_writes() -> None:
 def test_sibling_buckets_are_skipped() -> None:
     history = HistoryBuilder(mode=SIBLINGS)
     history.write("x")
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is Verdict.SKIPPED

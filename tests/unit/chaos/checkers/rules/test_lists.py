@@ -40,6 +40,7 @@ def test_allowed_listing_depends_on_write_outcome_and_timing(at, outcome, may_sh
     assert (not wrong_keys(deleted), not wrong_keys(deleted, "k")) == (may_show_it, may_miss_it)
 
 
+@pytest.mark.violates("lists.RULE")
 def test_write_concurrent_with_delete_keeps_key_listed():
     history = HistoryBuilder()
     seen = history.read(history.write("x"))

@@ -63,7 +63,7 @@ def test_indeterminate_and_failed_writes_need_not_survive() -> None:
     surfaced = history.write("late", outcome=INFO)
     history.write("never", outcome=INFO)
     history.ends(surfaced)
-    assert _verdict(history) is Verdict.PASS
+    assert _verdict(history) is Verdict.SKIPPED
 
 
 def test_deleted_write_is_not_lost_after_tombstone_is_reaped() -> None:
@@ -139,7 +139,7 @@ def test_key_with_pending_hint_is_skipped() -> None:
     history.write("x")
     history.ends(on=["n5"], hinted_for=("n1",))
     outcome = lost_writes.check(history.trial())
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is Verdict.SKIPPED
     assert outcome.numbers["keys_left_out"] == 1
 
 
@@ -158,6 +158,7 @@ def test_missing_primary_dump_is_invalid(primary: str) -> None:
     assert is_unknown_for(outcome, "b/k", primary)
 
 
+@pytest.mark.violates("lost_writes.RULE")
 def test_lost_write_fails_despite_missing_dump_of_other_key() -> None:
     history = HistoryBuilder()
     history.write("x")

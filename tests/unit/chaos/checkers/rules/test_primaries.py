@@ -16,7 +16,7 @@ MODE = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
 @pytest.mark.parametrize(
     ("side", "at_s", "answered", "verdict"),
     [
-        ("B", 15.0, True, Verdict.FAIL),
+        pytest.param("B", 15.0, True, Verdict.FAIL, marks=pytest.mark.violates("primaries.RULE")),
         ("B", 15.0, False, Verdict.PASS),
         ("A", 15.0, True, Verdict.PASS),
         ("B", 9.995, True, Verdict.PASS),

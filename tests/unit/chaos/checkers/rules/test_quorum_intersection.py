@@ -21,6 +21,7 @@ def stale(mode=SIBLINGS, **head):
 
 
 @pytest.mark.parametrize("mode", [SIBLINGS, LWW])
+@pytest.mark.violates("quorum_intersection.RULE")
 def test_stale_read_is_safety_violation(mode):
     [outcome] = [
         one
@@ -57,7 +58,7 @@ def test_read_concurrent_with_write_is_not_stale():
 def test_stale_read_is_allowed_only_after_disk_loss():
     assert (
         quorum_intersection.check(stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))).verdict
-        is Verdict.PASS
+        is Verdict.SKIPPED
     )
     later = stale(faults=(fault("wipe", 9.0, 9.0, "n1"),))
     assert quorum_intersection.check(later).verdict is Verdict.FAIL
@@ -71,5 +72,5 @@ def test_stale_read_fails_if_wiped_node_never_returns():
 
 def test_clock_skew_allows_stale_reads_only_for_lww():
     wrong = (fault("clock", 0.0, 9.0, "n1"),)
-    assert quorum_intersection.check(stale(LWW, faults=wrong)).verdict is Verdict.PASS
+    assert quorum_intersection.check(stale(LWW, faults=wrong)).verdict is Verdict.SKIPPED
     assert quorum_intersection.check(stale(SIBLINGS, faults=wrong)).verdict is Verdict.FAIL

@@ -1,5 +1,7 @@
 """Overwritten and deleted values must not reappear."""
 
+import pytest
+
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.rules import resurrection
 from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder, fault
@@ -9,6 +11,7 @@ def _check(history: HistoryBuilder) -> RuleOutcome:
     return resurrection.check(history.trial())
 
 
+@pytest.mark.violates("resurrection.RULE")
 def test_overwritten_value_must_not_reappear() -> None:
     history = HistoryBuilder()
     x = history.write("x")
@@ -34,7 +37,7 @@ def test_value_must_not_reappear_after_successor_was_read() -> None:
     x = history.write("x")
     y = history.write("y", after=history.read(x), outcome=INFO)
     history.ends(x)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is Verdict.SKIPPED
     seen = history.read(y, by="c2")
     assert _check(history).evidence == (x.index, seen.index)
 
@@ -44,7 +47,7 @@ def test_value_must_not_reappear_after_tombstone_was_read() -> None:
     x = history.write("x")
     history.delete(after=history.read(x), outcome=INFO)
     history.ends(x)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is Verdict.SKIPPED
     seen = history.read(deleted=True, by="c2")
     assert _check(history).evidence == (x.index, seen.index)
 
@@ -56,7 +59,7 @@ def test_ambiguous_tombstone_read_is_not_violation() -> None:
     history.delete("d2", after=history.read(y), outcome=INFO)
     history.read(deleted=True)
     history.ends(x)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is Verdict.SKIPPED
 
 
 def test_stale_empty_read_is_not_violation() -> None:
@@ -64,7 +67,7 @@ def test_stale_empty_read_is_not_violation() -> None:
     x = history.write("x")
     history.read(by="c2")
     history.ends(x)
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is Verdict.SKIPPED
 
 
 def test_rewritten_value_is_not_resurrection() -> None:
@@ -88,7 +91,7 @@ def test_lagging_replica_is_not_resurrection() -> None:
     x = history.write("x")
     history.ends(history.write("y", after=history.read(x)))
     history.ends(x, on=["n2"])
-    assert _check(history).verdict is Verdict.PASS
+    assert _check(history).verdict is Verdict.SKIPPED
 
 
 def test_missing_dump_is_invalid() -> None:
@@ -105,6 +108,6 @@ def test_disk_loss_may_undo_unacknowledged_overwrite():
     new = history.write("new", after=history.read(old), outcome=INFO)
     history.read(new, by="c2", node="n1")
     history.ends(old)
-    assert resurrection.check(history.trial()).verdict is Verdict.PASS
+    assert resurrection.check(history.trial()).verdict is Verdict.SKIPPED
     history.head = {}
     assert resurrection.check(history.trial()).verdict is Verdict.FAIL

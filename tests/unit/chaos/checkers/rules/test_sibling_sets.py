@@ -66,6 +66,7 @@ def test_put_context_covers_returned_siblings() -> None:
     assert _check(history).verdict is Verdict.PASS
 
 
+@pytest.mark.violates("sibling_sets.RULE")
 def test_sibling_dropped_by_overbroad_context_is_detected() -> None:
     history = HistoryBuilder()
     x = history.write("x")
@@ -153,5 +154,5 @@ def test_divergent_replicas_are_skipped() -> None:
     history.ends(y)
     history.ends(x, on=["n3"])
     outcome = _check(history)
-    assert outcome.verdict is Verdict.PASS
+    assert outcome.verdict is Verdict.SKIPPED
     assert outcome.numbers["keys_left_out"] == 1

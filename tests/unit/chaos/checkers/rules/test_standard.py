@@ -67,7 +67,11 @@ def test_mixed_trial_applies_each_rule_to_matching_keys(kind, rule, shown):
 
 @pytest.mark.parametrize(
     ("writer", "lost_s", "verdict"),
-    [("c1", 9.0, Verdict.FAIL), ("c2", 9.0, Verdict.PASS), ("c1", 0.5, Verdict.PASS)],
+    [
+        pytest.param("c1", 9.0, Verdict.FAIL, marks=pytest.mark.violates("sessions.RULE")),
+        ("c2", 9.0, Verdict.PASS),
+        ("c1", 0.5, Verdict.SKIPPED),
+    ],
 )
 def test_session_token_rule_applies_to_own_writes_until_disk_loss(writer, lost_s, verdict):
     mode = ConsistencyMode(r=1, w=1, sloppy=True, token=True)

@@ -1,5 +1,7 @@
 """The cart experiment (E8): added items stay; only concurrent writes restore removed ones."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
@@ -62,6 +64,7 @@ def test_resurrected_item_has_request_diagram() -> None:
     assert set(lanes.highlight) < set(lanes.operations)
 
 
+@pytest.mark.violates("cart.EXPLAINED")
 def test_item_resurrected_without_concurrent_write_fails() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
@@ -94,6 +97,7 @@ def test_failed_write_does_not_explain_resurrected_item() -> None:
     assert one.concurrent_write is None
 
 
+@pytest.mark.violates("cart.KEPT")
 def test_item_missing_without_removal_fails() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1")

@@ -62,6 +62,7 @@ def test_permanent_delete_passes_all_rules() -> None:
 
 
 @pytest.mark.parametrize("at", [(4.0, 4.1), (31.0, 31.1)])
+@pytest.mark.violates("tombstones.NEVER_SHOWN")
 def test_strict_read_of_deleted_value_fails(at: tuple[float, float]) -> None:
     story = Story()
     back = story.read(story.value, at=at)
@@ -95,6 +96,7 @@ def test_value_concurrent_with_delete_may_be_read() -> None:
     assert rule(findings, SHOWN).verdict is Verdict.PASS
 
 
+@pytest.mark.violates("tombstones.SHOWN")
 def test_final_read_missing_stored_value_fails() -> None:
     story = Story()
     anew = story.history.write("anew", at=(31.0, 31.1))
@@ -109,6 +111,7 @@ def test_deletes_without_reads_are_invalid() -> None:
     assert rule(Story().concluded(), NEVER_SHOWN).verdict is Verdict.INVALID
 
 
+@pytest.mark.violates("tombstones.WAITS")
 def test_tombstone_reaped_while_primary_is_down_fails() -> None:
     story = Story()
     story.figures = {BURIED: 0.0, MISSING: 1.0}
@@ -117,6 +120,7 @@ def test_tombstone_reaped_while_primary_is_down_fails() -> None:
     assert rule(story.concluded(), WAITS).verdict is Verdict.INVALID
 
 
+@pytest.mark.violates("tombstones.FORGETS")
 def test_tombstones_never_reaped_fail() -> None:
     story = Story()
     story.marks = marks(warm=0.5, healed=10.0, quiet=32.0)

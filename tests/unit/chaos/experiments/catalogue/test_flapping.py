@@ -67,6 +67,7 @@ def test_activity_within_limits_passes() -> None:
         ("hints_stored_total", "hints"),
     ],
 )
+@pytest.mark.violates("flapping.CALM")
 def test_any_counter_above_limit_fails(name: str, number: str) -> None:
     quiet = {"peer_dials_total": 3.0, "opinions_changed_total": 2.0}
     outcome = rule(concluded(**{**quiet, name: 100.0}), CALM, "drop")

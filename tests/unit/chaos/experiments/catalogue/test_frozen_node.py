@@ -52,6 +52,7 @@ def test_timely_rejoin_passes() -> None:
 
 
 @pytest.mark.parametrize("back_at_s", [None, 25.0])
+@pytest.mark.violates("frozen_node.TAKEN_IN")
 def test_late_or_missing_rejoin_fails(back_at_s: float | None) -> None:
     assert rule(concluded(back_at_s=back_at_s), TAKEN_IN).verdict is Verdict.FAIL
 

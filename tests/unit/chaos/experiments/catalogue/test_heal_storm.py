@@ -1,5 +1,7 @@
 """The heal storm experiment: recovery completes while clients are served."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
@@ -52,6 +54,7 @@ def test_peak_repair_rate_is_measured() -> None:
     assert measured(concluded())["most_keys_repaired_in_a_second"] == 50
 
 
+@pytest.mark.violates("heal_storm.DRAINED")
 def test_hints_not_drained_under_load_fail() -> None:
     outcome = rule(concluded(left=60.0), DRAINED)
     assert outcome.verdict is Verdict.FAIL
@@ -62,6 +65,7 @@ def test_partition_without_hints_makes_trial_invalid() -> None:
     assert rule(concluded(held=0.0), DRAINED).verdict is Verdict.INVALID
 
 
+@pytest.mark.violates("heal_storm.SERVED")
 def test_failed_requests_during_recovery_fail() -> None:
     outcome = rule(concluded(outcome=Outcome.FAIL), SERVED)
     assert outcome.verdict is Verdict.FAIL

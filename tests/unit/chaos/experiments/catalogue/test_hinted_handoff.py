@@ -1,5 +1,7 @@
 """The hinted handoff experiment: hints survive and are delivered without anti-entropy."""
 
+import pytest
+
 from chaos.checkers.findings import Findings, Measurement
 from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.hinted_handoff import (
@@ -61,9 +63,11 @@ def held(findings: Findings) -> Measurement:
 def test_predicts_one_hint_per_key_written_during_outage() -> None:
     findings = concluded()
     assert (held(findings).measured, held(findings).predicted) == (2.0, 2)
-    assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
+    others = {one.rule: one.verdict for one in findings.rules if one.verdict is not Verdict.PASS}
+    assert others == {AT_ONCE.name: Verdict.SKIPPED}  # only the killed node held hints
 
 
+@pytest.mark.violates("hinted_handoff.SURVIVE")
 def test_fewer_hints_than_keys_violate_prediction() -> None:
     assert not held(concluded(kept=-1.0)).is_as_predicted
 
@@ -78,6 +82,7 @@ def test_trial_is_invalid_if_crashed_node_held_no_hints() -> None:
     assert rule(concluded(kept=0.0, delivered=0.0), SURVIVE).verdict is Verdict.INVALID
 
 
+@pytest.mark.violates("hinted_handoff.AT_ONCE")
 def test_handoff_blocked_by_another_dead_node_fails() -> None:
     outcome = rule(concluded(left=3.0), AT_ONCE)
     assert outcome.verdict is Verdict.FAIL
@@ -88,6 +93,7 @@ def test_missing_hint_count_is_invalid() -> None:
     assert rule(concluded(left=None), AT_ONCE).verdict is Verdict.INVALID
 
 
+@pytest.mark.violates("hinted_handoff.ALONE")
 def test_repair_by_anti_entropy_makes_trial_invalid() -> None:
     outcome = rule(concluded(mended=1.0), ALONE)
     assert outcome.verdict is Verdict.INVALID

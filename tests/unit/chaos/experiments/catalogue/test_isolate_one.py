@@ -31,7 +31,7 @@ def outcome(judgement: RunJudgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
 def test_only_isolated_node_loses_quorum() -> None:
     judgement = judged()
     assert outcome(judgement, AS_PREDICTED)[0] is Verdict.PASS
-    assert outcome(judgement, quorum_intersection.RULE)[0] is Verdict.PASS
+    assert quorum_intersection.RULE.name in {one.rule for one in judgement.findings.skipped_rules}
 
 
 def test_quorum_success_on_isolated_node_fails() -> None:

@@ -47,6 +47,7 @@ def test_slowest_restart_time_is_reported() -> None:
     assert outcome.numbers["slowest_start_s"] == 1.5
 
 
+@pytest.mark.violates("kill_storm.RECOVERS")
 def test_slow_restart_fails() -> None:
     outcome = rule(concluded(back_after_s=RECOVERS_S_MAX + 1), RECOVERS)
     assert outcome.verdict is Verdict.FAIL

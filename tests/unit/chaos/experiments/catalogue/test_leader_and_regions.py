@@ -87,6 +87,7 @@ def test_fault_cost_is_measured_from_client_history():
     assert draw_costs([cost]).data.rows[0][2:] == shown
 
 
+@pytest.mark.violates("redis_clients.RULE")
 def test_anomalies_include_redis_stale_reads_and_lost_writes():
     noted = find_anomalies(recording(split_brain("cut-redis")))["cut-redis"]
     assert (noted.stale, noted.lost) == ({6}, {2})
@@ -102,7 +103,15 @@ def test_reading_indeterminate_write_is_stale_only_if_seen_before_newer_write():
 
 @pytest.mark.parametrize(
     ("name", "store", "verdict"),
-    [("cut-redis", StoreKind.REDIS, Verdict.PASS), ("cut-loose", StoreKind.CLUSTER, Verdict.FAIL)],
+    [
+        ("cut-redis", StoreKind.REDIS, Verdict.PASS),
+        pytest.param(
+            "cut-loose",
+            StoreKind.CLUSTER,
+            Verdict.FAIL,
+            marks=pytest.mark.violates("leader.PROMISED"),
+        ),
+    ],
 )
 def test_anomalies_count_as_failure_for_dynamo_but_not_for_redis(name, store, verdict):
     assert LeaderComparison().rules(split_brain(name, store=store))[-1].verdict is verdict
@@ -148,7 +157,11 @@ def test_session_must_exist_exactly_until_logout(there, gone, verdict):
 
 
 @pytest.mark.parametrize(
-    ("logout", "verdict"), [(Outcome.FAIL, Verdict.FAIL), (Outcome.INFO, Verdict.PASS)]
+    ("logout", "verdict"),
+    [
+        pytest.param(Outcome.FAIL, Verdict.FAIL, marks=pytest.mark.violates("web_sessions.RULE")),
+        (Outcome.INFO, Verdict.PASS),
+    ],
 )
 def test_failed_logout_does_not_explain_lost_session(logout, verdict):
     done = asked(SET, "a", 1), asked(DEL, "a", 2, outcome=logout)
@@ -159,7 +172,7 @@ def test_failed_logout_does_not_explain_lost_session(logout, verdict):
     ("gone", "lag_s", "verdict"),
     [
         ("c", 2.1, Verdict.PASS),
-        ("bc", 2.1, Verdict.FAIL),
+        pytest.param("bc", 2.1, Verdict.FAIL, marks=pytest.mark.violates("regions.WITHIN_LAG")),
         ("ac", 2.1, Verdict.FAIL),
         ("c", 0.5, Verdict.FAIL),
         ("bc", 60, Verdict.INVALID),
@@ -178,7 +191,11 @@ def test_region_outage_may_lose_only_local_writes_within_replication_lag(gone, l
 
 @pytest.mark.parametrize(
     ("side", "at_s", "verdict"),
-    [("us", 6, Verdict.PASS), ("us", 4, Verdict.FAIL), ("eu", 6, Verdict.FAIL)],
+    [
+        ("us", 6, Verdict.SKIPPED),
+        pytest.param("us", 4, Verdict.FAIL, marks=pytest.mark.violates("regions.ANSWERED")),
+        ("eu", 6, Verdict.FAIL),
+    ],
 )
 def test_only_requests_to_a_lost_region_may_fail(side, at_s, verdict):
     failed = asked(SET, "a", at_s, side=side, outcome=Outcome.INFO)

@@ -1,5 +1,7 @@
 """The lost disk experiment: keys and bytes that anti-entropy transfers."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import STRICT
@@ -78,6 +80,8 @@ def test_only_missed_keys_are_copied_to_returning_node() -> None:
     assert (rule(findings, PROPORTIONAL).checked, measured(findings)["keys_copied"]) == (2, 2)
 
 
+@pytest.mark.violates("lost_disk.PROPORTIONAL")
+@pytest.mark.violates("lost_disk.LITTLE")
 def test_copying_too_many_keys_fails() -> None:
     outcome = rule(concluded(wiped=False, pulled=10.0, missed=2), PROPORTIONAL)
     assert outcome.verdict is Verdict.FAIL
@@ -104,5 +108,6 @@ def test_missing_repair_is_left_to_convergence_rule() -> None:
     assert rule(concluded(pulled=0.0, equal=False), PROPORTIONAL).verdict is Verdict.PASS
 
 
+@pytest.mark.violates("lost_disk.ALONE")
 def test_repair_by_hints_makes_trial_invalid() -> None:
     assert rule(concluded(delivered=3.0), ALONE).verdict is Verdict.INVALID

@@ -44,6 +44,7 @@ def test_stable_peer_status_passes(shape: str) -> None:
     assert rule(concluded(changes=2.0), STEADY, shape).verdict is Verdict.PASS
 
 
+@pytest.mark.violates("no_global_majority.STEADY")
 def test_flapping_peer_status_fails() -> None:
     outcome = rule(concluded(changes=60.0), STEADY, RING)
     assert outcome.verdict is Verdict.FAIL

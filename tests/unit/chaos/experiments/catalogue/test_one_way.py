@@ -1,5 +1,7 @@
 """The one-way cut experiment: the effect of unacknowledged writes."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, StoredSibling, Trial
@@ -56,6 +58,7 @@ def test_delivered_but_missing_write_violates_prediction() -> None:
     assert (len(outcome.breaches), done_percent(OneWay().conclude(run))) == (1, 0)
 
 
+@pytest.mark.violates("one_way.ONCE")
 def test_write_applied_twice_fails() -> None:
     outcome = check_applied_once(trial(REPLIES, twice=True))
     assert outcome.verdict is Verdict.FAIL

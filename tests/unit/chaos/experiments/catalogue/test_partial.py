@@ -1,5 +1,7 @@
 """The partial cut experiment: two disconnected replicas converge through other nodes."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.partial import EQUAL, MODES, RELAYED, PartialSplit
@@ -37,6 +39,7 @@ def test_convergence_through_other_nodes_passes() -> None:
     assert observed(findings, "equal_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
+@pytest.mark.violates("partial.RELAYED")
 def test_failure_to_converge_during_partition_fails() -> None:
     findings = concluded(equal=False)
     outcome = rule(findings, RELAYED)

@@ -175,6 +175,7 @@ def test_staleness_matching_prediction_passes(network: Network) -> None:
     assert one.points[0].measured < one.points[-1].measured
 
 
+@pytest.mark.violates("pbs.PREDICTED")
 def test_reads_staler_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=False)

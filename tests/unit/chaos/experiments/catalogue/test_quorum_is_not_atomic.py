@@ -63,6 +63,7 @@ def test_read_inversion_is_detected_and_drawn() -> None:
     assert "in flight until 3.100 s" in drawn.description
 
 
+@pytest.mark.violates("quorum_is_not_atomic.FOUND")
 def test_trial_without_linearizability_violation_is_invalid() -> None:
     history = make_history()
     explained(history, "k1")
@@ -108,6 +109,7 @@ def test_diagram_prefers_counterexample_with_two_readers() -> None:
     assert drawn.title.endswith("k2 is not linearizable")
 
 
+@pytest.mark.violates("quorum_is_not_atomic.DECIDED")
 def test_abandoned_linearizability_check_makes_trial_invalid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

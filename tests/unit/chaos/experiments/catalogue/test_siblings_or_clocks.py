@@ -1,5 +1,7 @@
 """Experiment E6: siblings must keep every addition, and last-write-wins must lose some."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts
@@ -75,6 +77,7 @@ def test_addition_lost_with_siblings_fails() -> None:
     assert outcome.evidence
 
 
+@pytest.mark.violates("siblings_or_clocks.LOST")
 def test_lww_without_losses_fails() -> None:
     outcome = rule(concluded(torn(without=LOCKED)), LOST)
     assert outcome.verdict is Verdict.FAIL

@@ -99,11 +99,13 @@ def test_sla_excludes_only_interrupted_writes_and_still_reports_them(action, sen
     ("change", "expected"),
     [
         ({}, Verdict.PASS),
-        ({"mode": SLOPPY}, Verdict.FAIL),
+        pytest.param({"mode": SLOPPY}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA")),
         ({"side": "A"}, Verdict.FAIL),
         ({"at_s": [11.5] * 2}, Verdict.FAIL),
         ({"at_s": [5] * 2}, Verdict.FAIL),
-        ({"took_s": 1.4}, Verdict.FAIL),
+        pytest.param(
+            {"took_s": 1.4}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA_AFTER_GRACE")
+        ),
         ({"answered": False}, Verdict.FAIL),
         ({"faults": (fault("pause", 10, 20, "n5"),)}, Verdict.FAIL),
     ],
@@ -117,7 +119,13 @@ def test_sla_allows_for_the_grace_period_only_where_it_applies(change, expected)
     assert verdict_of(msgspec.structs.replace(trial, head=head)) is expected
 
 
-@pytest.mark.parametrize(("read_s", "expected"), [(5, Verdict.FAIL), (15, Verdict.PASS)])
+@pytest.mark.parametrize(
+    ("read_s", "expected"),
+    [
+        pytest.param(5, Verdict.FAIL, marks=pytest.mark.violates("sla.READS_ARE_CURRENT")),
+        (15, Verdict.PASS),
+    ],
+)
 def test_stale_read_is_reported_and_fails_the_run_only_before_the_partition(read_s, expected):
     cut = Cut(mode=WITHOUT_SIBLINGS)
     for action, at_s, details in (

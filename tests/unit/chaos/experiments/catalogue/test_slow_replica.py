@@ -2,6 +2,8 @@
 
 from itertools import product
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action, Placement
@@ -68,12 +70,14 @@ def test_only_requests_needing_all_replicas_are_delayed() -> None:
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
+@pytest.mark.violates("slow_replica.WAITS")
 def test_full_quorum_response_faster_than_delay_fails() -> None:
     outcome = rule(concluded(all_ms=60), WAITS)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence
 
 
+@pytest.mark.violates("slow_replica.GOES_ON")
 def test_waiting_for_extra_replica_fails() -> None:
     assert rule(concluded(two_ms=220), GOES_ON).verdict is Verdict.FAIL
 
@@ -94,6 +98,7 @@ def test_overloaded_machine_makes_trial_invalid() -> None:
     assert is_unknown_for(outcome, "690")
 
 
+@pytest.mark.violates("slow_replica.ALIVE")
 def test_slow_node_marked_down_fails() -> None:
     assert rule(concluded(up=4), ALIVE).verdict is Verdict.FAIL
 

@@ -33,6 +33,7 @@ def test_recovered_cluster_passes() -> None:
     assert (outcome.checked, outcome.numbers["answered_percent"]) == (100, 98)
 
 
+@pytest.mark.violates("soak.RECOVERED")
 def test_unrecovered_cluster_fails_with_evidence() -> None:
     outcome = check_recovery(trial(answered=90, refused=10))
     assert outcome.verdict is Verdict.FAIL

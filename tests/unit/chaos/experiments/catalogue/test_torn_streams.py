@@ -67,11 +67,13 @@ def test_completed_requests_and_restored_connections_pass() -> None:
 @pytest.mark.parametrize(
     ("error", "status"), [(NEVER_RETURNED, None), ("", None), ("it broke", 500)]
 )
+@pytest.mark.violates("torn_streams.CLASSIFIED")
 def test_unclassified_request_error_fails(error: str, status: int | None) -> None:
     outcome = rule(concluded(error=error, status=status), CLASSIFIED)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (0,))
 
 
+@pytest.mark.violates("torn_streams.RECOVERS")
 def test_request_errors_after_healing_fail() -> None:
     outcome = rule(concluded(after=FAIL), RECOVERS)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (2,))
@@ -83,6 +85,7 @@ def test_peer_not_reconnected_fails() -> None:
     assert [one.node for one in outcome.breaches] == ["n2"]
 
 
+@pytest.mark.violates("torn_streams.CLOSED")
 def test_leaked_file_descriptors_fail() -> None:
     assert rule(concluded(files=45.0), CLOSED).verdict is Verdict.FAIL
 

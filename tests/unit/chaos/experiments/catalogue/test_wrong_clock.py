@@ -1,5 +1,7 @@
 """The clock skew experiment (E9): skew affects last-write-wins but not siblings."""
 
+import pytest
+
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.wrong_clock import (
@@ -89,6 +91,7 @@ def test_skew_without_effect_violates_prediction() -> None:
     }
 
 
+@pytest.mark.violates("wrong_clock.ORDERED")
 def test_losing_to_a_value_the_coordinator_already_saw_is_violation() -> None:
     sets = make_sets()
     connected(sets, last_stays=False)
@@ -109,6 +112,7 @@ def test_addition_lost_with_siblings_fails() -> None:
     assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.FAIL
 
 
+@pytest.mark.violates("wrong_clock.TRUSTED")
 def test_node_suspected_for_clock_skew_fails() -> None:
     sets = make_sets()
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))

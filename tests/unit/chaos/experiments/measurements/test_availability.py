@@ -144,6 +144,7 @@ def test_requests_on_every_side_pass() -> None:
     assert outcome.numbers == {"fewest_requests": 7}
 
 
+@pytest.mark.violates("availability.ASKED")
 def test_side_without_requests_during_fault_is_invalid() -> None:
     cut = on_both_sides()
     cut.asks("A", PUT, [9.0, *KNOWN])

@@ -43,6 +43,7 @@ def findings_for(limits, baseline=None):
         ("lost_min", 90, (KEPT,)),
     ],
 )
+@pytest.mark.violates("costs._check_expectation")
 def test_violated_expectation_has_example(limit, percent, example):
     [outcome] = findings_for(Limits(**{limit: percent})).rules
     assert outcome.verdict is Verdict.FAIL

@@ -75,11 +75,18 @@ def test_rebalance_may_span_whole_fault():
 
 
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
+@pytest.mark.violates("moves.ENDED")
 def test_rebalance_fails_if_unfinished_or_new_node_is_empty(flaw):
     assert check_rebalancing_ended([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
 
 
-@pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])
+@pytest.mark.parametrize(
+    ("at_s", "verdict"),
+    [
+        (12.0, Verdict.PASS),
+        pytest.param(14.0, Verdict.FAIL, marks=pytest.mark.violates("moves.ANSWERED")),
+    ],
+)
 def test_failed_requests_count_only_after_rebalance_starts(at_s, verdict):
     assert check_all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
 

@@ -159,6 +159,7 @@ def test_judgement_includes_experiment_and_run_metadata() -> None:
 # What holds of nothing
 
 
+@pytest.mark.violates("judging.TRIED")
 def test_run_without_trials_is_invalid() -> None:
     judgement = judge_run(Concluding(Findings()), recording())
     assert judgement.verdict is INVALID
@@ -238,6 +239,7 @@ def test_matching_predictions_are_counted() -> None:
         ([figure(100.0)], [row(43.1)]),
     ],
 )
+@pytest.mark.violates("judging.AS_PREDICTED")
 def test_missed_prediction_fails_run(figures: list[Measurement], rows: list[Availability]) -> None:
     judgement = judged(healthy(), figures=figures, rows=rows)
     outcome = of_rule(judgement, AS_PREDICTED)
@@ -248,6 +250,7 @@ def test_missed_prediction_fails_run(figures: list[Measurement], rows: list[Avai
 # Arrivals
 
 
+@pytest.mark.violates("judging.SENT")
 def test_unsent_requests_make_run_invalid() -> None:
     history = HistoryBuilder()
     history.write("x")
@@ -310,6 +313,7 @@ def test_healthy_trial_has_no_anomalies() -> None:
     assert (noted.stale, noted.lost) == (frozenset(), frozenset())
 
 
+@pytest.mark.violates("judging.TO_THE_END")
 def test_aborted_script_never_passes() -> None:
     whole, short = judged(healthy()), judged(healthy(cut_short="the nodes do not notice"))
     assert of_rule(whole, TO_THE_END).verdict is PASS

@@ -1,0 +1,22 @@
+"""Every rule of the lab can fail, and none passes without examining something."""
+
+from chaos.checkers.outcomes import Rule, Verdict, verdict_of_run
+from tests.unit.chaos.rule_inventory import PRECONDITIONS, find_marked_rules, find_rules
+
+
+def test_every_rule_has_a_test_that_violates_it():
+    assert find_rules().keys() == find_marked_rules(), "mark a test of each rule with `violates`"
+    assert find_rules().keys() >= PRECONDITIONS
+
+
+def test_no_rule_passes_without_examining_a_subject():
+    for name, rule in find_rules().items():
+        if isinstance(rule, Rule):
+            assert rule.subject, name
+            assert rule.judge(None, 0).verdict is not Verdict.PASS, name
+
+
+def test_skipped_rule_does_not_affect_the_run():
+    rule = Rule("reads are fresh", "read")
+    assert verdict_of_run([rule.judge(None, 0), rule.judge(None, 1)]) is Verdict.PASS
+    assert verdict_of_run([rule.judge(None, 0), rule.judge(None, holds=False)]) is Verdict.FAIL
