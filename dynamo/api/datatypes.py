@@ -34,7 +34,7 @@ from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, do_quorums_overlap
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
-from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
+from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, QuorumError
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
@@ -52,6 +52,7 @@ class DatatypeView(NamedTuple):
         is_from_stand_ins: no primary has answered, so older updates may be missing.
         selected: the members that the query selected, if `content` does not have all. If the query
             matched too many members, `content` has none.
+        is_less_durable: fewer disks have stored an update than the built-in `dw` waits for.
     """
 
     content: Content | None
@@ -59,6 +60,7 @@ class DatatypeView(NamedTuple):
     left_ms: int | None = None
     is_from_stand_ins: bool = False
     selected: MemberQueryResult | None = None
+    is_less_durable: bool = False
 
     @property
     def context(self) -> Context:
@@ -207,22 +209,32 @@ class DatatypeService:
             else session.context_with_session_dots(node.view.generations.encode_key(key), {})
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
-        request = node.coordinator.update(
-            key,
+        change, deadline_s = (
             Update(operations, context, is_atomic=True),
-            *_update_quorums(properties, asked),
-            timeout_s=timeout_s,
-            trace=trace,
-            session=session,
+            node.ctx.clock_s() + timeout_s,
         )
-        # Assume that a primary answers. If this node coordinates the read, it replaces the 1 with
-        # the number of primaries that answered.
-        request.primaries = 1
-        applied = await request
+        read, write = _update_quorums(properties, asked)
+        while True:
+            request = node.coordinator.update(
+                key, change, read, write, timeout_s=timeout_s, trace=trace, session=session
+            )
+            # Assume that a primary answers. If this node coordinates the read, it replaces the 1
+            # with the number of primaries that answered.
+            request.primaries = 1
+            try:
+                applied = await request
+                break
+            except QuorumError as error:
+                # The part of R that follows from the built-in `dw` must not cause a failure either.
+                is_optional = asked.r is None and read.r > write.required_acks
+                if not (is_optional and error.what == "R" and error.definite):
+                    raise
+            read, timeout_s = replace(read, r=read.r - 1), max(deadline_s - node.ctx.clock_s(), 0.0)
+        is_less_durable = request.is_less_durable
         by_stand_ins = request.is_at_stand_ins_only or not request.primaries
         _raise_refusal(applied, by_stand_ins)
         if not return_content:
-            return DatatypeView(None, {}, self._left_ms(at_ms), by_stand_ins)
+            return DatatypeView(None, {}, self._left_ms(at_ms), by_stand_ins, None, is_less_durable)
         looked, seen = applied.results[len(update.operations)], applied.version_vector()
         content, selected = looked.found, looked.selected_members(EVERY_MEMBER)
         if content is not None and selected is not None:
@@ -230,9 +242,12 @@ class DatatypeService:
         if content is not None and not is_touched:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
-            return DatatypeView(content, seen, self._left_ms(at_ms), by_stand_ins, selected)
+            return DatatypeView(
+                content, seen, self._left_ms(at_ms), by_stand_ins, selected, is_less_durable
+            )
         try:  # the session has seen writes that the coordinator lacks, so read the key again
-            return await self.read(key, asked, timeout_s, session=session)
+            found = await self.read(key, asked, timeout_s, session=session)
+            return found._replace(is_less_durable=is_less_durable)
         except DynamoError as error:
             unknown = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")
             unknown.acks = applied.acks
@@ -256,8 +271,8 @@ def _update_quorums(
             " and last_write_wins to false"
         )
     read, write = properties.read_quorum(asked), properties.write_quorum(asked)
-    if asked.r is None and read.r > write.required_acks:
-        read = replace(read, r=write.required_acks)
+    if asked.r is None and read.r > write.awaited_acks:
+        read = replace(read, r=write.awaited_acks)
     if asked.pr is None and read.pr > write.pw:
         read = replace(read, pr=write.pw)
     return read, write

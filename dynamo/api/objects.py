@@ -57,6 +57,12 @@ NO_VALUE_FOUND: Final = (
 )
 """The warning for a precautionary delete. Clients match on its first word."""
 
+REDUCED_DURABILITY: Final = (
+    "reduced-durability: the write met its w, but fewer than a majority of replicas have stored it;"
+    " set dw to require more, or dw=1 to accept this"
+)
+"""The warning for a write that has succeeded without the built-in `dw`."""
+
 
 class PutResult(NamedTuple):
     """The result of a write.
@@ -65,11 +71,13 @@ class PutResult(NamedTuple):
         view: the object after the write, if the client asked for that.
         left_ms: the time until the value expires; None if it does not.
         is_from_stand_ins: no primary has taken part, so the primaries may hold other values.
+        is_less_durable: fewer disks have stored it than the built-in `dw` waits for.
     """
 
     view: ObjectView | None = None
     left_ms: int | None = None
     is_from_stand_ins: bool = False
+    is_less_durable: bool = False
 
 
 _STORED: Final = PutResult()
@@ -83,6 +91,7 @@ class TouchResult(NamedTuple):
 
     was_there: bool
     is_from_stand_ins: bool
+    is_less_durable: bool
     left_ms: int | None
 
     def __bool__(self) -> bool:
@@ -421,7 +430,7 @@ class ObjectService:
                 reason = "the write was stored, but the resulting state cannot be decoded"
                 raise request.unknown_outcome_error(reason) from error
         by_stand_ins = result.is_from_stand_ins or request.is_at_stand_ins_only
-        return PutResult(view, self._ttl_left_ms(at_ms), by_stand_ins)
+        return PutResult(view, self._ttl_left_ms(at_ms), by_stand_ins, request.is_less_durable)
 
     def _put_result(
         self, at_ms: int | None, return_object: bool, request: AnyWriteRequest
@@ -432,7 +441,9 @@ class ObjectService:
             view = object_view_of(
                 request.state, request.conflicts, self._cluster_ms, key_hash=key_hash
             )
-        return PutResult(view, self._ttl_left_ms(at_ms), request.is_at_stand_ins_only)
+        return PutResult(
+            view, self._ttl_left_ms(at_ms), request.is_at_stand_ins_only, request.is_less_durable
+        )
 
     async def touch(
         self,
@@ -465,7 +476,7 @@ class ObjectService:
             )
             if result.is_replay:
                 at_ms = result.expires_at_ms
-            return TouchResult(result.existed, False, self._ttl_left_ms(at_ms))
+            return TouchResult(result.existed, False, False, self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
             key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
@@ -515,10 +526,13 @@ class ObjectService:
             encoded = encode_value(tombstone, policy=conflicts, alias=alias)
             operation = make_replace_operation(key, encoded, context, condition, properties, read)
             operation = with_attempt(operation, attempt, tombstone)
-            result = await self._object_requests.update(
+            request = self._object_requests.update(
                 key, operation, read, write, timeout_s, trace, session, attempt
             )
-            return DeleteResult(result.existed, result.is_from_stand_ins)
+            result = await request
+            return DeleteResult(
+                result.existed, result.is_from_stand_ins, is_less_durable=request.is_less_durable
+            )
         # The context was read from another key, so delete nothing. In a bucket without siblings, a
         # tombstone would still win against the key's value.
         if is_context_of_other_key(context, key):
@@ -537,4 +551,6 @@ class ObjectService:
 
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:
-    return PutResult(is_from_stand_ins=True) if request.is_at_stand_ins_only else _STORED
+    if request.is_at_stand_ins_only or request.write.preferred_acks:
+        return PutResult(None, None, request.is_at_stand_ins_only, request.is_less_durable)
+    return _STORED

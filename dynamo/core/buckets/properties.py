@@ -65,6 +65,7 @@ class Properties:
 
     Attributes:
         rw: None if it was never set; `all_properties` then shows Riak's default for it.
+        dw_is_set: `dw` is a requirement. The built-in one only makes a write wait.
         everything: all properties by name, with their JSON values, without the bucket's name.
     """
 
@@ -75,6 +76,7 @@ class Properties:
     pr: Count
     pw: Count
     dw: Count
+    dw_is_set: bool
     node_confirms: Count
     basic_quorum: bool
     notfound_ok: bool
@@ -86,10 +88,12 @@ class Properties:
     everything: Mapping[str, object]
 
     @classmethod
-    def from_checked(cls, everything: Mapping[str, object], *, rw_is_set: bool) -> "Properties":
+    def from_checked(
+        cls, everything: Mapping[str, object], *, rw_is_set: bool, dw_is_set: bool = True
+    ) -> "Properties":
         """Build `Properties` from a complete, validated mapping.
 
-        `rw_is_set` says that `rw` was set explicitly, and is not just the default.
+        The flags say that `rw` and `dw` were set explicitly, and are not just the defaults.
         """
 
         def count(name: str) -> Count:
@@ -103,6 +107,7 @@ class Properties:
             pr=count("pr"),
             pw=count("pw"),
             dw=count("dw"),
+            dw_is_set=dw_is_set,
             node_confirms=count("node_confirms"),
             basic_quorum=everything["basic_quorum"] is True,
             notfound_ok=everything["notfound_ok"] is True,
@@ -232,6 +237,9 @@ class Properties:
         if self.consistent:
             self._check_consistent(asked)
             return replace(quorum, w=max(quorum.w, majority(n)))
+        is_built_in = asked.dw is None and not self.dw_is_set
+        if is_built_in and quorum.dw > max(quorum.w, quorum.pw, quorum.node_confirms, 1):
+            return replace(quorum, dw=0, preferred_acks=quorum.dw)
         return quorum
 
     def _check_consistent(self, asked: RequestOptions) -> None:

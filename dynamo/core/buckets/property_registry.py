@@ -451,7 +451,10 @@ class PropertyRegistry:
         assert start is not None, "callers pass only known types"
         changes = self.stored_changes(Bucket(bucket_type, b""))
         properties = Properties.from_checked(
-            {**start.everything, **changes}, rw_is_set="rw" in start.given or "rw" in changes
+            {**start.everything, **changes},
+            rw_is_set="rw" in start.given or "rw" in changes,
+            # A Redis database with a low `w` is linearizable only because of its `dw`.
+            dw_is_set="dw" in start.given or "dw" in changes or bucket_type == REDIS_TYPE,
         )
         if start.everything.get("active", True) is not True:
             self._inactive_types[bucket_type] = properties
@@ -469,7 +472,9 @@ class PropertyRegistry:
         if changes:
             base = self._types[bucket.bucket_type]
             self._buckets[bucket] = Properties.from_checked(
-                {**base.everything, **changes}, rw_is_set="rw" in changes or base.rw is not None
+                {**base.everything, **changes},
+                rw_is_set="rw" in changes or base.rw is not None,
+                dw_is_set="dw" in changes or base.dw_is_set,
             )
         else:
             self._buckets.pop(bucket, None)

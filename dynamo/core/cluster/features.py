@@ -54,6 +54,8 @@ class Feature(enum.Enum):
     RETRYABLE_WRITES = 8, "a retryable write"
     SHARED_GRACE = 8, "a grace period that spans forwarding"
 
+    PREFERRED_ACKS = 9, "a forwarded write that can do without the built-in `dw`"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

@@ -24,7 +24,8 @@ RESERVED_DELAYS: Final = 3
 
 def primaries_needed(quorum: ReadQuorum | WriteQuorum, replicas: int) -> int:
     """How many primaries of a replica set of this size the rule requires."""
-    return min(majority(replicas), scaled_quorum(quorum.required_acks, replicas, quorum.n))
+    acks = quorum.awaited_acks if isinstance(quorum, WriteQuorum) else quorum.required_acks
+    return min(majority(replicas), scaled_quorum(acks, replicas, quorum.n))
 
 
 def primaries_to_await(

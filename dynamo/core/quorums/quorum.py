@@ -22,6 +22,8 @@ class WriteQuorum:
         node_confirms: distinct machines that must have stored it. If each machine runs one node,
             every reply counts; otherwise see `requirements.py`.
         sloppy: stand-ins may replace unreachable primaries.
+        preferred_acks: the write waits for this many nodes while they may still store it, but
+            succeeds without them. This is the built-in `dw`; 0 unless it exceeds `required_acks`.
     """
 
     n: int
@@ -30,6 +32,12 @@ class WriteQuorum:
     dw: int = 0
     node_confirms: int = 0
     sloppy: bool = True
+    preferred_acks: int = 0
+
+    @cached_property
+    def awaited_acks(self) -> int:
+        """Acknowledgements that the write waits for. Guarantees rely only on `required_acks`."""
+        return max(self.required_acks, self.preferred_acks)
 
     @cached_property
     def required_acks(self) -> int:

@@ -55,6 +55,7 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
         of_primaries: stand-ins do not count.
         among: only these primaries and their stand-ins count; None if all do.
         machines: the machine of each node, if distinct machines are counted.
+        is_optional: the request waits for these replies while they can come, but never fails.
     """
 
     what: str
@@ -62,6 +63,7 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
     of_primaries: bool = False
     among: Set[NodeId] | None = None
     machines: Mapping[NodeId, str] | None = None
+    is_optional: bool = False
 
     def count_acks(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
         """How many replies from `nodes` count towards this requirement."""
@@ -174,6 +176,7 @@ def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, 
             confirms,
             QuorumRequirement("W", quorum.w),
             durable,
+            QuorumRequirement("DW", quorum.preferred_acks, is_optional=True),
         ]
     else:
         primaries, nodes = (

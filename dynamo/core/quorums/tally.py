@@ -68,6 +68,10 @@ class Tally:
         ]
         self._requirements = self._requirements_for(self._slots)
 
+    def drop_optional_requirements(self) -> None:
+        """Stop waiting for the replies that the request can do without, as its time is up."""
+        self._requirements = [one for one in self._requirements if not one.is_optional]
+
     def record_success(self, node: NodeId) -> None:
         """Record a success: the node stored the write, or a read found a value or tombstone."""
         self._waiting.discard(node)
@@ -94,7 +98,7 @@ class Tally:
         return self._verdict(self._requirements)
 
     def needs_any_of(self, nodes: Set[NodeId]) -> bool:
-        """Whether the quorum would be lost if all these nodes failed."""
+        """Whether a requirement, even an optional one, would be missed without these nodes."""
         return any(
             self._count(one, self._possible(one) - nodes) < one.count for one in self._requirements
         )
@@ -122,10 +126,13 @@ class Tally:
     def _verdict(self, requirements: Iterable[QuorumRequirement]) -> QuorumVerdict:
         verdict = QuorumVerdict.MET
         for requirement in requirements:
-            if self._count(requirement, self._counted_nodes(requirement)) < requirement.count:
-                if self._count(requirement, self._possible(requirement)) < requirement.count:
+            counted = self._count(requirement, self._counted_nodes(requirement))
+            if counted < requirement.count:
+                possible = self._count(requirement, self._possible(requirement))
+                if possible < requirement.count and not requirement.is_optional:
                     return QuorumVerdict.LOST
-                verdict = QuorumVerdict.PENDING
+                if counted < possible:
+                    verdict = QuorumVerdict.PENDING
         return verdict
 
     def _count(self, requirement: QuorumRequirement, nodes: Set[NodeId]) -> int:

@@ -43,8 +43,8 @@ _USES: Final = {
     "r": "The number of replicas that must respond to a read.",
     "w": "The number of replicas that must store a write.",
     "dw": (
-        "The number of replicas that must commit a write to disk. The higher of `w` and"
-        " `dw` applies."
+        "The number of replicas that must commit a write to disk. If it is not set anywhere, a"
+        " write waits for a majority while one is available, but needs only `w`."
     ),
     "rw": "Sets both quorums of a delete, unless `r` or `w` is given.",
     "pw": ("The number of primaries that must store a write. Stand-ins do not count."),

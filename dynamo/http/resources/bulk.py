@@ -14,7 +14,7 @@ from msgspec.json import Decoder
 from dynamo.api.api import Api
 from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
-from dynamo.api.objects import NO_VALUE_FOUND, DeleteResult, PutResult
+from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
     KEYS_MAX,
@@ -248,12 +248,16 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
     result.status = 204
     if stored.left_ms is not None:
         result.ttl_s = stored.left_ms / 1000
+    if stored.is_less_durable:
+        result.warning = result.warning or REDUCED_DURABILITY
     if stored.is_from_stand_ins:
         result.primaries = 0
 
 
 def _render_deleted(request: HttpRequest, result: BulkResult, deleted: DeleteResult) -> None:
     result.status = 204 if deleted.was_there or result.warning else 404
+    if deleted.is_less_durable:
+        result.warning = result.warning or REDUCED_DURABILITY
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
         if deleted.is_from_stand_ins and result.status == 404 and may_be_older_client(request):

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.datatypes import DatatypeView
-from dynamo.api.objects import Trace
+from dynamo.api.objects import REDUCED_DURABILITY, Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.datatypes.as_objects import as_json_value, to_json
 from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, Shown
@@ -126,6 +126,8 @@ class DatatypeHandlers:
         if is_context_of_other_key(update.context, _key_of(made)):
             request.warnings += (FOREIGN_CONTEXT,)
         found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
+        if found.is_less_durable:
+            request.warnings += (REDUCED_DURABILITY,)
         if wanted.return_body:
             if found.content is None and update.context:  # a removal from a missing key succeeds
                 found = found._replace(content=Content(kind, ContentNode(), 0, None))
@@ -160,6 +162,8 @@ class DatatypeHandlers:
             return _NO_AMOUNT
         update = Update((AddInteger(Kind.COUNTER, int(amount)),))
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
+        if found.is_less_durable:
+            request.warnings += (REDUCED_DURABILITY,)
         done = HttpReply(204, PLAIN + ttl_header_line(found.left_ms))
         reply = _number_reply(found) if wanted.return_value else done
         return with_stand_in_header(reply, found.is_from_stand_ins)

@@ -11,7 +11,7 @@ from dynamo.api.api import Api
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
-from dynamo.api.objects import NO_VALUE_FOUND, PutResult, Trace
+from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, PutResult, Trace
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
@@ -169,7 +169,9 @@ class ObjectWriteHandlers:
     def _answer(
         self, request: HttpRequest, target: PathNames, is_new: bool, stored: PutResult
     ) -> HttpReply:
-        view, left_ms, is_from_stand_ins = stored
+        view, left_ms, is_from_stand_ins, is_less_durable = stored
+        if is_less_durable:
+            request.warnings += (REDUCED_DURABILITY,)
         reply = (
             request.derived[_parse_put_headers].stored
             if view is None
@@ -209,6 +211,8 @@ class ObjectWriteHandlers:
         touched = await api.objects.touch(
             key, wanted.asked, timeout_s, trace, wanted.session, attempt
         )
+        if touched.is_less_durable:
+            request.warnings += (REDUCED_DURABILITY,)
         reply = HttpReply(204, ttl_header_line(touched.left_ms)) if touched else NOT_FOUND
         return with_stand_in_header(reply, touched.is_from_stand_ins)
 
@@ -238,6 +242,8 @@ class ObjectWriteHandlers:
         )
         if condition is not None and not api.objects.serializes_conditions:
             request.warnings += (UNSERIALIZED_CONDITION,)
+        if deleted.is_less_durable:
+            request.warnings += (REDUCED_DURABILITY,)
         if deleted.is_precautionary:
             request.warnings += (NO_VALUE_FOUND,)
             if deleted.is_from_stand_ins and context is None and may_be_older_client(request):

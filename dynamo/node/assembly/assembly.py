@@ -310,7 +310,7 @@ class NodeAssembly(LowerLayers, ABC):
         )
         self.object_requests = ObjectRequests(ctx, view, self.coordinator, observers)
         self.forwarded = ForwardedWriteHandler(
-            ctx, senders.stragglers, (puts, updates), self._is_serving
+            ctx, senders.stragglers, writer, (puts, updates), self._is_serving
         )
 
     def _build_listings_and_dumps(self) -> None:

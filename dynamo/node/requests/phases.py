@@ -81,6 +81,7 @@ class WriteAttempt(Struct, eq=False):
         written: the encoded state with its dot; empty if the key did not exist and was not created.
         is_forgotten: this node keeps no copy of `written`, so no later write can resend it.
         has_bypassed_primary: its preferred coordinator was skipped as unresponsive.
+        waives_preferred_acks: no primary reaches as many nodes as the built-in `dw` waits for.
     """
 
     route: Route | None = None
@@ -90,3 +91,4 @@ class WriteAttempt(Struct, eq=False):
     written: bytes = b""
     is_forgotten: bool = False
     has_bypassed_primary: bool = False
+    waives_preferred_acks: bool = False

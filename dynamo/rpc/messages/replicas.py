@@ -261,7 +261,8 @@ class ForwardPut(Request[PutDone], omit_defaults=True):
         key: encoded key.
         value: encoded value.
         context: encoded context of the client; b"" if it sent none.
-        quorum: n, w, pw, dw, node_confirms, sloppy (0 or 1).
+        quorum: n, w, pw, dw, node_confirms, sloppy (0 or 1), and from feature level 9
+            preferred_acks unless it is 0.
         policy: the bucket's conflict policy, a `Conflicts` number.
         return_state: return the state after the write.
         trace: return a receipt.

@@ -82,11 +82,13 @@ class DeleteResult(NamedTuple):
             stored the tombstone.
         is_precautionary: no value was found, but too few nodes answered to rule one out, so a
             tombstone was stored anyway.
+        is_less_durable: fewer disks have stored it than the built-in `dw` waits for.
     """
 
     was_there: bool
     is_from_stand_ins: bool
     is_precautionary: bool = False
+    is_less_durable: bool = False
 
 
 class DataTypeCoordinator(Coordinator):
@@ -192,11 +194,12 @@ class DataTypeCoordinator(Coordinator):
         timeout_s: float,
         trace: Trace | None = None,
         session: SessionState | None = None,
-    ) -> tuple[bool, bool]:
+    ) -> tuple[bool, bool, bool]:
         """Set the expiry of a key's values; None for never.
 
         The key is read, and then a primary writes the new expiry (`core/objects/touches.py`).
-        Returns whether a value got that expiry, and whether only stand-ins answered the read.
+        Returns whether a value got that expiry, whether only stand-ins answered the read, and
+        whether fewer disks have stored it than the built-in `dw` waits for.
 
         Raises:
             NotReady: no primary that can be reached holds the key's newest value. The request had
@@ -219,14 +222,14 @@ class DataTypeCoordinator(Coordinator):
             reading.decides_change = conflicts is not Conflicts.SIBLINGS
             state, now_ms = await reading, sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
-                return False, not reading.primaries
+                return False, not reading.primaries, False
             # A touch refers to values by their dots, and each update of a data type replaces those.
             # So the expiry of a data type is changed by an update.
             if holds_datatype(state):
                 updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
                 _, [result], _ = await updating
                 if result.refusal is None:
-                    return bool(result.number), not reading.primaries
+                    return bool(result.number), not reading.primaries, updating.is_less_durable
             touch = make_touch_marker(expires_at_ms), state.context(), write, conflicts
             try:
                 putting = _as_step(self.put(key, *touch, return_state=True, **terms()), began_s)
@@ -238,7 +241,7 @@ class DataTypeCoordinator(Coordinator):
             else:  # the values may have been deleted or have expired since the read
                 values = [value for _, value in visible_values(state, conflicts)]
                 is_set = any(not v.deleted and v.expires_at_ms == expires_at_ms for v in values)
-                return is_set, not reading.primaries
+                return is_set, not reading.primaries, putting.is_less_durable
 
     async def delete(
         self,
@@ -323,7 +326,9 @@ class DataTypeCoordinator(Coordinator):
 
         def result_of(request: AnyWriteRequest) -> DeleteResult:
             is_from_stand_ins = request.is_at_stand_ins_only or not has_primaries
-            return DeleteResult(existed, is_from_stand_ins, may_exist and not existed)
+            return DeleteResult(
+                existed, is_from_stand_ins, may_exist and not existed, request.is_less_durable
+            )
 
         if wins or is_typed:
             reject_datatype_retry(alias)

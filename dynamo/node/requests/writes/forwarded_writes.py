@@ -14,6 +14,7 @@ from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.steps import AnyWriteSteps
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 
 AT_WORK_MAX: Final = 10_000
@@ -30,11 +31,13 @@ class ForwardedWriteHandler(Part):
         self,
         ctx: NodeContext,
         stragglers: StragglerDetector,
+        writer: Writer,
         kinds: Sequence[AnyWriteSteps],
         is_serving: Callable[[], bool],
     ) -> None:
         self._ctx = ctx
         self._stragglers = stragglers
+        self._writer = writer
         self._kinds = kinds
         self._is_serving = is_serving
         self.at_work = 0
@@ -48,9 +51,12 @@ class ForwardedWriteHandler(Part):
         if self.at_work >= AT_WORK_MAX:
             raise Overloaded(f"too many forwarded writes are in progress (limit: {self.at_work})")
         numbers = message.quorum
-        if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
+        if len(numbers) not in (6, 7) or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
-        request = steps.from_message(message, decode_key(message.key), _write(*numbers), asked)
+        quorum = _write(*numbers)
+        if quorum.preferred_acks:  # another primary may reach more disks, so let the sender try it
+            self._writer.check_reaches_preferred_acks(message.key, quorum)
+        request = steps.from_message(message, decode_key(message.key), quorum, asked)
         request.trace = Trace(self._ctx.stopwatch_s, self._stragglers) if message.trace else None
         request.is_counted = False
         if message.waited_ms > 0:
@@ -75,5 +81,15 @@ class ForwardedWriteHandler(Part):
 
 
 @lru_cache(maxsize=64)
-def _write(n: int, w: int, pw: int, dw: int, node_confirms: int, sloppy: int) -> WriteQuorum:
-    return WriteQuorum(n=n, w=w, pw=pw, dw=dw, node_confirms=node_confirms, sloppy=bool(sloppy))
+def _write(
+    n: int, w: int, pw: int, dw: int, node_confirms: int, sloppy: int, preferred_acks: int = 0
+) -> WriteQuorum:
+    return WriteQuorum(
+        n=n,
+        w=w,
+        pw=pw,
+        dw=dw,
+        node_confirms=node_confirms,
+        sloppy=bool(sloppy),
+        preferred_acks=preferred_acks,
+    )

@@ -164,7 +164,8 @@ class WriteForwarder:
             except (Overloaded, QuorumError) as error:
                 if error.definite and self._may_do_better(request, route, error):
                     return False
-                raise
+                if not _waive_preferred_acks(request, error):
+                    raise
             else:
                 if is_done or route.epoch == self._view.ring.epoch:
                     return is_done
@@ -178,7 +179,7 @@ class WriteForwarder:
         if isinstance(refusal, QuorumError):  # this node may reach more replicas
             return is_primary or quorum.sloppy
         others = self._view.reachable & {*route.preference.stand_ins, *route.preference.newcomers}
-        has_others = is_primary or (len(others) >= quorum.required_acks and not quorum.pw)
+        has_others = is_primary or (len(others) >= quorum.awaited_acks and not quorum.pw)
         return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
 
     async def forward_to_any(
@@ -287,12 +288,27 @@ class WriteForwarder:
         request.reply_trace = partial(QuorumTrace, coordinator=node, forwarded_by=me)
         if request.trace is not None:
             request.trace.record_forward(node, me)
-        quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
+        dw, preferred = w.dw, []
+        if w.preferred_acks and not request.attempt.waives_preferred_acks:
+            if self._view.level >= Feature.PREFERRED_ACKS.level:
+                preferred = [w.preferred_acks]
+            else:
+                dw = w.preferred_acks
+        quorum = [w.n, w.w, w.pw, dw, w.node_confirms, int(w.sloppy), *preferred]
         message: ForwardWrite = (to_message or request.steps.to_message)(request, quorum, epoch)
         if self._view.level >= Feature.SHARED_GRACE.level:
             began_s = min(request.began_s, request.first_step_began_s)
             message.waited_ms = int(1000 * (self._ctx.stopwatch_s() - began_s))
         return message
+
+
+def _waive_preferred_acks(request: AnyWriteRequest, refusal: DynamoError) -> bool:
+    """Let a write that the primaries have refused try again without the built-in `dw`, once."""
+    attempt, is_short = request.attempt, isinstance(refusal, QuorumError) and refusal.definite
+    if not (is_short and request.write.preferred_acks) or attempt.waives_preferred_acks:
+        return False
+    attempt.waives_preferred_acks = True
+    return True
 
 
 def primaries_before_me(me: NodeId, route: Route) -> list[NodeId]:

@@ -117,7 +117,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         # Read the new state if it was too large for the coordinator's reply.
         if request.return_state and not request.attempt.written:
             n, sloppy = request.write.n, request.write.sloppy
-            read = ReadQuorum(n=n, r=n - request.write.required_acks + 1, sloppy=sloppy)
+            read = ReadQuorum(n=n, r=n - request.confirmed_acks + 1, sloppy=sloppy)
             try:
                 request.state = await make_extra_read(request, read, request.deadline_s)
             except DynamoError as error:

@@ -138,7 +138,7 @@ class SlowPathWrite:
         # Each node that was asked, with the primary that it stands in for, if any.
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         if trace_recorder is not None:
-            trace_recorder.record_route(route, quorum.required_acks)
+            trace_recorder.record_route(route, quorum.awaited_acks)
         try:
             self._tally = new_write_tally(route, quorum)
         except QuorumError:
@@ -318,7 +318,7 @@ class SlowPathWrite:
 
     @property
     def _needs_primaries(self) -> bool:
-        return not self._quorum.sloppy or self._quorum.pw >= self._quorum.required_acks
+        return not self._quorum.sloppy or self._quorum.pw >= self._quorum.awaited_acks
 
     def _primary_of(self, node: NodeId) -> NodeId:
         return self._stands_in_for[node] or node
@@ -406,7 +406,7 @@ class SlowPathWrite:
             not detector.is_hedging or self._may_bypass_disks()
         )
         stragglers, responsive = detector.find(
-            awaited, self._quorum.required_acks, self._preference, is_write=probes_disks
+            awaited, self._quorum.awaited_acks, self._preference, is_write=probes_disks
         )
         for node in [node for node in self._stands_in_for if node in stragglers]:
             action = self._choose_action(node, Failure.STRAGGLING, stragglers)
@@ -521,7 +521,8 @@ class SlowPathWrite:
 
     def expire(self) -> None:
         """Report a timeout to the client. The write still goes on to the remaining replicas."""
-        self._conclude()  # it may have been waiting only because of the majority rule
+        self._tally.drop_optional_requirements()
+        self._conclude()  # it may have been waiting only for those, or for the majority rule
         if not self.done.done():
             self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(acks=self.acks))
