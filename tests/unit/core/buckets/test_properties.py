@@ -495,7 +495,7 @@ def test_request_options_set_read_quorum(asked: RequestOptions, quorum: ReadQuor
     ("asked", "quorum"),
     [
         (RequestOptions(w="all", dw=0), WriteQuorum(n=3, w=3)),
-        (RequestOptions(w=-1), WriteQuorum(n=3, w=0, dw=2)),
+        (RequestOptions(w=-1), WriteQuorum(n=3, w=0, preferred_acks=2)),
         (RequestOptions(pw="one"), WriteQuorum(n=3, w=2, dw=2, pw=1)),
         (RequestOptions(node_confirms="all"), WriteQuorum(n=3, w=2, dw=2, node_confirms=3)),
         (RequestOptions(r=9, pr=9), WriteQuorum(n=3, w=2, dw=2)),

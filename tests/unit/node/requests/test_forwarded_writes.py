@@ -22,7 +22,7 @@ class Primary:
     def __init__(self, *, is_serving=True):
         self.quorums, self.replies, self._callbacks = [], [], []
         self.handler = forwarded_writes.ForwardedWriteHandler(
-            node_context(), FixedStragglers(), [self], lambda: is_serving
+            node_context(), FixedStragglers(), None, [self], lambda: is_serving
         )
 
     def from_message(self, message, key, quorum, asked):
@@ -43,7 +43,7 @@ def test_write_uses_the_senders_quorum():
     assert primary.quorums == [WriteQuorum(n=5, w=4, pw=1, dw=3, node_confirms=2, sloppy=False)]
 
 
-@pytest.mark.parametrize("quorum", [[], [1] * 5, [1] * 7, [0] * 6, [N_MAX + 1, 1, 0, 0, 0, 0]])
+@pytest.mark.parametrize("quorum", [[], [1] * 5, [1] * 8, [0] * 6, [N_MAX + 1, 1, 0, 0, 0, 0]])
 def test_malformed_quorum_is_rejected(quorum):
     primary = Primary()
     with pytest.raises(ProtocolError):
