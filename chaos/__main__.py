@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import click
 
 from chaos.clusters.local.packages import missing_packages
+from chaos.report.encoding import enable_ascii_fallback
 from dynamo.process.installation import install_command_for_extra
 from dynamo.system import IS_WINDOWS, explain_unix_requirement
 from dynamo.terminal.text import unescaped_stream
@@ -36,6 +37,7 @@ Usage: {name} COMMAND [ARGS]...
 
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
     """Run a lab command and exit, or report which required packages are missing."""
+    enable_ascii_fallback()
     if IS_WINDOWS:
         raise SystemExit(f"Error: {explain_unix_requirement(f'`{prog_name}`')}")
     if list(arguments[:1]) in (["exec"], ["new"], ["search"]):

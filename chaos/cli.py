@@ -117,6 +117,9 @@ _simulated_option = click.option(
     is_flag=True,
     help="Run in a deterministic simulation, with virtual time and without Toxiproxy.",
 )
+_details = click.option(
+    "--details", is_flag=True, help="Also print every invariant, measurement and prediction."
+)
 _bypass = click.option(
     "--bypass",
     "bypassed",
@@ -135,10 +138,11 @@ class _Options(TypedDict):
     node_command: str
     bypassed: tuple[str, ...]
     secure: bool
+    details: bool
 
 
 def _cluster_options(command: Callable[..., None]) -> Callable[..., None]:
-    return _cut(_out(_node_command(_bypass(_secure(command)))))
+    return _cut(_out(_node_command(_bypass(_secure(_details(command))))))
 
 
 @main.command("list")
@@ -249,24 +253,27 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
-def report(directory: Path) -> None:
+@_details
+def report(directory: Path, details: bool) -> None:
     """Recheck a saved run and regenerate its report.
 
     DIRECTORY contains a single run or a set of experiments.
     """
-    rebuild = paper.rebuild_report if paper.is_saved_in(directory) else batch.rebuild_reports
-    raise SystemExit(EXIT_STATUS[rebuild(directory, Console())])
+    if paper.is_saved_in(directory):  # its report always includes the details
+        raise SystemExit(EXIT_STATUS[paper.rebuild_report(directory, Console())])
+    raise SystemExit(EXIT_STATUS[batch.rebuild_reports(directory, Console(), details=details)])
 
 
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
-def replay(directory: Path) -> None:
+@_details
+def replay(directory: Path, details: bool) -> None:
     """Repeat the run saved in DIRECTORY with the same seed.
 
     The load and faults are identical, but timing varies on real nodes.
     """
     read = paper.replay_arguments if paper.is_saved_in(directory) else batch.replay_arguments
-    main(read(directory))
+    main([*read(directory), *(["--details"] if details else [])])
 
 
 @main.command()
@@ -374,7 +381,7 @@ def _perform(
         )
         for experiment in experiments
     ]
-    order = batch.ExperimentBatch(title, directory, runs)
+    order = batch.ExperimentBatch(title, directory, runs, options["details"])
     if simulated:
         raise SystemExit(EXIT_STATUS[batch.simulate_batch(order, Console())])
     raise SystemExit(EXIT_STATUS[asyncio.run(_until_told(batch.run_batch(order, Console())))])

@@ -207,6 +207,37 @@ class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
     setup: str = ""
 
 
+class Proportion(msgspec.Struct, frozen=True):
+    """How many of the `checked` requests were `affected`."""
+
+    affected: int
+    checked: int
+
+
+class PeriodImpact(msgspec.Struct, frozen=True):
+    """The failed requests, stale reads and lost writes of one period."""
+
+    failed: Proportion
+    stale: Proportion
+    lost: Proportion
+
+
+class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
+    """The results for the clients of one mode and side.
+
+    Attributes:
+        during: from the start of the first fault to the end of the last, or the whole trial if it
+            had no fault. Its lost writes include those that were sent earlier.
+        after: from then until the end of the load; None if the trial had no fault.
+    """
+
+    trial: str
+    mode: str
+    side: str
+    during: PeriodImpact
+    after: PeriodImpact | None
+
+
 class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """A table for the report, with a `description` of what its numbers show.
 
@@ -222,10 +253,14 @@ class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
 
 
 class Observation(msgspec.Struct, frozen=True):
-    """Named values, and the sentence template that `report/sentences.py` fills with them."""
+    """Named values, and the sentence template that `report/sentences.py` fills with them.
+
+    With `is_detail`, the terminal omits the sentence by default, because its final table covers it.
+    """
 
     template: str
     values: Mapping[str, object] = {}
+    is_detail: bool = False
 
 
 class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
@@ -247,6 +282,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     cap_whole_fault: tuple[CapMapPoint, ...] = ()
     latency_targets: tuple[LatencyTarget, ...] = ()
     skipped_rules: tuple[RuleOutcome, ...] = ()
+    impact: tuple[ClientImpact, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:
@@ -277,7 +313,7 @@ def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
             measured |= {} if one.group else {one.name: one.measured}
             one = msgspec.structs.replace(one, trial=one.trial or trial)
         if isinstance(one, Observation):
-            one = Observation(one.template, {**measured, **one.values})
+            one = Observation(one.template, {**measured, **one.values}, one.is_detail)
         fields[_FIELDS[type(one)]] += (one,)
     return Findings(**fields)
 
@@ -300,7 +336,10 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
-    """The content of a run's report: its verdict, its findings, and the `Experiment`'s texts."""
+    """The content of a run's report: its verdict, its findings, and the `Experiment`'s texts.
+
+    `headline_rules` names the rules that the terminal lists even if they held.
+    """
 
     experiment: str
     title: str
@@ -316,3 +355,4 @@ class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     versions: Mapping[str, str]
     trials: tuple[str, ...]
     simulated: bool = False
+    headline_rules: tuple[str, ...] = ()

@@ -53,6 +53,8 @@ class Experiment(ABC):
         safety: the experiment's own safety checks, which each trial must pass however busy the
             machine is.
         expect: functions that derive further findings from the trials.
+        has_headline_rules: the verdicts from `expect` are the experiment's answer, so the terminal
+            lists them even if they held.
     """
 
     id: ClassVar[str]
@@ -66,6 +68,7 @@ class Experiment(ABC):
     calm_trials: ClassVar[frozenset[str]] = frozenset()
     safety: ClassVar[Sequence[Callable[[Trial], RuleOutcome]]] = ()
     expect: ClassVar[Sequence[Expectation]] = ()
+    has_headline_rules: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

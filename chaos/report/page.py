@@ -105,7 +105,7 @@ def make_jinja_environment() -> jinja2.Environment:
     )
     made.filters.update(sentence=describe_outcome, observed=describe_findings)
     made.globals.update(
-        css=Markup(files("chaos.report").joinpath("page.css").read_text()), sign=SIGNS
+        css=Markup(files("chaos.report").joinpath("page.css").read_text("utf-8")), sign=SIGNS
     )
     return made
 

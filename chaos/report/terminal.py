@@ -4,19 +4,21 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
 from rich.console import Console, Group, RenderableType
 from rich.padding import Padding
 from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from chaos.checkers.findings import Availability, Measurement, RunJudgement
+from chaos.checkers.findings import Availability, Findings, Measurement, RunJudgement
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report import times
 from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
 from chaos.report.grouping import summarize_rules
+from chaos.report.impact_table import render_impact
 from chaos.report.sentences import describe_findings
 from chaos.report.words import (
     NOTHING,
@@ -28,6 +30,7 @@ from chaos.report.words import (
     make_printable,
     unit_of,
 )
+from dynamo.core.reports.wording import pluralize
 
 _COLOURS: Final[dict[Verdict, str]] = {
     Verdict.PASS: "green",
@@ -42,10 +45,15 @@ _CellFormat = Callable[[Availability], Text]
 
 
 def show_judgement(
-    console: Console, recording: Recording, judgement: RunJudgement, page: Path | None
+    console: Console,
+    recording: Recording,
+    judgement: RunJudgement,
+    page: Path | None,
+    *,
+    details: bool = False,
 ) -> None:
-    """Print the result and the evidence for it."""
-    body = Group(*_body(recording, judgement))
+    """Print the result. With `details`, also print every invariant and measurement."""
+    body = Group(*_body(recording, judgement, details=details))
     title = _verdict(judgement)
     if console.is_terminal:
         colour = _COLOURS[judgement.verdict]
@@ -91,25 +99,38 @@ def _line(name: str, text: str) -> Text:
     return Text(name, style="dim").append(make_printable(text), style="not dim")
 
 
-def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableType]:
+def _body(
+    recording: Recording, judgement: RunJudgement, *, details: bool
+) -> Iterator[RenderableType]:
     found = judgement.findings
+    observations = tuple(one for one in found.observations if details or not one.is_detail)
     story = {
         "": explain_verdict(judgement.verdict, found.rules),
         "hypothesis": judgement.hypothesis,
         "faults": judgement.faults,
-        "predicted": judgement.predicted,
-        "observed": describe_findings(found),
+        "predicted": judgement.predicted if details else "",
+        "observed": describe_findings(replace(found, observations=observations)),
     }
-    yield _facts(story)
+    yield _facts({name: text for name, text in story.items() if text})
     for one in find_counterexamples(recording, judgement)[:1]:
         yield _heading(f"Counterexample from trial {make_printable(one.trial)}")
         yield _facts({"invariant": one.rule, "violation": one.description, **one.facts})
-    yield _heading("Invariants")
-    yield _rules(judgement)
+    yield Text()
+    yield _rules(judgement, details=details)
     figures = [figure for figure in found.measurements if figure.measured is not None]
-    if figures:
+    if figures and (details or not observations):  # otherwise, the observations summarize them
         yield _heading("Measurements")
         yield _figures(figures, several=len(recording.trials) > 1)
+    if details:
+        yield from _availability_details(recording, found)
+    # The CAP map makes the same comparison, summed over all rounds.
+    if found.impact and (details or not found.cap_whole_fault):
+        yield _heading("Results during and after the fault")
+        yield from render_impact(recording.trials, found.impact)
+    yield from _cap_map(judgement)
+
+
+def _availability_details(recording: Recording, found: Findings) -> Iterator[RenderableType]:
     if found.availability:
         yield _heading("Successful requests from the start of the fault (%)")
         yield from _availability(found.availability, _whole_fault_cell)
@@ -121,7 +142,6 @@ def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableT
         yield _sparklines(trial)
     if len(trials) > _TRIALS_MAX:
         yield Text(f"and {len(trials) - _TRIALS_MAX} more trials in the HTML report", style="dim")
-    yield from _cap_map(judgement)
 
 
 def _cap_map(judgement: RunJudgement) -> Iterator[RenderableType]:
@@ -151,7 +171,7 @@ def _facts(facts: Mapping[str, str]) -> Table:
     return table
 
 
-def _rules(judgement: RunJudgement) -> RenderableType:
+def _rules(judgement: RunJudgement, *, details: bool) -> RenderableType:
     rules = summarize_rules(judgement.findings.rules)
     if not rules:
         return Text("no invariants were checked", style="dim")
@@ -159,12 +179,30 @@ def _rules(judgement: RunJudgement) -> RenderableType:
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for rule in rules:
+        if rule.verdict is Verdict.PASS and not (details or rule.name in judgement.headline_rules):
+            continue
         text = Text(
             make_printable(rule.name), style="bold" if rule.verdict is not Verdict.PASS else ""
         )
         text.append(f"\n{make_printable(rule.description)}", style="not bold dim")
         table.add_row(Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict]), text)
+    skipped = {one.rule for one in judgement.findings.skipped_rules} - {one.name for one in rules}
+    if details:
+        for name in sorted(skipped):
+            table.add_row(NOTHING, Text(f"{make_printable(name)}\nnothing to check", style="dim"))
+    else:
+        held = sum(rule.verdict is Verdict.PASS for rule in rules)
+        table.add_row(*_summary_row(held, len(skipped)))
     return table
+
+
+def _summary_row(held: int, skipped: int) -> tuple[Text, Text]:
+    """The sign and the text of the line that stands for all invariants that held."""
+    text = Text(f"{pluralize(held, 'invariant')} held")
+    if skipped:
+        text.append(f", and {skipped} had nothing to check")
+    sign = Text(SIGNS[Verdict.PASS], style=_COLOURS[Verdict.PASS]) if held else Text(NOTHING)
+    return sign, text.append(" (--details lists them)", style="dim")
 
 
 def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:

@@ -1,6 +1,9 @@
 """Running, reporting and replaying a user's experiment file."""
 
+import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -48,16 +51,36 @@ def test_run_with_unmet_expectation_fails_and_can_be_replayed(monkeypatch):
     assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0%"]
     assert "Violated: “with sloppy 2/2, at most 0% of reads are stale”." in output
     assert re.search(r"Counterexample .* read #\d+ .* missed write #\d+", output)
-    assert "stale (0% without faults)" in output
+    assert "no-faults: sloppy 2/2 all 0% - 0% - 0% -" in output
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")
     # Pictures take seconds.
     monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
-    typed("report kept", status=1)
+    assert "stale (0% without faults)" in typed("report kept --details", status=1)
     typed("replay kept", status=1)
     [second] = Path("chaos-runs").iterdir()
     assert load_recording(second).trials[0].operations == load_recording(first).trials[0].operations
+
+
+@pytest.mark.thorough
+def test_template_result_fits_one_screen_in_ascii_locale():
+    typed("new mine.toml", status=0)
+    done = subprocess.run(
+        [sys.executable, "-m", "dynamo", "chaos", "run", "mine.toml", "--simulated", "--seed", "1"],
+        env=os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "COLUMNS": "80"},
+        capture_output=True,
+        encoding="ascii",
+        timeout=300,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    lines = done.stdout.splitlines()
+    assert len(lines) <= 40
+    assert max(map(len, lines)) <= 80
+    assert re.search("failed requests +stale reads +lost writes", done.stdout)
+    assert "Sides: A = n1, n2; B = n3, n4, n5." in lines
+    assert "?" not in done.stdout
 
 
 @pytest.mark.thorough

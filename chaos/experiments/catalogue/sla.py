@@ -258,6 +258,7 @@ class Sla(Experiment):
         " chart and measurements."
     )
     expect = (measure_sla,)
+    has_headline_rules = True
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         loads = (

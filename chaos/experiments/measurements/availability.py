@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
-from chaos.checkers.findings import Availability, Findings, collect_findings, make_observation
+from chaos.checkers.findings import Availability, Findings, Observation, collect_findings
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.predictions import availability as predictions
 from chaos.checkers.predictions.availability import READ, WRITE, Reaches
@@ -92,7 +92,7 @@ def check_predicted_availability(
         for one in trials
         if one.head.faults and one.operations
     ]
-    return collect_findings([make_observation("{availability}"), *rules, *rows])
+    return collect_findings([Observation("{availability}", is_detail=True), *rules, *rows])
 
 
 def measure_availability(

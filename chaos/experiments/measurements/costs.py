@@ -7,7 +7,7 @@ fault, so they are reported next to the results of a fault-free baseline trial.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Observation, Table, make_observation
+from chaos.checkers.findings import Finding, Observation, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
@@ -19,7 +19,8 @@ from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.experiments.file_format import Quorum
-from chaos.report.times import requests_under_load
+from chaos.experiments.measurements.availability import load_end_s
+from chaos.report.times import fault_spans, requests_under_load
 from chaos.report.words import percent
 
 
@@ -73,13 +74,16 @@ def describe_expectation(quorum: Quorum, cost: str) -> str:
 def measure_costs(
     trial: Trial, quorums: Sequence[Quorum], baseline: Trial | None
 ) -> Iterator[Finding]:
-    """Report the cost of the whole fault, and check the file's expectations after detection."""
+    """Report the costs during and after the fault, and check the expectations after detection."""
     faulty = fault_window(trial)
     assert faulty is not None
     checked = detected_fault_window(trial) or faulty
     checked = checked._replace(until_s=max(checked.until_s - TAIL_S, sum(checked) / 2))
     whole = checked._replace(from_s=faulty.from_s)
     results = {window: _collect_cases(trial, window, quorums) for window in {checked, whole}}
+    after = _collect_cases(
+        trial, Window(fault_spans(trial)[-1].until_s, load_end_s(trial)), quorums
+    )
     usual = _collect_baseline_cases(baseline, quorums)
     for number, quorum in enumerate(quorums):
         cases = results[checked][number]
@@ -87,6 +91,8 @@ def measure_costs(
         for cost in quorum.expect.ranges():
             remark = "counted after detection" if checked != whole and cost != "lost" else ""
             yield _check_expectation(trial, quorum, cost, cases[cost], remark)
+    for quorum, cases in zip(quorums, after, strict=True):
+        yield from _summarize_recovery(quorum, cases)
     yield _tabulate("What the faults cost", checked, quorums, results[checked], usual)
     if checked != whole:
         title = "What the faults cost, including the time before detection"
@@ -109,7 +115,24 @@ def _summarize(
     ]
     if clauses:
         template = f"With {{mode}}, {join_words(clauses)}."
-        yield make_observation(template, mode=quorum.mode.name, **shares)
+        yield Observation(template, {"mode": quorum.mode.name, **shares}, is_detail=True)
+
+
+def _summarize_recovery(quorum: Quorum, after: _CasesByCost) -> Iterator[Observation]:
+    """Report the costs after the fault, prominently if they exceed a limit for the fault itself."""
+    values: dict[str, object] = {"mode": quorum.mode.name}
+    clauses, exceeds_limit = [], False
+    for cost in ("refused", "stale"):
+        if (share := _affected_percent(after[cost])) is not None:
+            values[f"after_fault_{cost}_percent"] = share
+            clauses.append(f"{{after_fault_{cost}_percent}} of {_COSTS[cost].clause}")
+            _, most = quorum.expect.ranges().get(cost, (0, 100))
+            exceeds_limit |= share > most
+    if clauses:
+        template = f"After the fault, {join_words(clauses)} with {{mode}}."
+        if exceeds_limit:
+            template += " This exceeds the file's limit, which applies only during the fault."
+        yield Observation(template, values, is_detail=not exceeds_limit)
 
 
 def _check_expectation(

@@ -35,6 +35,7 @@ class ExperimentBatch(NamedTuple):
     title: str
     directory: Path
     runs: Sequence[RunRequest]
+    details: bool = False
 
 
 async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
@@ -47,7 +48,7 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     for order in batch.runs:
         _require_possible(order)
     make_run_directory(batch.directory)
-    judgements, bar = [], ProgressBar(console)
+    judgements, bar = [], _make_progress_bar(console)
     bar.print_line("looking for Toxiproxy")
     async with (
         bar.show_with_estimate(expected_s),
@@ -59,7 +60,11 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
                 order, api, version, bar, spoiled=partial(reason_to_repeat_trial, order.experiment)
             )
             bar.print_line(_CHECKING)
-            judgements.append(_report(order.experiment, recording, order.directory, console))
+            judgements.append(
+                _report(
+                    order.experiment, recording, order.directory, console, details=batch.details
+                )
+            )
     return _conclude(batch.title, judgements, batch.directory, console, {})
 
 
@@ -75,14 +80,25 @@ def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     for order in runs or batch.runs:
         simulated_run.require_simulable(order)
     make_run_directory(batch.directory)
-    judgements, bar = [], ProgressBar(console)
+    judgements, bar = [], _make_progress_bar(console)
     with bar.show():
         for order in runs:
             bar.begin_experiment(order.experiment)
             recording = simulated_run.run(order, bar)
             bar.print_line(_CHECKING)
-            judgements.append(_report(order.experiment, recording, order.directory, console))
+            judgements.append(
+                _report(
+                    order.experiment, recording, order.directory, console, details=batch.details
+                )
+            )
     return _conclude(batch.title, judgements, batch.directory, console, skipped)
+
+
+def _make_progress_bar(console: Console) -> ProgressBar:
+    """If the output is redirected, progress goes to standard error, apart from the results."""
+    return ProgressBar(
+        console if console.is_terminal else Console(stderr=True, force_terminal=False)
+    )
 
 
 def _find_unsimulable(set_name: str) -> dict[str, str]:
@@ -166,7 +182,7 @@ def replay_arguments(directory: Path) -> list[str]:
         ) from None
 
 
-def rebuild_reports(directory: Path, console: Console) -> Verdict:
+def rebuild_reports(directory: Path, console: Console, *, details: bool = False) -> Verdict:
     """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:
@@ -174,7 +190,7 @@ def rebuild_reports(directory: Path, console: Console) -> Verdict:
         SettingError: this lab has no such experiment.
     """
     name, runs = _runs_in(directory)
-    judgements = [_report_again(run, console) for run in runs]
+    judgements = [_report_again(run, console, details=details) for run in runs]
     skipped = _find_unsimulable(name) if name and judgements[0].simulated else {}
     if name and len(runs) < (expected := len(find_experiments(name)) - len(skipped)):
         console.print(f"\n{name} is incomplete: {len(runs)} of {expected} experiments ran")
@@ -182,12 +198,12 @@ def rebuild_reports(directory: Path, console: Console) -> Verdict:
     return _conclude(name, judgements, directory, console, skipped)
 
 
-def _report_again(directory: Path, console: Console) -> RunJudgement:
+def _report_again(directory: Path, console: Console, *, details: bool) -> RunJudgement:
     recording = load_recording(directory)
     kept = files.saved_experiment_path(directory, name := recording.run.experiment)
     [experiment] = [files.read_experiment(kept)] if kept.exists() else find_experiments(name)
     try:
-        return _report(experiment, recording, directory, console)
+        return _report(experiment, recording, directory, console, details=details)
     except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
         raise RecordingError(
             f"{directory} does not match the current recording format of {experiment.name}:"
@@ -196,17 +212,22 @@ def _report_again(directory: Path, console: Console) -> RunJudgement:
 
 
 def _report(
-    experiment: Experiment, recording: Recording, directory: Path, console: Console
+    experiment: Experiment,
+    recording: Recording,
+    directory: Path,
+    console: Console,
+    *,
+    details: bool,
 ) -> RunJudgement:
     files.save_experiment_file(experiment, directory)
     judgement = judge_run(experiment, recording)
     if missing_packages():
         export_judgement(judgement, directory)
-        terminal.show_judgement(console, recording, judgement, None)
+        terminal.show_judgement(console, recording, judgement, None, details=details)
         again = f"dynamo chaos report {shlex.quote(str(directory))}"
         remedy = f"To draw the charts: {install_command_for_extra('chaos')} && {again}"
         console.print(remedy, markup=False, highlight=False, soft_wrap=True)
     else:
         path = build_report(recording, judgement, directory, find_anomalies(recording))
-        terminal.show_judgement(console, recording, judgement, path)
+        terminal.show_judgement(console, recording, judgement, path, details=details)
     return judgement

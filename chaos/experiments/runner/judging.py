@@ -22,6 +22,7 @@ from chaos.checkers.support.arrivals import describe_load_deviation
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.measurements.impact import measure_impact
 from chaos.faults.links import PAST, CutKind
 from chaos.report.sentences import describe_comparison
 
@@ -62,6 +63,8 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         *_predictions(findings),
     )
     run, tables = recording.run, filter(None, [reads.tabulate_stale_reads(recording.trials)])
+    impact = tuple(row for trial in recording.trials for row in measure_impact(trial))
+    headlines = findings.rules if experiment.has_headline_rules else ()
     return RunJudgement(
         experiment=experiment.name,
         title=f"{experiment.id}: {experiment.title}{' (simulated)' if run.simulated else ''}",
@@ -75,7 +78,9 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             rules=tuple(one for one in rules if one.verdict is not Verdict.SKIPPED),
             skipped_rules=tuple(one for one in rules if one.verdict is Verdict.SKIPPED),
             tables=(*findings.tables, *tables),
+            impact=impact,
         ),
+        headline_rules=tuple(outcome.rule for outcome in headlines),
         seed=run.seed,
         command=run.command,
         started_at=run.started_at,

@@ -161,7 +161,7 @@ def test_exit_status_reflects_verdict(
         return verdict
 
     monkeypatch.setattr(batch, "run_batch", end)
-    monkeypatch.setattr(batch, "rebuild_reports", lambda directory, console: verdict)
+    monkeypatch.setattr(batch, "rebuild_reports", lambda directory, console, details: verdict)
     assert typed("run", "baseline").exit_code == status
     assert typed("report", str(tmp_path)).exit_code == status
 

@@ -12,8 +12,10 @@ from chaos.report.terminal import show_judgement
 PAGE = Path("/runs/half-split/7/report.html")
 
 
-def printed(recording: Recording, judgement: RunJudgement, *, terminal: bool = False) -> list[str]:
+def printed(
+    recording: Recording, judgement: RunJudgement, *, terminal: bool = False, details: bool = False
+) -> list[str]:
     out = io.StringIO()
     console = Console(file=out, width=80, force_terminal=terminal, color_system=None)
-    show_judgement(console, recording, judgement, PAGE)
+    show_judgement(console, recording, judgement, PAGE, details=details)
     return out.getvalue().splitlines()

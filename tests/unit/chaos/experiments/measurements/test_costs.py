@@ -69,3 +69,16 @@ def test_costs_are_reported_next_to_baseline():
 def test_recording_without_baseline_has_no_baseline_columns():
     [record] = findings_for(Limits()).tables[0].records
     assert list(record) == ["mode", "refused", "stale", "lost"]
+
+
+def test_stale_reads_after_fault_are_reported_without_changing_verdict():
+    history = HistoryBuilder(head={"faults": (fault("kill", 0.5, 5.0, "n1"),), "duration_s": 9})
+    old = history.write("old")
+    history.ends(new := history.write("new", after=history.read(old)))
+    history.read(new)
+    history.read(old, at=(6, 6.1))
+    quorums = [replace(QUORUM, expect=Limits(stale_max=1))]
+    found = collect_findings(measure_costs(history.trial(), quorums, None))
+    assert [one.verdict for one in found.rules] == [Verdict.PASS]
+    [prominent] = [one for one in found.observations if not one.is_detail]
+    assert prominent.values["after_fault_stale_percent"] == 100

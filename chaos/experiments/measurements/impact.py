@@ -1,0 +1,58 @@
+"""Counts failed requests, stale reads and lost writes, during and after a trial's faults."""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+
+from chaos.checkers.findings import ClientImpact, PeriodImpact, Proportion
+from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.windows import Window
+from chaos.checkers.rules.last_write_wins import find_lost_updates
+from chaos.checkers.rules.lost_writes import find_lost_writes
+from chaos.checkers.rules.staleness import check_reads_for_staleness
+from chaos.checkers.support.objects import key_histories, select_by_conflict_mode
+from chaos.report.times import fault_spans, modes_of, requests_under_load
+
+
+def measure_impact(trial: Trial) -> Iterator[ClientImpact]:
+    """The results of each mode and side. A trial without faults has a single side and period."""
+    spans = fault_spans(trial)
+    faulty = Window(spans[0].from_s, spans[-1].until_s) if spans else Window(0, math.inf)
+    load = [op for op in requests_under_load(trial) if op.returned_s >= faulty.from_s]
+    failed = {op.index: not op.is_answered for op in load}
+    stale = {index: is_stale for index, is_stale in _check_reads(trial) if index in failed}
+    lost = dict(_check_writes(trial))  # a fault can also lose a write that preceded it
+
+    def measure(requests: Sequence[Operation]) -> PeriodImpact:
+        return PeriodImpact(*(_count(requests, results) for results in (failed, stale, lost)))
+
+    groups: dict[str, dict[str, list[Operation]]] = {mode: {} for mode in modes_of(trial)}
+    for op in trial.operations:
+        if op.index in failed or op.index in lost:
+            groups.setdefault(op.mode, {}).setdefault(op.side if spans else "all", []).append(op)
+    for mode, sides in groups.items():
+        for side, requests in sorted(sides.items()):
+            during = measure([op for op in requests if op.invoked_s < faulty.until_s])
+            after = measure([op for op in requests if op.invoked_s >= faulty.until_s])
+            yield ClientImpact(trial.name, mode, side, during, after if spans else None)
+
+
+def _count(requests: Sequence[Operation], is_affected: Mapping[int, bool]) -> Proportion:
+    checked = [is_affected[op.index] for op in requests if op.index in is_affected]
+    return Proportion(sum(checked), len(checked))
+
+
+def _check_reads(trial: Trial) -> Iterator[tuple[int, bool]]:
+    """The index of each successful read of a plain value, and whether it was stale."""
+    values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW, Conflicts.CONSISTENT)
+    for read in check_reads_for_staleness(values.operations, trial.head.modes):
+        yield read.operation, read.is_stale
+
+
+def _check_writes(trial: Trial) -> Iterator[tuple[int, bool]]:
+    """The index of each acknowledged write whose fate is known, and whether it was lost."""
+    lost = find_lost_writes(trial).union(*find_lost_updates(trial).lost_by_key.values())
+    settled = [key for key in key_histories(trial, Conflicts.SIBLINGS) if not key.final.is_hinted]
+    for key in (*settled, *key_histories(trial, Conflicts.LWW)):
+        if not key.final.why_incomplete:
+            yield from ((write.index, write.index in lost) for write in key.acknowledged_writes)
