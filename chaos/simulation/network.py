@@ -212,6 +212,9 @@ class HostWire:
         self._host = host
         self._process = process
 
+    async def resolve(self, host: str) -> list[str]:
+        return [host]
+
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         self._check()
         await self._network.connect(self._host, address, factory)

@@ -52,6 +52,9 @@ how much it can underestimate that age. Counted from its sending, no request has
 than its timeout plus this time.
 """
 
+ANY_SEED = NodeId("any-seed")
+"""The placeholder that a node dials to learn, from the refusal, which node is listening."""
+
 _SHOWN_CHARS = 120
 _URI_CHARS = 140  # the quoted URI of a node with the longest cluster name and ID
 _OTHER_LISTENER = re.compile(
@@ -145,6 +148,7 @@ class HelloVerdict(NamedTuple):
         process: the dialler's process; None if it is refused.
         name_taken_at: address of another process with the dialler's id, if it is refused for that.
         statement: the membership statement for the answer, if the gate was asked.
+        is_probe: the dialler asked for `ANY_SEED`, so the refusal is expected.
     """
 
     node: NodeId | None
@@ -153,6 +157,7 @@ class HelloVerdict(NamedTuple):
     process: PeerProcess | None = None
     name_taken_at: str = ""
     statement: MembershipStatement | None = None
+    is_probe: bool = False
 
 
 class HandshakeParty(Protocol):
@@ -244,6 +249,7 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
             node,
             f"{node} tried to connect to {wanted}, but {me.node_id} is listening at that address;"
             f" {advice}",
+            is_probe=wanted == ANY_SEED,
         )
     if is_start_of_original(my_start, me.lineage.originals) or is_start_of_original(
         me.last_start_of(node), originals

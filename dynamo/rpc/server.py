@@ -184,7 +184,7 @@ class _PeerConnection(PeerConnection):
     def handle_hello(self, body: Body) -> None:
         identity = self._server.identity
         now_s = self._loop.time()
-        node, refusal, incompatible, process, taken_at, statement = identity.judge_hello(
+        node, refusal, incompatible, process, taken_at, statement, is_probe = identity.judge_hello(
             body, self.proven
         )
         last_start = b"" if node is None else identity.last_start_of(node)
@@ -201,14 +201,15 @@ class _PeerConnection(PeerConnection):
                 return
             taken_at, statement = rival.process.address, None
             refusal = f"{node} is already running at {taken_at}"
-        self._server.refused += 1
-        self._server.warnings.log(
-            "handshake refused",
-            peer=f"{node or 'unnamed'} {self.address.rpartition(':')[0]}",
-            address=self.address,
-            reason=refusal,
-            now_s=now_s,
-        )
+        if not is_probe:
+            self._server.refused += 1
+            self._server.warnings.log(
+                "handshake refused",
+                peer=f"{node or 'unnamed'} {self.address.rpartition(':')[0]}",
+                address=self.address,
+                reason=refusal,
+                now_s=now_s,
+            )
         self.write(
             encode_refusal(
                 refusal,

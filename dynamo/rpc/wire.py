@@ -32,6 +32,10 @@ class ListeningPort(Protocol):
 class Wire(Protocol):
     """Opens connections, each with a protocol object from the caller's factory."""
 
+    async def resolve(self, host: str) -> list[str]:
+        """All addresses of a host. Raises `OSError` if its name does not resolve."""
+        ...
+
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         """Connect; `connection_made` of the new protocol has run when this returns.
 
@@ -59,13 +63,14 @@ class TcpWire:
         self._certificates = certificates
         self._dials_tls = dials_tls
 
+    async def resolve(self, host: str) -> list[str]:
+        return await self._names.setdefault(host, HostNameResolver(host)).addresses()
+
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         connect = partial(asyncio.get_running_loop().create_connection, factory)
         if self._certificates and self._dials_tls:
             connect = partial(connect, ssl=self._context(is_server=False))
-        *first, last = await self._names.setdefault(
-            address.host, HostNameResolver(address.host)
-        ).addresses()
+        *first, last = await self.resolve(address.host)
         for host in first:
             with suppress(OSError):
                 await connect(host, address.port)

@@ -302,8 +302,8 @@ class NodeConfig:
             including the seeds themselves. The seed with the lowest ID creates the cluster, and
             admits other nodes once a second seed responds. List at least two, because a single seed
             that loses its disk may create a second cluster. A node without seeds creates its own
-            cluster. A seed without an ID, such as `db.example:9098`, refers to whichever node
-            responds there, and can only be used to join an existing cluster.
+            cluster. A seed without an ID, such as `db.example:9098`, refers to the nodes at all
+            addresses of that name, and can only be used to join an existing cluster.
         peer_addresses: Addresses to use for specific nodes instead of the addresses that they
             advertise.
         zone: Failure domain of this node, such as a rack or room. A key's replicas are placed in

@@ -106,7 +106,7 @@ class PeerLinks(Part):
         if len(self.seeds) <= REDIALS_AT_ONCE:
             # If the only seed has lost its disk, it founds a new cluster unless it is dialled soon.
             self.peers.urgent = self.seeds.keys()
-        self.discovery = SeedDiscovery(ctx.config, view, self.peers, self.update_connections)
+        self.discovery = SeedDiscovery(ctx.config, view, wire, self.peers, self.update_connections)
         self.server = RpcServer(
             wire,
             identity,

@@ -2,7 +2,7 @@
 
 A handshake names the node that it wants. This node asks for a placeholder, and the rejection names
 the actual listener. The question is repeated whenever this node has no cluster or no peers, because
-a DNS name may lead to a different node each time.
+a DNS name's addresses can change. Each of those addresses is a seed.
 """
 
 import asyncio
@@ -13,13 +13,12 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.errors import PeerError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.rpc.handshake import listener_named_in
+from dynamo.rpc.handshake import ANY_SEED, listener_named_in
 from dynamo.rpc.peers import Peers
+from dynamo.rpc.wire import Wire
 from dynamo.settings.schema import NodeConfig
 
 RETRY_S: Final = 3.0
-
-_PLACEHOLDER: Final = NodeId("any-seed")
 
 
 class SeedDiscovery(Part):
@@ -30,12 +29,18 @@ class SeedDiscovery(Part):
     """
 
     def __init__(
-        self, config: NodeConfig, view: ClusterView, peers: Peers, on_found: Callable[[], None]
+        self,
+        config: NodeConfig,
+        view: ClusterView,
+        wire: Wire,
+        peers: Peers,
+        on_found: Callable[[], None],
     ) -> None:
         self.failures: dict[Address, str] = {}
         self._addresses = [seed.address for seed in config.seeds if not seed.node_id]
         self._listeners: dict[Address, NodeId] = {}
         self._view = view
+        self._wire = wire
         self._peers = peers
         self._on_found = on_found
 
@@ -49,13 +54,25 @@ class SeedDiscovery(Part):
 
     async def _discover(self) -> None:
         if self._view.ring.placement is None or not self._peers.connected_peers:
-            await asyncio.gather(*map(self._identify, self._addresses))
+            tried = set[Address]().union(*await asyncio.gather(*map(self._ask, self._addresses)))
+            self.failures = {at: why for at, why in self.failures.items() if at in tried}
+            self._listeners = {at: node for at, node in self._listeners.items() if at in tried}
         await asyncio.sleep(RETRY_S)
+
+    async def _ask(self, seed: Address) -> list[Address]:
+        """Identify the node at each address of a seed, and return the addresses that were tried."""
+        try:
+            addresses = [Address(host, seed.port) for host in await self._wire.resolve(seed.host)]
+        except OSError as error:
+            self.failures[seed] = f"{seed}: {error}"
+            return [seed]
+        await asyncio.gather(*map(self._identify, addresses))
+        return addresses
 
     async def _identify(self, address: Address) -> None:
         try:
-            (await self._peers.connect_to(_PLACEHOLDER, address)).abort()
-            node = _PLACEHOLDER
+            (await self._peers.connect_to(ANY_SEED, address)).abort()
+            node = ANY_SEED
         except PeerError as error:
             if (named := listener_named_in(str(error))) is None:
                 self.failures[address] = str(error)
@@ -65,5 +82,6 @@ class SeedDiscovery(Part):
             self.failures[address] = f"the node at {address} has this node's ID, {node}"
             return
         self.failures.pop(address, None)
+        self._listeners = {at: other for at, other in self._listeners.items() if other != node}
         self._listeners[address] = node
         self._on_found()

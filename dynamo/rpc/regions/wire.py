@@ -54,6 +54,9 @@ class PlainRegionWire:
         self._wire = wire
         self._is_near = is_near
 
+    async def resolve(self, host: str) -> list[str]:
+        return await self._wire.resolve(host)
+
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         if not self._is_near(address.host):
             raise OSError(errno.EPERM, "a region link to another machine requires [node] certs_dir")

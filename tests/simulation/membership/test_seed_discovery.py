@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from chaos.simulation.network import HostWire
 from chaos.simulation.world import WorldOptions, until
 from dynamo.settings.toml_files import parse_seed, toml_value
 from tests.simulation.support.scenario import in_world
@@ -28,3 +29,21 @@ def test_node_waits_for_its_unnamed_seed_and_then_joins():
         assert world.node(name).view.peers() == {"n1", "n2"}
 
     in_world(1, WorldOptions(nodes=2, partitions=8), scenario)
+
+
+def test_every_address_of_a_name_is_a_seed_and_none_logs_a_warning(monkeypatch, caplog):
+    async def resolve(wire, host):
+        return {"db.test": ["n3", "n4", "n1"]}[host]  # the new node, a stopped machine and a member
+
+    monkeypatch.setattr(HostWire, "resolve", resolve)
+
+    async def scenario(world):
+        await world.start_all()
+        name, _ = world.add_machine(), world.add_machine()
+        world.machines[name].seeds = {"": "db.test"}
+        await world.start(name)
+        await until(lambda: world.machines[name].is_serving, within_s=20, every_s=0.5)
+        assert world.node(name).links.server.refused == world.node("n1").links.server.refused == 0
+
+    in_world(1, WorldOptions(nodes=2, partitions=8), scenario)
+    assert "handshake refused" not in caplog.text
