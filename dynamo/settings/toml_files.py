@@ -1,11 +1,10 @@
 """Reads, checks and writes settings files (TOML).
 
 The message for each mistake names the file, the setting, its value and the allowed values, because
-users have no other help. Unknown settings are errors, and the message names the most similar known
+users have no other help. Unknown settings are errors, and the message suggests a similar known
 one: a misspelt setting that is silently ignored would be worse than a node that does not start.
 """
 
-import difflib
 import json
 import os
 import re
@@ -26,12 +25,12 @@ from dynamo.core.buckets.property_rules import (
     describe_allowed_values,
     find_contradictions,
     known_property_names,
-    nearest_property_name,
     non_riak_property_errors,
     with_type_defaults,
 )
 from dynamo.core.buckets.property_settings import ineffective_property_errors
 from dynamo.core.ids import Address, Bucket, NodeId, is_node_id
+from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import ConfigError
 from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings import variables
@@ -41,6 +40,14 @@ _Raw = dict[str, object]
 _T = TypeVar("_T", ClusterConfig, NodeConfig)
 
 _TABLES: Final = {"cluster": ClusterConfig, "node": NodeConfig}
+
+_QUORUM_SYNONYMS: Final = {
+    **dict.fromkeys(("n", "rf", "replicas", "replication", "replication_factor"), "n_val"),
+    **dict.fromkeys(("r_val", "read_quorum", "read_consistency"), "r"),
+    **dict.fromkeys(("w_val", "write_quorum", "write_consistency"), "w"),
+    **dict.fromkeys(("quorum", "consistency_level"), "r and w"),
+}
+"""The names that the paper and other stores use for N, R and W."""
 
 # The settings that differ for each node, and so are not allowed in a shared settings file.
 OWN: Final = (
@@ -108,8 +115,10 @@ def _node_settings(path: Path, tables: Mapping[str, _Raw]) -> Settings:
     return Settings(cluster=cluster, node=node)
 
 
-def load_shared(path: Path) -> Settings:
+def load_shared(path: Path, defaults: Settings | None = None) -> Settings:
     """Read settings shared by several nodes. The caller must fill in the per-node ones (`OWN`).
+
+    `defaults` supplies the settings and bucket properties that the file omits.
 
     Raises:
         ConfigError: the file cannot be read, a setting is wrong, or one of `OWN` is given.
@@ -120,11 +129,23 @@ def load_shared(path: Path) -> Settings:
             raise ConfigError(
                 f"{path}: [node] {name} is specific to each node and cannot be set in a shared file"
             )
+    if defaults is not None:
+        base = tomllib.loads(_as_toml(defaults, without=OWN))
+        tables = {title: _overlay(base[title], table) for title, table in tables.items()}
     node = {"node_id": "n1", "data_dir": "data"} | tables["node"]
     return Settings(
         cluster=_cluster(path, tables["cluster"]),
         node=_convert(path, "node", node, NodeConfig),
     )
+
+
+def _overlay(base: _Raw, given: _Raw) -> _Raw:
+    """Merge two tables recursively. The values in `given` take precedence."""
+    merged = base | given
+    for name, value in given.items():
+        if isinstance(value, dict) and isinstance(table := base.get(name), dict):
+            merged[name] = _overlay(table, value)
+    return merged
 
 
 def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> None:
@@ -135,6 +156,10 @@ def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> No
     Raises:
         OSError: it cannot be written.
     """
+    replace_file(path, _as_toml(settings, without))
+
+
+def _as_toml(settings: Settings, without: Container[str]) -> str:
     lines: list[str] = []
     for title, table in (("cluster", settings.cluster), ("node", settings.node)):
         lines.append(f"[{title}]")
@@ -143,7 +168,7 @@ def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> No
             if f.name not in without and getattr(table, f.name) != default:
                 lines.append(f"{f.name} = {toml_value(getattr(table, f.name))}")
         lines.append("")
-    replace_file(path, "\n".join(lines))
+    return "\n".join(lines)
 
 
 def write_shared(settings: Settings, path: Path) -> None:
@@ -222,13 +247,13 @@ def _read(path: Path) -> dict[str, _Raw]:
     for title, table in raw.items():
         if title not in tables:
             what = "table" if isinstance(table, dict) else "setting"
-            raise ConfigError(f'{path}: unknown {what} "{title}"; {_nearest(title)}')
+            raise ConfigError(f'{path}: unknown {what} "{title}"; {_advice_for(title)}')
         if not isinstance(table, dict):
             raise ConfigError(f"{path}: {title} is {_shown(table)}, but must be a table [{title}]")
         for name in table:
             if name not in _names(_TABLES[title]):
                 raise ConfigError(
-                    f'{path}: unknown setting "{name}" in [{title}]; {_nearest(name)}'
+                    f'{path}: unknown setting "{name}" in [{title}]; {_advice_for(name)}'
                 )
         tables[title] = table
     return tables
@@ -260,10 +285,9 @@ def _check_properties(
     where = f"{path}: [cluster.{title}]"
     for name in given:
         if name not in known_property_names():
-            raise ConfigError(
-                f"{where} unknown property {_shown(name)}; did you mean"
-                f" {nearest_property_name(name)}?"
-            )
+            meant = _meant_property(name)
+            advice = f"did you mean {meant}?" if meant else _advice_for(name)
+            raise ConfigError(f"{where} unknown property {_shown(name)}; {advice}")
     good, reasons = coerce_properties(given)
     for name in reasons | non_riak_property_errors(good):
         raise ConfigError(
@@ -286,8 +310,13 @@ def _check_properties(
         raise ConfigError(f"{where} {name} is {_shown(made[name])}, but must be {allowed}")
 
 
-def _nearest(name: str) -> str:
-    """The known setting or table most similar to a mistyped one, as a phrase for the error."""
+def _meant_property(name: str) -> str | None:
+    meant = probably_meant_name(name, [*sorted(known_property_names()), *_QUORUM_SYNONYMS])
+    return meant and _QUORUM_SYNONYMS.get(meant, meant)
+
+
+def _advice_for(name: str) -> str:
+    """How to correct an unknown or misplaced name, as a phrase for the error."""
     if name in known_property_names() and name not in _names(ClusterConfig):
         return "bucket properties belong in [cluster.bucket_defaults] or in a bucket type"
     known = {title: f"did you mean the table [{title}]?" for title in _TABLES}
@@ -295,8 +324,11 @@ def _nearest(name: str) -> str:
         known |= {n: f"did you mean {n} in [{title}]?" for n in _names(cls)}
         if name in _names(cls):
             return f"move {name} to [{title}]"
-    (nearest,) = difflib.get_close_matches(name, known, n=1, cutoff=0.0)
-    return known[nearest]
+    if meant := probably_meant_name(name, known):
+        return known[meant]
+    if meant := _meant_property(name):
+        return f"did you mean {meant} in [cluster.bucket_defaults]?"
+    return "see the examples that `dynamo config` and `dynamo config cluster` print"
 
 
 def _names(cls: type[_T]) -> list[str]:

@@ -4,7 +4,6 @@
 `toml_files.py` checks their values like those of the file.
 """
 
-import difflib
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -13,6 +12,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Final, NamedTuple, get_origin, get_type_hints
 
+from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
@@ -140,5 +140,7 @@ def variable_warnings(environment: Mapping[str, str]) -> Iterator[str]:
             yield f"{warning}; using the value unchanged"
     for name in sorted(environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES):
         if name.startswith(_PREFIX):
-            [nearest] = difflib.get_close_matches(name, VARIABLES, n=1, cutoff=0.0)
-            yield f"ignoring unknown environment variable {name}; did you mean {nearest}?"
+            known = [variable.removeprefix(_PREFIX).lower() for variable in VARIABLES]
+            meant = probably_meant_name(name.removeprefix(_PREFIX), known)
+            advice = f"; did you mean {_PREFIX}{meant.upper()}?" if meant else ""
+            yield f"ignoring unknown environment variable {name}{advice}"

@@ -6,7 +6,6 @@ whole set back. Properties that this store does not use (hooks, vector clock pru
 name) are stored and returned anyway.
 """
 
-import difflib
 from collections.abc import Callable, Iterable, Mapping
 from typing import cast
 
@@ -256,12 +255,6 @@ def _forbidden_for_all(
 def known_property_names() -> frozenset[str]:
     """All properties with a meaning here or for Riak's clients. Others are stored unchecked."""
     return frozenset(TYPE_DEFAULTS) | frozenset(_CHECKS) | _NAMES_WITHOUT_CHECK
-
-
-def nearest_property_name(name: str) -> str:
-    """The known property most similar to a mistyped name."""
-    (nearest,) = difflib.get_close_matches(name, sorted(known_property_names()), n=1, cutoff=0.0)
-    return nearest
 
 
 def describe_allowed_values(name: str) -> str:

@@ -66,8 +66,16 @@ def test_node_sample_lists_every_setting() -> None:
 
 def test_cluster_sample_loads() -> None:
     settings = load_shared(SAMPLES / "cluster.toml")
-    assert settings.cluster.bucket_defaults == {"allow_mult": True}
-    assert set(settings.cluster.bucket_types) == {"carts", "sessions", "strict"}
+    assert settings.cluster.bucket_defaults == {"r": "quorum", "w": "quorum", "allow_mult": True}
+    examples = {"fast-reads", "fast-writes", "strict", "carts", "sessions"}
+    assert set(settings.cluster.bucket_types) == examples
+
+
+def test_shared_file_overrides_only_the_defaults_that_it_names(file: Write) -> None:
+    defaults = load_shared(file("[cluster]\npartitions = 64\nbucket_defaults = {r = 3, w = 3}"))
+    cluster = load_shared(file("[cluster.bucket_defaults]\nr = 1"), defaults).cluster
+    assert (cluster.partitions, cluster.bucket_defaults) == (64, {"r": 1, "w": 3})
+    assert load_shared(file("[cluster]\npartitions = 256"), defaults).cluster.partitions == 256
 
 
 def test_three_node_samples_form_one_cluster() -> None:
@@ -230,6 +238,12 @@ def test_missing_setting_is_reported(file, text, name) -> None:
             "n_val",
             "[cluster.bucket_defaults] or in a bucket type",
         ),
+        ("[cluster]\nn = 5", "n", "n_val in [cluster.bucket_defaults]?"),
+        ("replication_factor = 5", "replication_factor", "n_val in [cluster.bucket_defaults]?"),
+        ("[node]\nW = 1", "W", " w in [cluster.bucket_defaults]?"),
+        ("[cluster.bucket_defaults]\nread_quorum = 1", "read_quorum", " r?"),
+        ("[cluster.bucket_defaults]\npartitions = 8", "partitions", "partitions to [cluster]"),
+        ("[cluster]\ncolour = 1", "colour", "`dynamo config cluster` print"),
         ("[nodes]\nx = 1", "nodes", "[node]?"),
         ('node_id = "n1"', "node_id", "node_id to [node]"),
     ],

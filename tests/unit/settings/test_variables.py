@@ -121,3 +121,8 @@ def test_kubernetes_service_links_are_ignored_with_warning():
     links = {f"DYNAMO_{name}_PORT": "tcp://10.0.0.1:6379" for name in ("REDIS", "HTTP", "RPC")}
     assert load(SAMPLE, links) == load(SAMPLE)
     assert len([*variables.variable_warnings(links)]) == 3
+
+
+def test_unrelated_variable_gets_no_suggestion():
+    [warning] = variables.variable_warnings({"DYNAMO_N": "5"})
+    assert warning.endswith("DYNAMO_N")
