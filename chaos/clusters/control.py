@@ -79,6 +79,7 @@ class ClusterControl:
         nodes: int | None = None,
         base_port: int | None = None,
         fresh: bool = False,
+        settings_file: Path | None = None,
         for_tests: bool = False,
         say: LinePrinter = lambda line: None,
         say_progress: LinePrinter = lambda line: None,
@@ -91,6 +92,7 @@ class ClusterControl:
                 cluster.
             base_port: the HTTP port of n1; by default a free one.
             fresh: delete an earlier cluster in `data_dir`.
+            settings_file: a TOML file with settings for all nodes.
             for_tests: also put proxies between clients and nodes, and allow `reset`.
             say: called with the result line of each operation.
             say_progress: called with each startup step, such as the choice of proxy server.
@@ -103,6 +105,7 @@ class ClusterControl:
             nodes=nodes,
             base_port=self.base_port,
             fresh=fresh,
+            settings_file=settings_file,
             for_tests=for_tests,
             say=say_progress,
             adjust=self._without_disabled_repairs,

@@ -117,9 +117,21 @@ def _examples(*lines: str) -> str:
     help=f"Directory for the nodes' settings, logs and data.  [default: {_DATA_DIR_DEFAULT}]",
 )
 @click.option("--fresh", is_flag=True, help="Delete any existing cluster in the data directory.")
+@click.option(
+    "--config",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="TOML file with settings for all nodes, such as N, R and W. The settings are saved in"
+    " the data directory and apply until you specify new ones.",
+)
 @click.pass_context
 def demo(
-    ctx: click.Context, nodes: int | None, base_port: int | None, data_dir: Path | None, fresh: bool
+    ctx: click.Context,
+    nodes: int | None,
+    base_port: int | None,
+    data_dir: Path | None,
+    fresh: bool,
+    config: Path | None,
 ) -> None:
     """Start a cluster with fault injection and a dashboard.
 
@@ -128,9 +140,9 @@ def demo(
     the nodes have detected the change, and reports its effect. Write a group of nodes as n1,n2.
     """
     if ctx.invoked_subcommand:
-        if nodes or base_port or fresh:
+        if nodes or base_port or fresh or config:
             raise click.UsageError(
-                "--nodes, --base-port and --fresh cannot be used with a subcommand"
+                "--nodes, --base-port, --fresh and --config cannot be used with a subcommand"
             )
         ctx.obj = data_dir
         return
@@ -140,7 +152,9 @@ def demo(
     from dynamo.local.cluster import BASE_PORT_DEFAULT
 
     data_dir, base_port = data_dir or _DATA_DIR_DEFAULT, base_port or BASE_PORT_DEFAULT
-    starting = start_demo(data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=_say)
+    starting = start_demo(
+        data_dir, nodes=nodes, base_port=base_port, fresh=fresh, settings_file=config, say=_say
+    )
     asyncio.run(run_until_signal(starting, _say))
 
 

@@ -55,13 +55,20 @@ async def start_demo(
     nodes: int | None = None,
     base_port: int | None = None,
     fresh: bool = False,
+    settings_file: Path | None = None,
     say: LinePrinter = lambda line: None,
 ) -> AsyncIterator[RunningDemo]:
     """Run a cluster and the demo's server, whose port is one below n1's, or else any free port."""
     # The page changes bucket properties during partitions on purpose.
     warnings.filterwarnings("ignore", "unconfirmed-change", module="chaos")
     cluster = ClusterControl(
-        data_dir, nodes=nodes, base_port=base_port, fresh=fresh, say=say, say_progress=say
+        data_dir,
+        nodes=nodes,
+        base_port=base_port,
+        fresh=fresh,
+        settings_file=settings_file,
+        say=say,
+        say_progress=say,
     )
     async with cluster:
         node = next(iter(cluster.nodes.values()))

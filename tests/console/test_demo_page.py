@@ -323,6 +323,23 @@ async def test_quorum_controls_apply_and_changing_n_requires_all_nodes(tab, demo
     assert await wait_until(lambda: is_resized(3), within_s=60)
 
 
+async def test_ring_and_diagram_follow_n_r_and_w(tab):
+    await watch_new_key(tab, "quorums")
+    for n, r, w in [(5, 1, 4), (3, 3, 1)]:
+        for name, count in zip("NRW", (n, r, w), strict=True):
+            await tab.page.get_by_role("combobox", name=name, exact=True).select_option(str(count))
+            await tab.idle()
+        await expect(tab.page.locator(".ring .node.primary")).to_have_count(n)
+
+        assert len((await tab.send("Put", "n1", "strict", "tea"))["write"]["replicas"]) == n
+        await tab.shows(f"Quorum met: W={w}", ".diagram")
+        await tab.shows(f"-w {w}", ".terminal code")
+        await tab.send("Get", "n1")
+        await tab.shows(f"Quorum met: R={r}", ".diagram")
+        await tab.shows(f"-r {r}", ".terminal code")
+        await tab.click("Ring")
+
+
 async def test_gossip_spreads_after_partition_heals_and_page_meets_wcag(tab, demo):
     await demo.cluster.inject(Fault.parse("split n1,n2"))
     await tab.shows("dynamo demo split n1,n2", ".terminal")

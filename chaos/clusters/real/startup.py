@@ -26,7 +26,7 @@ from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, 
 from dynamo.local.discovery import HISTORY
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.schema import ClusterConfig, NodeConfig
-from dynamo.settings.toml_files import Settings
+from dynamo.settings.toml_files import Settings, load_shared
 
 NODES_MAX: Final = 20
 """The largest cluster that can be started, since the number of proxies grows quadratically."""
@@ -83,11 +83,13 @@ async def start_proxied_cluster(
     for_tests: bool,
     say: LinePrinter,
     adjust: Adjust = lambda config: config,
+    settings_file: Path | None = None,
 ) -> AsyncIterator[ProxiedCluster]:
     """Run the nodes until the block ends.
 
     A cluster `for_tests` has proxies for its clients too, and `reset_cluster` can reset it.
     `adjust` changes the settings of each node at the start, and again at each reset.
+    `settings_file` overrides the demo's defaults, and replaces the settings of the last start.
 
     Raises:
         SettingError, ConfigError, StartupError: the nodes cannot start.
@@ -98,6 +100,8 @@ async def start_proxied_cluster(
             f"fault injection supports at most {NODES_MAX} nodes; use `dynamo up` for a larger"
             " cluster"
         )
+    # Read the file first, so that `fresh` deletes nothing if it is invalid.
+    given = None if settings_file is None else load_shared(settings_file, _SETTINGS)
     with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
         if (directory.path / ADMIN_LOGIN).exists():
             raise SettingError(
@@ -105,7 +109,7 @@ async def start_proxied_cluster(
             )
         (directory.path / switch_file.FILE_NAME).unlink(missing_ok=True)  # from an earlier run
         names = directory.node_ids + directory.next_node_ids(ADDED_NODES_MAX)
-        shared = None if directory.shared_path.exists() else _SETTINGS
+        shared = given or (None if directory.shared_path.exists() else _SETTINGS)
     http_ports = {name: base_port + node_number_of(name) - 1 for name in names}
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
     redis_ports = [port + REDIS_PORT_OFFSET for port in http_ports.values()]

@@ -47,6 +47,7 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
     context: str | None = None
     strict: bool = False
     if_absent: bool = False
+    r: Annotated[int, Meta(ge=1)] | None = None
     w: Annotated[int, Meta(ge=1)] | None = None
 
     @property
@@ -61,10 +62,13 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
         if self.consistent:
             options += ["--type", CONSISTENT_TYPE]
         if self.action != "get":
-            options += ["-w", str(self.w)] if self.w else []
             options += ["--context", self.context] if self.context else []
         elif not self.strict:
             options.append("--clocks")
+        if self.r and self.action != "put":
+            options += ["-r", str(self.r)]
+        if self.w and self.action != "get":
+            options += ["-w", str(self.w)]
         looks_like_option = any(name.startswith("-") for name in names)
         words = [*options, "--", *names] if looks_like_option else [*names, *options]
         return shlex.join(["dynamo", self.action, *words])
@@ -120,7 +124,8 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
 
 
 async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
-    key, w = asked.key, asked.w
+    # Writes set `dw` too, like the command that the page displays.
+    key, r, w = asked.key, asked.r, asked.w
     how = KeyOptions(sloppy_quorum=False if asked.strict else None, timeout_s=_TIMEOUT_S)
     context = Context.parse(asked.context) if asked.context else None
     if asked.action == "put":
@@ -139,9 +144,9 @@ async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
         token = None if stored.context is None else str(stored.context)
         return CommandResult(asked.command, f"Stored.{where}", context=token)
     if asked.action == "delete":
-        existed = await bucket.delete(key, context=context, w=w, dw=w, **how)
+        existed = await bucket.delete(key, context=context, r=r, w=w, dw=w, **how)
         return CommandResult(asked.command, "Deleted." if existed else "Not found.")
-    found = await bucket.get(key, **how)
+    found = await bucket.get(key, r=r, **how)
     texts = sorted(
         "(deleted)" if one.deleted else shorten_value(one.body)
         for one in found.siblings[:DISPLAYED_SIBLINGS_MAX]

@@ -8,21 +8,24 @@ import asyncio
 import itertools
 import time
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Annotated, Final, cast
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.checkers.recordings.recording import Placement
 from chaos.clusters.control import ClusterControl
+from chaos.clusters.local.waiting import wait_until
 from chaos.demo.page.clients import BUCKET, BUCKET_TYPES, LoadClients, choose_keys
+from chaos.demo.page.key import KeyRequest
 from chaos.demo.page.score import RequestCounts, Scoreboard
 from chaos.demo.page.watch import NodePoller
 from chaos.errors import SettingError
 from dynamo.client.buckets import BucketClient
 from dynamo.client.reports import parse_report
-from dynamo.core.quorums.quorum import majority
+from dynamo.core.quorums.quorum import majority, quorum_to_replica_count
 from dynamo.core.reports.members import KeyLocation
 from dynamo.errors import DynamoError
 
@@ -31,12 +34,13 @@ LINGER_S: Final = 2.0
 """The load stops this long after a browser has last polled the page's state."""
 
 _IN_FLIGHT_MAX: Final = 100
+_MOVE_S_MAX: Final = 30.0  # a longer move continues in the background
 
 _Count = Annotated[int, Meta(ge=1)]
 
 
 class LoadChange(Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings to change. N belongs to the bucket; R and W come with each request."""
+    """The settings to change. N belongs to the buckets; R and W come with each request."""
 
     n: _Count | None = None
     r: _Count | None = None
@@ -78,6 +82,19 @@ class LoadGenerator:
         self._run_until_s = time.monotonic() + LINGER_S
         self._wanted.set()
 
+    async def read_settings(self) -> None:
+        """Start with the N, R and W that the cluster is configured with."""
+        properties = await self._open_bucket(next(iter(self._cluster.nodes)), "sloppy").properties()
+        n = cast("int", properties["n_val"])
+        r, w = (quorum_to_replica_count(cast("int | str", properties[name]), n) for name in "rw")
+        self._set_n_r_w(n, max(r, 1), max(w, 1))
+
+    def with_quorums(self, asked: KeyRequest) -> KeyRequest:
+        """Apply the selected R and W to a request. Consistent requests always use a majority."""
+        if asked.consistent:
+            return asked
+        return replace(asked, r=asked.r or self._r, w=asked.w or self._w)
+
     async def change_settings(self, asked: LoadChange) -> None:
         """Change N, R or W, or pause the load. Raises `SettingError` if that is impossible now."""
         cluster_state, n = self._cluster.current_state(), asked.n or self._n
@@ -91,9 +108,7 @@ class LoadGenerator:
                     "Changing N moves replicas, so all nodes and links must be healthy. Heal the"
                     " network and start all nodes first. You can change R and W at any time."
                 )
-            for kind in {"consistent", "strict"} & {*self._kinds}:  # sloppy shares strict's bucket
-                bucket = self._open_bucket(cluster_state.serving_nodes[0], kind)
-                await bucket.set_properties({"n_val": n})
+            await self._change_n(n, cluster_state.serving_nodes[0])
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
             self._is_paused = asked.paused
@@ -136,6 +151,21 @@ class LoadGenerator:
                     await slots.acquire()
                     request = requests.create_task(self._request(kind, number))
                     request.add_done_callback(lambda _: slots.release())
+
+    async def _change_n(self, n: int, node: str) -> None:
+        """Set N for whole bucket types, so that it applies to any key that the user selects."""
+        client = self._poller.client(node)
+        for bucket_type in sorted({BUCKET_TYPES[kind] for kind in self._kinds}):
+            await client.update_bucket_type(bucket_type, {"n_val": n})
+            # In the data of earlier releases, the load's bucket overrides its type.
+            await client.bucket(BUCKET, bucket_type=bucket_type).set_properties({"n_val": n})
+
+        async def has_moved() -> bool:
+            located = await self._open_bucket(node, "sloppy").locate("any")
+            primaries = parse_report(located, KeyLocation).primaries
+            return len(primaries) == n and not (await client.placement())["moving"]
+
+        await wait_until(has_moved, within_s=_MOVE_S_MAX)
 
     def _set_n_r_w(self, n: int, r: int, w: int) -> None:
         counts = n, min(r, n), min(w, n)

@@ -70,6 +70,7 @@ class _Page:
         self._last_command: tuple[str, str] | None = None
 
     async def run_load(self, app: web.Application) -> AsyncIterator[None]:
+        await self._load.read_settings()
         load = asyncio.create_task(self._load.run())
         yield
         load.cancel()
@@ -120,7 +121,7 @@ class _Page:
         return _json({})
 
     async def send_request(self, request: web.Request) -> web.Response:
-        asked = msgspec.json.decode(await request.read(), type=KeyRequest)
+        asked = self._load.with_quorums(msgspec.json.decode(await request.read(), type=KeyRequest))
         return self._reply_with(await send_key_request(self._poller.client(asked.node), asked))
 
     async def start_gossip_demo(self, request: web.Request) -> web.Response:

@@ -2,13 +2,13 @@
 
 import { h } from "../console/lib/dom.js";
 import { listed } from "../console/lib/format.js";
-import { request, verb, view, watch } from "./demo.js";
+import { request, setLoad, verb, view, watch } from "./demo.js";
 import { button, isServing, twoSides } from "./parts.js";
 
 const CART = { bucket: "carts", key: "ann" };
 const FIRST_ITEM = "jam";
 const INVITATION =
-  "What happens to Ann’s shopping cart during a network partition? The tour first deletes carts/ann.";
+  "What happens to Ann’s shopping cart during a network partition? The tour resets N, R, W and carts/ann.";
 
 /** Each step is the text of its button, and a function that performs it and returns the caption. */
 const STEPS = [
@@ -63,6 +63,7 @@ async function begin(state) {
   if (Object.values(state.repairs).includes(false)) await verb("enable");
   if (away.length) await verb("start", away.join());
   if ([away, state.cuts, state.delays, state.other_faults].flat().length) await verb("heal");
+  await setLoad({ n: Math.min(names.length, 3), r: 2, w: 2 });
   await must("delete", names[0]);
   // After an earlier tour, its context lets the writes replace the tombstone.
   tour.found = await must("get", names[0]);
@@ -96,7 +97,7 @@ async function readStrictly({ place }) {
     if (failed)
       return `A strict read counts only primaries, and ${side[0]} cannot reach ${listed(beyond)}. It rejects the read instead of returning a stale cart.`;
   }
-  return "Both reads succeeded, so the partition must have been changed outside the tour.";
+  return "Both reads succeeded, so the partition, N or R must have been changed outside the tour.";
 }
 
 async function heal({ repairs }) {
