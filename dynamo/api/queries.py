@@ -58,6 +58,7 @@ class QueryService:
         *,
         asked: RequestOptions = NO_OPTIONS,
         completeness: Completeness | None = None,
+        is_exact: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
         """The query's first `wanted` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
@@ -80,6 +81,7 @@ class QueryService:
             timeout_s=timeout_s,
             wanted=None if terms else wanted,
             completeness=completeness,
+            is_exact=is_exact,
         )
         return _filter_pages(pages, terms, query.field, wanted) if terms else pages
 

@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from dynamo.client.errors import BadAnswer
 from dynamo.client.values import Context
-from dynamo.core.values import Link, Value
+from dynamo.core.values import Link, Value, term_as_text
 from dynamo.errors import BadRequest
 
 VCLOCK = "x-riak-vclock"
@@ -48,8 +48,8 @@ def headers_for_put(value: Value, context: Context | None) -> dict[str, str]:
     if context is not None:
         headers[VCLOCK] = str(context)
     headers.update((_META + name, text) for name, text in value.meta)
-    for field, term in value.indexes:
-        name = _INDEX + field
+    for field, given in value.indexes:
+        name, term = _INDEX + field, _sendable_term(given)
         headers[name] = f"{headers[name]}, {term}" if name in headers else term
     if value.links:
         headers["link"] = ", ".join(_link_text(link) for link in value.links)
@@ -123,6 +123,17 @@ def parse_ttl_s(headers: Mapping[str, str]) -> float | None:
     if text is not None and not _SECONDS.fullmatch(text):
         raise BadAnswer(f"X-Dynamo-TTL is not a number: {text[:80]!r}")
     return None if text is None else float(text)
+
+
+def _sendable_term(term: str) -> str:
+    """Convert a term that was stored in Latin-1, because aiohttp can send only UTF-8.
+
+    An exact query matches both encodings, so a query for the original bytes still finds the key.
+    """
+    try:
+        return term_as_text(term.encode("utf-8", "surrogateescape"))
+    except UnicodeEncodeError:
+        return term  # `_check` rejects it
 
 
 def _check(name: str, text: str) -> None:

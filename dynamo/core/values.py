@@ -140,3 +140,11 @@ def value_bytes(value: Value) -> int:
     size_bytes += sum([len(text.encode("utf-8", "surrogateescape")) for text in texts])
     size_bytes += sum([len(name) for link in value.links for name in link])
     return size_bytes + _ENTRY_BYTES * (2 + len(texts) + 3 * len(value.links))
+
+
+def term_as_text(term: bytes) -> str:
+    """Decode an index term as UTF-8 if it is valid UTF-8, and as Latin-1 otherwise."""
+    try:
+        return term.decode()
+    except UnicodeDecodeError:
+        return term.decode("latin-1")

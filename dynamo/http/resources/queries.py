@@ -119,6 +119,7 @@ class QueryHandlers:
             pattern,
             asked=self._quorum_options(request, bucket, given),
             completeness=completeness,
+            is_exact=target.key == (target.last or target.key),
         )
         with_terms = with_terms and asked.field != KEYS  # there, each key is its own term
         if with_terms and not target.last:

@@ -58,3 +58,10 @@ async def test_prefix_is_filtered_locally_for_older_node():
     listing = scripted.says(200, b'{"keys":["ab","b"]}{"keys":[]}')
     async with scripted.node(listing) as old, Client([old.url]) as client:
         assert [key async for key in client.bucket("b").list_keys(prefix="a")] == ["ab"]
+
+
+async def test_latin_1_term_is_still_found_after_update(bucket):
+    await bucket.put_many([Put("k", 1, indexes={"word_bin": "caf\udce9"})])
+    await bucket.update("k", lambda old: old + 1)
+    for term in ("café", "caf\udce9"):
+        assert [key async for key in bucket.query("word_bin", term)] == ["k"]

@@ -42,6 +42,7 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.queries import IndexSearch
 from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
+from dynamo.node.extensions.coverage.term_encodings import find_in_both_encodings
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
@@ -162,8 +163,11 @@ class KeyLister(Part):
         timeout_s: float,
         wanted: int | None = None,
         completeness: Completeness | None = None,
+        is_exact: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
         """A query's first `wanted` rows, or all, in order and in pages. Needs feature level 3.
+
+        A query that `is_exact` asks for one term, and matches it in both UTF-8 and Latin-1.
 
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
@@ -175,8 +179,16 @@ class KeyLister(Part):
         if quorum.sloppy:
             quorum = replace(quorum, pr=max(quorum.required_acks, quorum.pr))
         coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
+
+        def find(asked: RangeQuery, context: ListingContext) -> _Pages:
+            def search(part: RangeQuery) -> _Pages:
+                return self._search(
+                    part, context, partitions=None, wanted=wanted, completeness=completeness
+                )
+
+            return find_in_both_encodings(asked, search, wanted) if is_exact else search(asked)
+
         with self.limit_concurrency(logs=False):
-            find = partial(self._search, partitions=None, wanted=wanted, completeness=completeness)
             async with aclosing(self._in_current_generation(query, coverage, find)) as pages:
                 async for page in pages:
                     yield page

@@ -142,3 +142,18 @@ async def test_flush_empties_bucket_and_rejects_prefix(client):
     for key in "bc":
         await store(client, key, age_int=1)
     assert await paged(client, f"{INDEX}/age_int/1", 1) == [["b"], ["c"], []]
+
+
+@pytest.mark.parametrize("term", ["caf%C3%A9", "caf%E9"])
+async def test_exact_query_matches_utf_8_and_latin_1(client, monkeypatch, term):
+    monkeypatch.setattr(queries, "ROWS_MAX", 2)
+    latin = "caf\udce9"
+    stored = [latin, "café", f"café, {latin}", latin, "café", "caf?", "cafÃ©"]
+    for key, terms in zip("abcdefg", stored, strict=True):
+        await store(client, key, word_bin=terms)
+    path = f"{INDEX}/word_bin"
+    assert await get_json(client, f"{path}/{term}") == {"keys": [*"abcde"]}
+    assert await paged(client, f"{path}/{term}", 2) == [["a", "b"], ["c", "d"], ["e"]]
+    assert await get_json(client, f"{path}/{quote('cafÃ©')}") == {"keys": ["g"]}
+    assert await get_json(client, f"{path}/{quote('caf€')}") == {"keys": []}
+    assert (await client.get("/buckets/b/keys/a")).headers["x-riak-index-word_bin"] == latin
