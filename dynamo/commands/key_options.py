@@ -123,7 +123,7 @@ w = click.option(
     callback=_parse_quorum,
     metavar="QUORUM",
     help="Number of replicas that must store the write durably: a number, one, quorum or all."
-    " Defaults to the bucket's setting.",
+    " Sets both w and dw. Defaults to the bucket's setting.",
 )
 strict = click.option(
     "--strict",

@@ -454,7 +454,7 @@ def _read_options(mode: ConsistencyMode) -> ReadOptions:
 
 
 def _write_options(mode: ConsistencyMode) -> PutOptions:
-    # Without `dw`, the bucket's default applies, which is a quorum even if `w` is smaller.
+    # Without `dw`, a write would wait for a quorum of disks while it can, which hides a small `w`.
     return {"w": mode.w, "dw": mode.w, "pw": mode.pw or None, "sloppy_quorum": mode.sloppy}
 
 
