@@ -24,6 +24,21 @@ async def test_sloppy_quorum_accepts_writes_on_both_sides(dynamo_cluster, http):
     assert await http.hint_targets("n2", key) in (["n3"], ["n4"])
 
 
+async def test_w_of_one_stays_writable_on_an_isolated_node(dynamo_cluster, http):
+    """With W = 1, one node is enough, even if it is not a replica (paper, section 4.6)."""
+    own_key = await http.find_key("/buckets/carts", replicas="n1,n3,n4")
+    other_key = await http.find_key("/buckets/carts", replicas="n2,n3,n4")
+
+    async with dynamo_cluster.split("n1", how="refuse"):
+        for key in (own_key, other_key):
+            assert (await http.put("n1", key, "eggs", w=2)).status == 503
+            assert (await http.put("n1", key, "milk", w=1)).status == 204
+
+    await dynamo_cluster.recover()
+    for key in (own_key, other_key):
+        assert (await http.get("n3", key, pr=3)).text == "milk"
+
+
 async def test_sloppy_quorum_returns_stale_reads(dynamo_cluster, http):
     """R + W > N guarantees nothing if stand-ins count, because the quorums need not overlap."""
     key = await http.find_key("/buckets/prices", replicas="n1,n3,n4")
