@@ -181,9 +181,11 @@ class RequestError(DynamoError):
 
     Attributes:
         acks: The number of nodes that acknowledged the write even though the request failed.
+        explanation: For an error about a quorum, the parameter involved and what to change.
     """
 
     acks: int = 0
+    explanation: str = ""
 
 
 class BadRequest(RequestError):

@@ -35,6 +35,7 @@ from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.paths import Name
 from dynamo.client.usage_warnings import NO_VALUE_FOUND
 from dynamo.client.values import Found, Resolver
+from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER, ErrorCode
 from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
@@ -50,12 +51,23 @@ _MAY_BE_RESENT = (
     " the first copy may have succeeded. Check the current state before you retry."
 )
 
-# The body of a 404 for a missing object, or for a missing data type.
-_NOT_FOUND = re.compile(rb'not found|\{.*"error": ?"notfound".*\}')
-_TIMED_OUT = "request timed out"
+CODE = ERROR_HEADER.lower()
+EXPLANATION = EXPLANATION_HEADER.lower()
+
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
 _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
+
+_UNCODED_ERRORS = (
+    (ErrorCode.NOT_FOUND, (404,), re.compile(rb'(not found|\{.*"error": ?"notfound".*\})$')),
+    (ErrorCode.UNKNOWN_BUCKET_TYPE, (404,), re.compile(rb"Unknown bucket type")),
+    (ErrorCode.NO_DATATYPE, (403, 404), re.compile(rb"Bucket datatype")),
+    (ErrorCode.SIBLINGS_REQUIRED, (409,), re.compile(rb".*allow_mult")),
+    (ErrorCode.TIMEOUT, (503,), re.compile(rb"request timed out(\n|$)")),
+    (ErrorCode.OUT_OF_SPACE, (507,), re.compile(rb"\w+-value unsatisfied")),
+    (ErrorCode.QUORUM_NOT_MET, range(500, 600), re.compile(rb"\w+-value unsatisfied")),
+)
+"""Nodes up to release 0.8.0 send no codes. These statuses and bodies identify their errors."""
 
 _UNKNOWN_TYPE_REMEDY = (  # Riak's error does not say whether the type is missing or only inactive
     "the type does not exist or is not active yet: check `dynamo bucket-type list`, and run `dynamo"
@@ -83,11 +95,33 @@ class HttpAnswer:
     may_be_resent: bool = False
 
 
+def error_code(answer: HttpAnswer) -> str | None:
+    """The response's error code, which is inferred for an older node; None if it has none."""
+    if answer.status < 400:
+        return None
+    if CODE in answer.headers:
+        return answer.headers[CODE]
+    if answer.status == 404 and DELETED in answer.headers:
+        return ErrorCode.NOT_FOUND
+    for code, statuses, pattern in _UNCODED_ERRORS:
+        if answer.status in statuses and pattern.match(answer.body.strip()):
+            return code
+    return None
+
+
+def with_explanation(error: RequestError, answer: HttpAnswer) -> RequestError:
+    """Add the response's explanation to `error`, also as a note for tracebacks and the CLI."""
+    if explanation := answer.headers.get(EXPLANATION, "")[:_TEXT_MAX]:
+        error.explanation = explanation
+        error.add_note(explanation)
+    return error
+
+
 def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | RequestError | None:
     """The error for an answer with a status of 500 or more; None for others."""
     if answer.status < 500:
         return None
-    text = body_text(answer)
+    code, text = error_code(answer), body_text(answer)
     is_trusted = answer.status not in GATEWAY_STATUSES and not answer.may_be_resent
     definite = read or (
         is_trusted and answer.headers.get("x-dynamo-definite", "").lower() == "true"
@@ -95,19 +129,20 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
     acks_text = answer.headers.get("x-dynamo-acks", "")
     acks = int(acks_text) if _COUNT.fullmatch(acks_text) else None
     reason, *more = text.split("\n")
-    if unsatisfied := _UNSATISFIED.fullmatch(reason):
+    is_quorum_error = code in (ErrorCode.QUORUM_NOT_MET, ErrorCode.OUT_OF_SPACE)
+    if is_quorum_error and (unsatisfied := _UNSATISFIED.fullmatch(reason)):
         what, got, needed = unsatisfied.groups()
         error = QuorumError(
             what, needed=int(needed), got=int(got), definite=definite, acks=acks or 0
         )
         # Drop the body's line "stored by ...": `acks` already has that count, from a header.
         error.reason = "\n".join(line for line in more if not line.startswith("stored by"))
-        if answer.status == 507:
+        if code == ErrorCode.OUT_OF_SPACE:
             return out_of_space(error, error.reason)
         if error.reason:
             error.add_note(error.reason)
-        return error
-    if answer.status == 503 and reason == _TIMED_OUT:
+        return with_explanation(error, answer)
+    if code == ErrorCode.TIMEOUT:
         return DeadlineExceeded(acks=acks or 0, definite=definite)
     return Unavailable(answer.status, text, acks=acks, definite=definite)
 
@@ -179,9 +214,7 @@ def require_route(answer: HttpAnswer, feature: str) -> HttpAnswer:
 
 def is_not_found(answer: HttpAnswer) -> bool:
     """Whether the answer is a 404 for a missing key, not for an unknown bucket type or path."""
-    return answer.status == 404 and (
-        DELETED in answer.headers or _NOT_FOUND.fullmatch(answer.body.strip()) is not None
-    )
+    return answer.status == 404 and error_code(answer) == ErrorCode.NOT_FOUND
 
 
 def has_reached_primary(answer: HttpAnswer) -> bool:
@@ -217,7 +250,7 @@ def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
         raise Refused(
             404, "no such bucket type is active, or the endpoint does not support this path"
         )
-    if answer.status == 404 and answer.body.startswith(b"Unknown bucket type: "):
+    if answer.status == 404 and error_code(answer) == ErrorCode.UNKNOWN_BUCKET_TYPE:
         raise Refused(404, f"{body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
         raise Denied(answer.status, f"{body_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
@@ -227,7 +260,7 @@ def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
         wait = answer.headers.get("retry-after", "")
         raise RateLimited(body_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
     if 400 <= answer.status < 500:
-        raise Refused(answer.status, body_text(answer))
+        raise with_explanation(Refused(answer.status, body_text(answer)), answer)
     raise BadAnswer(f"unexpected status {answer.status}: {body_text(answer)}", definite=read)
 
 
@@ -270,5 +303,8 @@ def is_unknown_path(answer: HttpAnswer) -> bool:
 
 
 def body_text(answer: HttpAnswer) -> str:
-    """The start of the body, for an error message."""
-    return answer.body.decode("utf-8", "replace").strip()[:_TEXT_MAX]
+    """The start of the body, for an error message, without any copy of the explanation."""
+    text = answer.body.decode("utf-8", "replace")
+    if explanation := answer.headers.get(EXPLANATION):
+        text = text.replace(f"\n{explanation}", "")
+    return text.strip()[:_TEXT_MAX]

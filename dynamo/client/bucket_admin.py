@@ -6,6 +6,7 @@ from typing import Unpack
 from dynamo.client.answers import (
     Json,
     JsonObject,
+    error_code,
     expect_status,
     parse_json_object,
 )
@@ -22,6 +23,7 @@ from dynamo.client.usage_warnings import (
     warn_of_unused_resolver,
     why_no_siblings,
 )
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DynamoError
 
 _CHECK_S = 1.0
@@ -159,7 +161,7 @@ class BucketAdmin:
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_report_path("clocks", full_key))
         answer = await self._requests.send_request(full_key, request, options, ReadOptions)
-        if answer.status == 404 and b"bucket type" not in answer.body:
+        if answer.status == 404 and error_code(answer) != ErrorCode.UNKNOWN_BUCKET_TYPE:
             raise Unsupported("clocks cannot be shown", definite=True)
         return parse_json_object(answer)
 

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
@@ -67,6 +68,10 @@ def openapi_document(version: str) -> Json:
         "servers": [{"url": "/", "description": "The node that served this document."}],
         "tags": [{"name": name, "description": description} for name, description in TAGS.items()],
         "paths": _paths(),
+        "x-error-codes": {
+            code.value: {"status": code.status, "description": code.description}
+            for code in ErrorCode
+        },
         "security": [{}, {"basic": []}],
         "components": {
             "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},

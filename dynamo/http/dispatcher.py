@@ -11,6 +11,7 @@ from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import (
     AttemptRejected,
@@ -33,7 +34,7 @@ from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
-from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, text_reply
+from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, coded_reply, text_reply
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.router import Router
 
@@ -161,6 +162,8 @@ class Dispatcher:
         return reply
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
+        if isinstance(error, QuorumError):
+            self._router.explain(request, error)
         if isinstance(error, AttemptRejected):
             reply = rejected_attempt_reply(error, self._api.cluster_ms())
         else:
@@ -233,7 +236,7 @@ class Dispatcher:
                 self.large_answers.grow_reservation(size, len(reply.body))
                 size = len(reply.body)
         except Exception as error:
-            reply = self.error_reply(error, request.method)
+            reply = self._failure_reply(request, error)
         except BaseException:
             self.large_answers.release(size)
             raise
@@ -247,8 +250,6 @@ class Dispatcher:
             )
             self._failures += 1
             return with_retry_headers(method, text_reply(500, "internal error\n"), None)
-        if isinstance(error, QuorumError):
-            self._api.cluster.explain_quorum_error(error)
         reply = reply_for_error(error, method)
         if isinstance(error, NotReady | Overloaded):
             self._refused_count += 1
@@ -338,7 +339,7 @@ class Dispatcher:
         else:
             queue_s_max = self._api.config.queue_s_max
             reason = f"node is overloaded: the request would be queued for over {queue_s_max:g} s\n"
-        return with_retry_headers(method, text_reply(503, reason), None)
+        return with_retry_headers(method, coded_reply(ErrorCode.OVERLOADED, reason), None)
 
 
 def _takes_gzip(headers: Headers) -> bool:

@@ -1,47 +1,33 @@
 """Translates the store's errors into HTTP answers. Pure.
 
-    BadRequest            400    the request is wrong
-    UnknownBucketType     404
-    ConditionFailed       412    or 409 for `X-Riak-If-Not-Modified`
-    NotPresent            412
-    ObjectTooLarge        413
-    AttemptRejected       409
-    IdempotencyKeyReused  422
-    AccessRefused         401, 403, 426 or 429
-    LevelTooLow           409    the cluster has to be upgraded first
-    NotReady              503    this node has not joined yet
-    Overloaded            503    a limit was reached
-    QuorumError           503    too few replicas
-    OutOfSpace            507    too few of them have free space
-    DeadlineExceeded      503    the time ran out
-    other RequestErrors   503    the outcome is unknown; so is that of a BadRequest which is not
-                                 definite
-    CodecError            503    a replica holds data that cannot be decoded
-    all others            500    a fault of the store
-
 Each 503 has `Retry-After`. The answer to a failed write has two headers more: `X-Dynamo-Acks`, how
 many nodes are known to have stored it, and `X-Dynamo-Definite`, whether it certainly had no effect.
 The first line of the text is Riak's, because clients match on it. Further lines give the reason, if
-it is known, and say whether the write may still take effect.
+it is known, explain a missed quorum, and say whether the write may still take effect.
 """
 
 import math
+from collections.abc import Mapping
 from typing import Final
 
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import (
     AccessRefused,
     AttemptRejected,
     BadRequest,
     CodecError,
     ConditionFailed,
+    DeadlineExceeded,
     DynamoError,
     IdempotencyKeyReused,
     InsecureConnection,
     LevelTooLow,
     NotLoggedIn,
     NotPresent,
+    NotReady,
     ObjectTooLarge,
     OutOfSpace,
+    Overloaded,
     QuorumError,
     QuorumTooLarge,
     RequestError,
@@ -56,6 +42,8 @@ from dynamo.http.reply import (
     PRECONDITION_FAILED,
     RETRY,
     HttpReply,
+    coded_reply,
+    explanation_line,
     receipt_line,
     text_reply,
     with_stand_in_header,
@@ -74,9 +62,28 @@ Reads get no such header.
 
 _CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Riak"\r\n'
 
-_DW_REMEDY: Final = (
-    "the higher of w and dw applies; to require fewer nodes, lower both (for example, w=1&dw=1)\n"
-)
+_EXPLAINED_IN_BODY: Final = frozenset({"R", "W", "DW"})
+"""For the other quorums, the whole body matches Riak's, so only a header has the explanation."""
+
+_CODES: Final[Mapping[type, ErrorCode]] = {
+    DynamoError: ErrorCode.INTERNAL_ERROR,
+    CodecError: ErrorCode.UNDECODABLE_DATA,
+    RequestError: ErrorCode.UNAVAILABLE,
+    BadRequest: ErrorCode.BAD_REQUEST,
+    UnknownBucketType: ErrorCode.UNKNOWN_BUCKET_TYPE,
+    UnknownUser: ErrorCode.UNKNOWN_USER,
+    QuorumTooLarge: ErrorCode.QUORUM_TOO_LARGE,
+    NotPresent: ErrorCode.NOT_PRESENT,
+    IdempotencyKeyReused: ErrorCode.IDEMPOTENCY_KEY_REUSED,
+    ObjectTooLarge: ErrorCode.TOO_LARGE,
+    LevelTooLow: ErrorCode.LEVEL_TOO_LOW,
+    NotReady: ErrorCode.NOT_READY,
+    Overloaded: ErrorCode.OVERLOADED,
+    QuorumError: ErrorCode.QUORUM_NOT_MET,
+    OutOfSpace: ErrorCode.OUT_OF_SPACE,
+    DeadlineExceeded: ErrorCode.TIMEOUT,
+}
+"""An error has the code, and therefore the status, of its nearest base class in this table."""
 
 _NEEDS_TLS: Final = (
     "Security is enabled and Riak does not accept credentials over HTTP. Try HTTPS instead."
@@ -85,15 +92,32 @@ _NEEDS_TLS: Final = (
 
 def reply_for_error(error: DynamoError, method: str) -> HttpReply:
     """The answer to a request that ended with `error`."""
-    message = f"{error}\n"
-    if isinstance(error, QuorumError) and error.reason:
-        message = f"{error.args[0]}\n{error.reason}\n"
-    if type(error) is QuorumError and error.what == "DW":
-        message += _DW_REMEDY
+    reply = _render_error(error, method)
+    if isinstance(error, RequestError) and error.explanation:
+        return reply._replace(head=reply.head + explanation_line(error.explanation))
+    return reply
+
+
+def _code_of(error: DynamoError) -> ErrorCode:
+    code = next(_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)
+    # Clients raise `Unavailable` for a timeout with a specific cause, and show that cause.
+    if code is ErrorCode.TIMEOUT and error.args != DeadlineExceeded().args:
+        return ErrorCode.UNAVAILABLE
+    # A 400 would tell the client that the request had no effect.
+    return ErrorCode.UNAVAILABLE if code is ErrorCode.BAD_REQUEST and not error.definite else code
+
+
+def _message_of(error: DynamoError) -> str:
+    if isinstance(error, QuorumError):
+        explanation = error.explanation if error.what in _EXPLAINED_IN_BODY else ""
+        return "".join(f"{line}\n" for line in (error.args[0], error.reason, explanation) if line)
     if isinstance(error, UnknownBucketType):
-        return text_reply(404, str(error))
-    if isinstance(error, UnknownUser):
-        return text_reply(404, message)
+        return str(error)
+    return f"{error}\n" if isinstance(error, RequestError | CodecError) else f"Error:\n{error}\n"
+
+
+def _render_error(error: DynamoError, method: str) -> HttpReply:
+    message = _message_of(error)
     if isinstance(error, AccessRefused):
         return with_retry_headers(method, _access_refused(error), error)
     if isinstance(error, ConditionFailed):
@@ -103,32 +127,16 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
         if error.receipt:
             refusal = refusal._replace(head=refusal.head + receipt_line(error.receipt))
         return with_stand_in_header(refusal, error.is_from_stand_ins)
+    reply = coded_reply(_code_of(error), message)
     if isinstance(error, NotPresent):
-        return with_stand_in_header(text_reply(412, message), error.is_from_stand_ins)
-    if isinstance(error, IdempotencyKeyReused):
-        return text_reply(422, message)
-    if isinstance(error, ObjectTooLarge):
-        return text_reply(413, message)
+        return with_stand_in_header(reply, error.is_from_stand_ins)
     if isinstance(error, QuorumTooLarge):
-        return text_reply(400, message)._replace(head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
-    if isinstance(error, BadRequest) and error.definite:
-        return text_reply(400, message)
-    if isinstance(error, LevelTooLow):
-        return with_retry_headers(method, text_reply(409, message), error)
-    if isinstance(error, OutOfSpace):
-        return with_retry_headers(method, text_reply(507, message), error)
-    if isinstance(error, RequestError):
-        reply = text_reply(503, message)
-        if (
-            isinstance(error, QuorumError)
-            and error.what in _HTML_QUORUM_ERRORS
-            and method == "DELETE"
-        ):
-            reply = reply._replace(head=HTML)
-        return with_retry_headers(method, reply, error)
-    if isinstance(error, CodecError):
-        return with_retry_headers(method, text_reply(503, message), error)
-    return with_retry_headers(method, text_reply(500, f"Error:\n{message}"), error)
+        return reply._replace(head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
+    if isinstance(error, BadRequest) and reply.status < 500:
+        return reply
+    if type(error) is QuorumError and error.what in _HTML_QUORUM_ERRORS and method == "DELETE":
+        reply = reply._replace(head=HTML)
+    return with_retry_headers(method, reply, error)
 
 
 def rejected_attempt_reply(error: AttemptRejected, now_ms: int) -> HttpReply:
@@ -141,7 +149,8 @@ def rejected_attempt_reply(error: AttemptRejected, now_ms: int) -> HttpReply:
     head += "X-Dynamo-Acks: 0\r\nX-Dynamo-Definite: false\r\n"
     if error.receipt:
         head += receipt_line(error.receipt)
-    return text_reply(409, f"attempt rejected: {error}\n{remedy}\n")._replace(head=head)
+    message = f"attempt rejected: {error}\n{remedy}\n"
+    return coded_reply(ErrorCode.ATTEMPT_REJECTED, message)._replace(head=head)
 
 
 def _access_refused(error: AccessRefused) -> HttpReply:

@@ -17,7 +17,7 @@ from dynamo.core.support.typos import probably_meant_name
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http_date_s
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
-from dynamo.http.parameters import parse_n_val, parse_query, query_entries
+from dynamo.http.parameters import BOOLEAN_PARAMETERS, parse_n_val, parse_query, query_entries
 from dynamo.http.request import VARYING, Headers, HttpRequest
 from dynamo.http.value_headers import ATTEMPT
 from dynamo.http.warning_texts import NAME_CHARS_MAX, ignored_parameter, printable_name
@@ -35,6 +35,9 @@ _CHOICES: Final = {
     for name in _QUERY_PARAMETERS
     if isinstance(schema := PARAMETERS[name]["schema"], dict) and "enum" in schema
 }
+_CASE_INSENSITIVE: Final = frozenset(
+    {*BOOLEAN_PARAMETERS, "allow_partial", "pagination_sort", "return_terms", "sloppy_quorum"}
+)
 _SELECTORS: Final = ("vtag", "member", "prefix")
 """Query parameters that select a part of the data. A delete would remove all of it."""
 
@@ -196,7 +199,8 @@ def _unused_parameter(name: str, declared: frozenset[str]) -> str:
 
 def _parameter_value_warnings(used: dict[str, str]) -> Iterator[str]:
     """Warnings for the parameters in `used`, which the route supports, if a value is unusable."""
-    for name, value in used.items():
+    for name, text in used.items():
+        value = text.lower() if name in _CASE_INSENSITIVE else text
         if value == "default":
             continue
         if name in _RIAK_ONLY:

@@ -8,6 +8,8 @@ from collections.abc import AsyncGenerator
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+from dynamo.core.support.error_codes import DEFAULT_CODES, EXPLANATION_HEADER, ErrorCode
+
 
 class HttpReply(NamedTuple):
     """A whole answer.
@@ -17,12 +19,19 @@ class HttpReply(NamedTuple):
             Bytes that are not UTF-8 appear as lone surrogates (`surrogateescape`).
         body: for HEAD only its length is sent.
         close: whether the connection is closed after it.
+        code: the error code, if it is not the default for the status.
     """
 
     status: int
     head: str = ""
     body: bytes = b""
     close: bool = False
+    code: ErrorCode | None = None
+
+    @property
+    def error_code(self) -> ErrorCode:
+        """The code of a response whose status is 400 or higher."""
+        return self.code or DEFAULT_CODES[self.status]
 
 
 class StreamedReply(NamedTuple):
@@ -43,6 +52,16 @@ RETRY = "Retry-After: 1\r\n"
 def text_reply(status: int, message: str) -> HttpReply:
     """An answer in plain text."""
     return HttpReply(status, PLAIN, message.encode("utf-8", "surrogateescape"))
+
+
+def coded_reply(code: ErrorCode, message: str) -> HttpReply:
+    """A plain text error response with this code and its status."""
+    return text_reply(code.status, message)._replace(code=code)
+
+
+def explanation_line(explanation: str) -> str:
+    """The header line that tells a person what to do about a response."""
+    return f"{EXPLANATION_HEADER}: {explanation}\r\n"
 
 
 def html_status_reply(status: int, head: str = "", *, details: str = "") -> HttpReply:
@@ -77,13 +96,15 @@ STATUS_LINES: Final = {
 
 
 NO_PATH = html_status_reply(404)
+NO_BUCKET_TYPE = NO_PATH._replace(code=ErrorCode.UNKNOWN_BUCKET_TYPE)
+NO_SIBLING = NO_PATH._replace(code=ErrorCode.UNKNOWN_SIBLING)
 NOT_ACCEPTABLE = html_status_reply(406)
 CONFLICT = html_status_reply(409)
 PRECONDITION_FAILED = html_status_reply(412)
 UNSUPPORTED_MEDIA_TYPE = html_status_reply(415)
 NOT_IMPLEMENTED = html_status_reply(501)
 
-NOT_FOUND = text_reply(404, "not found\n")
+NOT_FOUND = coded_reply(ErrorCode.NOT_FOUND, "not found\n")
 
 # These have no body but a Content-Type, because Riak's clients always read that header.
 DELETED = HttpReply(204, HTML + VARY)

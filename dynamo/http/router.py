@@ -5,9 +5,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from dynamo.api.api import Api
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
-from dynamo.errors import AttemptRejected, BadRequest, NotReady
+from dynamo.errors import AttemptRejected, BadRequest, NotReady, QuorumError
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.description import openapi_document_bytes
@@ -19,10 +20,11 @@ from dynamo.http.reply import (
     HttpReply,
     StreamedReply,
     as_awaitable,
+    coded_reply,
     html_status_reply,
-    text_reply,
 )
 from dynamo.http.request import HttpRequest
+from dynamo.http.resources.quorum_errors import explain_quorum_error
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
@@ -96,7 +98,7 @@ class Router:
         request.cache_line = _NO_STORE if is_allowed_page else cache_line
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
-            return as_awaitable(text_reply(403, f"{refused}\n"))
+            return as_awaitable(coded_reply(ErrorCode.CROSS_SITE_REQUEST, f"{refused}\n"))
         if rejection := checker.check(request, query):
             handler = partial(_reject, rejection)  # after the checks for readiness and grants
         if not (self._api.is_serving or route.before_join):
@@ -109,6 +111,14 @@ class Router:
                 if check := self._logins.check(credentials, request.origin, needs, scope):
                     return _handle_after_check(check, partial(handler, request, target, query))
         return handler(request, target, query)
+
+    def explain(self, request: HttpRequest, error: QuorumError) -> None:
+        """Explain a quorum that the request's handler missed, in terms of its route."""
+        if found := self._paths.resolve(split_query(request.raw_path)[0]):
+            methods, target = found
+            route = methods[request.method].route
+            is_read = route.method == "GET"
+            explain_quorum_error(self._api, error, target, route.parameters, is_read=is_read)
 
     def _has_route(self, raw_path: str) -> bool:
         return self._paths.resolve(split_query(raw_path)[0]) is not None

@@ -73,6 +73,16 @@ def http_reference_page():
         if "$ref" in response
     }
     parts += ["## Common errors", format_table(("Status", "Description"), sorted(errors))]
+    rows = [
+        (f"`{code}`", f"`{one['status']}`", one["description"])
+        for code, one in document["x-error-codes"].items()
+    ]
+    parts += [
+        "## Error codes",
+        "These codes appear in `X-Dynamo-Error`, and in the `code` of a failed bulk result. Later"
+        " releases may add codes,\nso handle an unknown code according to its status.",
+        format_table(("Code", "Status", "Description"), rows),
+    ]
     return "\n\n".join(parts) + "\n"
 
 

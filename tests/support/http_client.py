@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from dynamo.api.api import Api
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.http.server.server import HttpServer
 
 PLAIN = {"Content-Type": "text/plain"}
@@ -45,7 +46,7 @@ class HttpClient:
         return await self.hear(bodiless=method == "HEAD")
 
     async def hear(self, *, bodiless=False):
-        """The next answer."""
+        """The next answer. Fails if it is an error without a documented code."""
         head = (await self.reader.readuntil(b"\r\n\r\n")).decode("utf-8", "surrogateescape")
         status_line, *lines = head.removesuffix("\r\n\r\n").split("\r\n")
         status = int(status_line.split(" ")[1])
@@ -54,6 +55,8 @@ class HttpClient:
             name, _, text = line.partition(": ")
             assert name.lower() not in headers, f"{name} is sent twice"
             headers[name.lower()] = text
+        code = headers.get("x-dynamo-error")
+        assert code in (set(ErrorCode) if status >= 400 else {None}), f"{status} has code {code}"
         if bodiless or status in (100, 204, 304):
             return HttpResponse(status, headers, b"")
         if headers.get("transfer-encoding") == "chunked":

@@ -17,7 +17,15 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from dynamo.client.answers import HttpAnswer, error_of_5xx_answer, expect_status, require_route
+from dynamo.client.answers import (
+    CODE,
+    EXPLANATION,
+    HttpAnswer,
+    error_of_5xx_answer,
+    expect_status,
+    require_route,
+    with_explanation,
+)
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.errors import (
     BadAnswer,
@@ -284,7 +292,11 @@ def error_of_bulk_result(result: BulkResult, *, is_read: bool) -> DynamoError:
     if result.status == 429:
         return RateLimited(message, result.retry_after_s or 1.0)
     headers = {"x-dynamo-definite": str(result.definite), "x-dynamo-acks": str(result.acks)}
+    if result.code:
+        headers |= {CODE: result.code, EXPLANATION: result.explanation or ""}
     answer = HttpAnswer(
         status=result.status, headers=headers, body=message.encode(errors="replace")
     )
-    return error_of_5xx_answer(answer, read=is_read) or Refused(result.status, message)
+    return error_of_5xx_answer(answer, read=is_read) or with_explanation(
+        Refused(result.status, message), answer
+    )

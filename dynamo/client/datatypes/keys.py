@@ -18,6 +18,7 @@ from dynamo.client.answers import (
     HttpAnswer,
     Json,
     JsonObject,
+    error_code,
     expect_status,
     has_reached_primary,
     is_not_found,
@@ -51,6 +52,7 @@ from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context
 from dynamo.core.datatypes.content import FIELD_KINDS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import BadRequest, DynamoError, only_stand_ins
 
 _V = TypeVar("_V")
@@ -152,9 +154,9 @@ class DataTypeKey(Generic[_V]):
         self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
     ) -> HttpAnswer:
         answer = await self._requests.send_request(self._key, request, options, kind)
-        if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
+        if (code := error_code(answer)) == ErrorCode.NO_DATATYPE:
             raise self._wrong_type_error("the bucket's type has no datatype")
-        if answer.status == 409 and b"allow_mult" in answer.body:
+        if code == ErrorCode.SIBLINGS_REQUIRED:
             raise self._wrong_type_error("the bucket has no type, and allow_mult is not enabled")
         invalid = _INVALID.match(answer.body) if answer.status == 400 else None
         # If the error quotes the start of the whole update, the key's own data type is wrong.

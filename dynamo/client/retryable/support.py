@@ -11,12 +11,13 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.client.answers import HttpAnswer
+from dynamo.client.answers import HttpAnswer, error_code
 from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.paths import bucket_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.retryable.keys import TIME_MS_MAX
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DynamoError
 
 Send = Callable[[ClientRequest, float], Awaitable[HttpAnswer]]
@@ -92,7 +93,7 @@ class RetryModes:
             answer = await self._send(request, self._now_s() + _LOOKUP_S)
         except DynamoError:
             return
-        if answer.status in (401, 429) or answer.body.startswith(b"Unknown bucket type"):
+        if answer.status in (401, 429) or error_code(answer) == ErrorCode.UNKNOWN_BUCKET_TYPE:
             return  # this says nothing about the next write
         mode, valid_s = self._interpret(answer)
         if len(self._cached) >= _CACHED_MAX:

@@ -189,6 +189,8 @@ class Properties:
         both = self.rw if asked.rw is None else asked.rw
         if both is None or asked.r is not None or asked.w is not None:
             return self.read_quorum(asked), self.write_quorum(asked)
+        n = self._effective_n(asked)
+        _check_against_n(n, rw=quorum_to_replica_count(both, n))
         return self._compute_read_quorum(asked, both), self._compute_write_quorum(asked, both)
 
     @cached_property
@@ -215,7 +217,7 @@ class Properties:
             notfound_ok=_flag_or_default(asked.notfound_ok, self.notfound_ok),
             sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
         )
-        _check_against_n(n, quorum.r, quorum.pr, quorum.node_confirms)
+        _check_against_n(n, r=quorum.r, pr=quorum.pr, node_confirms=quorum.node_confirms)
         if self.consistent:
             self._check_consistent(asked)
             return replace(quorum, r=max(quorum.r, majority(n)))
@@ -233,7 +235,9 @@ class Properties:
             ),
             sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
         )
-        _check_against_n(n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms)
+        _check_against_n(
+            n, w=quorum.w, pw=quorum.pw, dw=quorum.dw, node_confirms=quorum.node_confirms
+        )
         if self.consistent:
             self._check_consistent(asked)
             return replace(quorum, w=max(quorum.w, majority(n)))
@@ -280,8 +284,13 @@ def _flag_or_default(asked: bool | None, otherwise: bool) -> bool:
     return otherwise if asked is None else asked
 
 
-def _check_against_n(n: int, *counts: int) -> None:
-    if max(counts) > n:
-        raise QuorumTooLarge(
+def _check_against_n(n: int, **counts: int) -> None:
+    if names := " and ".join(name for name, count in counts.items() if count > n):
+        error = QuorumTooLarge(
             f"Specified w/dw/pw/node_confirms values invalid for bucket n value of {n}"
         )
+        error.explanation = (
+            f"{names} cannot exceed the number of replicas (n_val), which is {n}:"
+            f" lower {names}, or raise n_val"
+        )
+        raise error

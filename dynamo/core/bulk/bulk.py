@@ -125,7 +125,9 @@ class BulkResult(Struct, omit_defaults=True, gc=False):
     etag: str | None = None
     primaries: int | None = None
     ttl_s: float | None = None
+    code: str | None = None
     error: str | None = None
+    explanation: str | None = None
     definite: bool | None = None
     acks: int | None = None
     retry_after_s: float | None = None

@@ -1,8 +1,9 @@
 """OpenAPI descriptions of responses: status, headers and body. Pure."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, cast
 
+from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER, ErrorCode
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref, schema_ref
 
@@ -53,6 +54,14 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         "The node's placement epoch. Sent with any status if a single-key request"
         " specified an older epoch.",
         WHOLE,
+    ),
+    ERROR_HEADER: (
+        "The stable error code of every response with a status of 400 or higher.",
+        {"type": "string", "enum": [code.value for code in ErrorCode]},
+    ),
+    EXPLANATION_HEADER: (
+        "Advice about a quorum error or a list of sibling tags. The wording may change.",
+        TEXT,
     ),
     "Vary": ("The request headers that the response depends on.", TEXT),
     "Location": ("The path of the new object.", {"type": "string", "pattern": "^/"}),
@@ -138,7 +147,16 @@ def empty_response(description: str) -> Json:
     return response_object(description, None, ("Vary",))
 
 
-RESPONSES: Final[Mapping[str, Json]] = {
+def with_error_headers(response: Json) -> Json:
+    """Add the headers of all errors to a response. The target of a reference already has them."""
+    if "$ref" in response:
+        return response
+    names = (ERROR_HEADER, EXPLANATION_HEADER)
+    added = {name: component_ref("headers", name, HEADERS) for name in names}
+    return {**response, "headers": {**cast("Json", response.get("headers", {})), **added}}
+
+
+_ERRORS: Final[Mapping[str, Json]] = {
     "BadRequest": response_object(
         "The request is invalid. The body describes each problem on a separate line.", TEXT_BODY
     ),
@@ -219,7 +237,9 @@ RESPONSES: Final[Mapping[str, Json]] = {
         ("X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
     ),
 }
-"""Answers that many operations have, by name."""
+
+RESPONSES: Final = {name: with_error_headers(response) for name, response in _ERRORS.items()}
+"""Error responses that many operations have, by name."""
 
 
 def response_ref(name: str) -> Json:

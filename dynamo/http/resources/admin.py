@@ -10,6 +10,7 @@ from dynamo.core.datatypes.members.queries import ByName
 from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.hidden_writes import HiddenWrites
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 from dynamo.http.credentials import credentials_in
@@ -64,7 +65,9 @@ class AdminHandlers:
         """Answer 200 once all current hints are gone, or 503 when the time is up."""
         waited = await self._admin.wait_for_hints(_wait_s(query))
         if waited.held:
-            return HttpReply(503, JSON + VARY + RETRY, encode_report(waited))
+            return HttpReply(
+                503, JSON + VARY + RETRY, encode_report(waited), code=ErrorCode.HINTS_PENDING
+            )
         return report_reply(waited)
 
     async def divergence(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:

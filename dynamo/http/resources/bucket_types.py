@@ -12,10 +12,11 @@ from dynamo.api.api import Api
 from dynamo.core.buckets.property_rules import TYPE_DEFAULTS
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.property_changes import parse_property_changes
-from dynamo.http.reply import CHANGED, HttpReply, text_reply
+from dynamo.http.reply import CHANGED, HttpReply, coded_reply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import report_reply
 from dynamo.http.resources.buckets import name_as_text
@@ -66,4 +67,7 @@ class BucketTypeHandlers:
 
 
 def _unknown_type_reply(target: PathNames) -> HttpReply:
-    return text_reply(404, f"{name_as_text(target.bucket_type)} is not an existing bucket type\n")
+    return coded_reply(
+        ErrorCode.UNKNOWN_BUCKET_TYPE,
+        f"{name_as_text(target.bucket_type)} is not an existing bucket type\n",
+    )

@@ -13,6 +13,7 @@ from msgspec.structs import asdict
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import negotiate_media_type
@@ -22,6 +23,7 @@ from dynamo.http.property_changes import parse_property_changes
 from dynamo.http.reply import (
     CHANGED,
     JSON,
+    NO_BUCKET_TYPE,
     NO_PATH,
     NOT_ACCEPTABLE,
     UNSUPPORTED_MEDIA_TYPE,
@@ -98,7 +100,7 @@ class BucketHandlers:
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         shown = self._properties(target)
-        return NO_PATH if shown is None else json_reply(shown)
+        return NO_BUCKET_TYPE if shown is None else json_reply(shown)
 
     async def read_retry_support(
         self, request: HttpRequest, target: PathNames, query: str
@@ -130,7 +132,8 @@ class BucketHandlers:
         if not _is_json(request):
             return UNSUPPORTED_MEDIA_TYPE
         if not self._buckets.is_type_active(bucket):
-            return json_reply("no_type" if target.bucket else "not_active", 400)
+            reply = json_reply("no_type" if target.bucket else "not_active", 400)
+            return reply._replace(code=ErrorCode.UNKNOWN_BUCKET_TYPE)
         before = self._buckets.properties(*bucket).everything
         warnings: list[str] = []
         if reasons := await self._buckets.change_properties(bucket, changes.given, warnings):
@@ -145,7 +148,7 @@ class BucketHandlers:
         """DELETE of a bucket's own properties: back to those of its type."""
         bucket = Bucket(target.bucket_type, target.bucket)
         if not self._buckets.is_type_active(bucket):
-            return NO_PATH
+            return NO_BUCKET_TYPE
         warnings: list[str] = []
         await self._buckets.reset_properties(bucket, warnings)
         request.warnings += tuple(warnings)
@@ -161,7 +164,7 @@ class BucketHandlers:
                 "a flush deletes all keys in the bucket, and accepts no parameters except timeout"
             )
         if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
-            return NO_PATH
+            return NO_BUCKET_TYPE
         await self._buckets.flush(bucket)
         return CHANGED
 
@@ -174,7 +177,7 @@ class BucketHandlers:
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
-            return NO_PATH
+            return NO_BUCKET_TYPE
         count = await self._buckets.count_keys(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
         return with_stand_in_header(
             json_reply({"count": count, **_stand_in_fields(unsure)}), bool(unsure)
@@ -198,7 +201,7 @@ class BucketHandlers:
             return NOT_ACCEPTABLE
         bucket = Bucket(target.bucket_type, target.bucket)
         if not self._buckets.is_type_active(bucket):
-            return NO_PATH
+            return NO_BUCKET_TYPE
         first: dict[str, object] = {}
         if target.style is PathStyle.OLD and given.get("props") != "false":
             first = self._properties(target) or {}
@@ -228,7 +231,7 @@ class BucketHandlers:
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         if not self._buckets.is_type_active(Bucket(target.bucket_type, b"")):
-            return NO_PATH
+            return NO_BUCKET_TYPE
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
             request.warnings += ignored_parameters(("timeout",), given, "without buckets=true")

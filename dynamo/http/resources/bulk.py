@@ -46,13 +46,14 @@ from dynamo.errors import (
 from dynamo.http.credentials import credentials_in
 from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import ObjectParameters, parse_parameters
+from dynamo.http.parameters import QUORUM_PARAMETERS, ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.resources.objects import warn_if_n_val_is_ignored
 from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
+from dynamo.http.resources.quorum_errors import explain_quorum_error
 from dynamo.http.value_headers import SESSION, VCLOCK
 
 _ONLY_FOR_ONE_KEY: Final = text_reply(
@@ -159,22 +160,27 @@ class BulkHandlers:
             else:
                 kind.show(result, done)
         for result, failure in failures:
-            render_failure(self._api, result, failure, is_read=kind.method == "GET")
+            render_failure(self._api, target, result, failure, is_read=kind.method == "GET")
         return HttpReply(
             200, JSON + VARY, to_json(BulkResponseBody(len(failures), results)) + b"\n"
         )
 
 
-def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: bool) -> None:
+def render_failure(
+    api: Api, target: PathNames, result: BulkResult, error: DynamoError, *, is_read: bool
+) -> None:
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
-        api.cluster.explain_quorum_error(error)
+        explain_quorum_error(api, error, target, QUORUM_PARAMETERS, is_read=is_read)
     # Rendered as for a GET, so that the text lacks the sentence on whether a write may still take
     # effect. The result's fields `definite` and `acks` say that instead.
     reply = reply_for_error(error, "GET")
-    result.status = reply.status
+    result.status, result.code = reply.status, reply.error_code.value
     is_html = isinstance(error, ConditionFailed)
     result.error = str(error) if is_html else reply.body.decode("utf-8", "replace").strip()
+    if isinstance(error, RequestError) and error.explanation:
+        result.explanation = error.explanation
+        result.error = result.error.removesuffix(f"\n{error.explanation}")
     result.definite = is_read or error.definite
     if isinstance(error, TooManyRequests):
         result.retry_after_s = round(error.retry_after_s, 3)

@@ -17,6 +17,7 @@ from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, S
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters, parse_query
@@ -35,6 +36,7 @@ from dynamo.http.reply import (
     PLAIN,
     VARY,
     HttpReply,
+    coded_reply,
     text_reply,
     with_stand_in_header,
 )
@@ -48,7 +50,9 @@ OPERATIONS_BYTES_MAX: Final = 4 * 2**20
 
 _KINDS: Final = {name: Kind(name) for name in DATATYPES}
 _NOT_JSON: Final = text_reply(406, "data type operations require Content-Type: application/json\n")
-_NO_SIBLINGS: Final = text_reply(409, "Counters require bucket property 'allow_mult=true'")
+_NO_SIBLINGS: Final = coded_reply(
+    ErrorCode.SIBLINGS_REQUIRED, "Counters require bucket property 'allow_mult=true'"
+)
 _NO_AMOUNT: Final = text_reply(
     400, "request body must be the amount to add, as a 64-bit integer such as 1 or -5\n"
 )
@@ -178,7 +182,8 @@ class DatatypeHandlers:
         is_part: bool = False,
     ) -> HttpReply:
         if found.content is None:
-            return HttpReply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
+            missing = to_json({"type": kind, "error": "notfound"})
+            return NOT_FOUND._replace(head=JSON + VARY, body=missing)
         document: dict[str, object] = {"type": kind}
         selected = found.selected if found.content.kind is kind else None
         # A value that is too large is omitted, since an error would hide that the update succeeded.
@@ -236,7 +241,9 @@ def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:
         return moved._replace(head=f"Location: {path}\r\n{moved.head}")
     if isinstance(datatype, str) and datatype in _KINDS:
         return _KINDS[datatype]
-    return text_reply(403, "Bucket datatype 'undefined' is not a supported type.\n")
+    return coded_reply(
+        ErrorCode.NO_DATATYPE, "Bucket datatype 'undefined' is not a supported type.\n"
+    )
 
 
 def _is_json(headers: Headers) -> bool:

@@ -27,7 +27,7 @@ from dynamo.http.paths import PathNames
 from dynamo.http.pending import render_when_done
 from dynamo.http.render import DRAWN_BITS, random_name, ttl_header_line
 from dynamo.http.reply import (
-    NO_PATH,
+    NO_SIBLING,
     NOT_ACCEPTABLE,
     NOT_FOUND,
     PLAIN,
@@ -87,7 +87,7 @@ class ObjectReadHandlers:
             tag = wanted.vtag.removesuffix(GZIP_TAG)
             chosen = [entry for entry in view.values if etag_of_dot(entry[0]) == tag]
             if not chosen:
-                return NO_PATH
+                return NO_SIBLING
             view = replace(view, values=chosen, exists=not chosen[0][1].deleted)
         if len(view.values) > 1:
             return self._read_siblings(request, target, view)

@@ -9,13 +9,14 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import Completeness, RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query, parse_r
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import (
     JSON,
-    NO_PATH,
+    NO_BUCKET_TYPE,
     NOT_ACCEPTABLE,
     PLAIN,
     RETRY,
@@ -41,7 +42,9 @@ _MULTIPART: Final = f"Content-Type: multipart/mixed;boundary={_BOUNDARY}\r\n"
 _PART: Final = f"\r\n--{_BOUNDARY}\r\nContent-Type: application/json\r\n\r\n".encode()
 _END: Final = f"\r\n--{_BOUNDARY}--\r\n".encode()
 
-_TIMED_OUT: Final = HttpReply(503, PLAIN + VARY + RETRY, b"request timed out\n")
+_TIMED_OUT: Final = HttpReply(
+    503, PLAIN + VARY + RETRY, b"request timed out\n", code=ErrorCode.TIMEOUT
+)
 
 
 class _ResultRenderer:
@@ -99,7 +102,7 @@ class QueryHandlers:
         """GET of the keys whose index term equals a value, or lies in a range."""
         bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
         if not self._api.buckets.is_type_active(bucket):
-            return NO_PATH
+            return NO_BUCKET_TYPE
         try:
             wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
             _parse_flag("pagination_sort", given)  # only validated: results are always sorted

@@ -124,7 +124,7 @@ class ImportExportHandlers:
         done += [refusal] * (len(keys) - allowed) if refusal else []
         for result, write, outcome in zip(results, writes, done, strict=True):
             if isinstance(outcome, DynamoError):
-                render_failure(api, result, outcome, is_read=False)
+                render_failure(api, target, result, outcome, is_read=False)
             else:
                 result.status = 204 if write.replaces or any(one.number for one in outcome) else 412
         failed = sum(result.error is not None for result in results)

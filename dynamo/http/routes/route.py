@@ -5,7 +5,14 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import ALWAYS, Answers, json_response, response_ref, without_bodies
+from dynamo.http.openapi.answers import (
+    ALWAYS,
+    Answers,
+    json_response,
+    response_ref,
+    with_error_headers,
+    without_bodies,
+)
 from dynamo.http.openapi.parameters import parameter_refs
 from dynamo.http.openapi.parts import Json
 from dynamo.http.parameters import parse_query
@@ -128,6 +135,9 @@ class HttpRoute:
     def openapi_operation(self, method: str) -> Json:
         """The OpenAPI operation for one of the route's methods."""
         name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
+        answers |= {
+            status: with_error_headers(one) for status, one in answers.items() if status >= "400"
+        }
         if method == "HEAD":
             name, description = f"{name}Head", f"{description} Returns only the headers."
             answers = {**without_bodies(answers)}

@@ -5,6 +5,7 @@ import logging
 from contextlib import aclosing
 from typing import Final
 
+from dynamo.core.support.error_codes import ERROR_HEADER
 from dynamo.http.reply import STATUS_LINES, HttpReply, StreamedReply
 
 log = logging.getLogger(__name__)
@@ -109,6 +110,8 @@ class ReplySender:
 def encode_reply(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:
     """The head and the body of an answer, with `lines` after its own header lines."""
     status, body = reply.status, reply.body
+    if status >= 400:
+        lines = f"{ERROR_HEADER}: {reply.error_code}\r\n{lines}"
     if status in _BODILESS:
         head, body = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n", b""
     else:

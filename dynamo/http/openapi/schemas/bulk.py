@@ -38,6 +38,8 @@ _MEANINGS: Final = {
         "Present if only stand-ins responded, in which case a missing object may still exist."
     ),
     "warning": ("Describes input that had no effect, such as a context from a different key."),
+    "code": "The stable error code, as in `X-Dynamo-Error`. Sent with every `error`.",
+    "explanation": "For a quorum error, the parameter involved and what to change.",
     "error": "The reason for the failure.",
     "definite": (
         "Whether the failed operation is guaranteed to have had no effect. Sent with every error."

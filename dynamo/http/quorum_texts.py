@@ -1,0 +1,40 @@
+"""Explains a missed quorum: the parameter, the number of responses, and what to change. Pure."""
+
+from collections.abc import Container
+
+from dynamo.errors import OutOfSpace, QuorumError
+
+
+def quorum_explanation(
+    error: QuorumError, parameters: Container[str], *, is_consistent: bool, is_read: bool
+) -> str:
+    """One line of advice, which suggests only the `parameters` that the endpoint accepts."""
+    name = error.what.lower()
+    # A full disk has its own remedy. The name may come from a peer, and is sent in a header.
+    if isinstance(error, OutOfSpace) or not name.isidentifier():
+        return ""
+    is_query = "allow_partial" in parameters
+    counted = "replicas"
+    if name == "node_confirms":
+        counted = "replicas on distinct machines"
+    elif is_query or is_consistent or name in ("pr", "pw"):
+        counted = "primaries"
+    remedies = ["retry when more nodes are reachable"]
+    if name in parameters and not is_consistent:
+        if name not in ("r", "w", "dw"):  # some operations require a primary regardless
+            remedies.append(f"lower {name} if the request or its bucket sets it")
+        elif error.got:
+            names = ("w", "dw") if name == "dw" else (name,)  # the higher of the two applies
+            query = "&".join(f"{one}={error.got}" for one in names)
+            remedies.append(f"accept weaker guarantees with {query}")
+    if is_query:
+        remedies.append("set allow_partial=true to accept incomplete results")
+    text = (
+        f"{name} requires {error.needed} of the {counted}, but {error.got} responded:"
+        f" {', or '.join(remedies)}"
+    )
+    if not is_consistent:
+        return text
+    if is_read and name in ("w", "pw", "dw"):
+        return f"a consistent read must be confirmed by a write quorum, at least a majority; {text}"
+    return f"a consistent bucket always needs at least a majority; {text}"

@@ -1,0 +1,128 @@
+"""Error codes and explanations.
+
+In addition, `HttpClient.hear` checks the code of every error that any other test receives.
+"""
+
+import json
+
+import pytest
+
+from dynamo import errors
+from dynamo.client.answers import HttpAnswer, error_code, error_of_5xx_answer, expect_status
+from dynamo.core.support.error_codes import DEFAULT_CODES
+from dynamo.http.failures import reply_for_error
+from dynamo.http.quorum_texts import quorum_explanation
+from dynamo.http.routes.table import ROUTES
+from dynamo.http.server.shedding import OverloadReplies
+from tests.support.http_client import serving, serving_client
+from tests.unit.http.nodes import add_members, running
+
+KEY = "/buckets/b/keys/k"
+
+
+def test_every_documented_error_status_has_a_code():
+    statuses = {int(status) for route in ROUTES for status in route.answers}
+    assert {status for status in statuses if status >= 400} <= DEFAULT_CODES.keys()
+
+
+async def test_codes_distinguish_errors_with_the_same_status(client):
+    await client.put(KEY)
+    expected = {
+        "/nowhere": "unknown-path",
+        "/buckets/b/keys/missing": "not-found",
+        f"{KEY}?vtag=x": "unknown-sibling",
+        f"/types/missing{KEY}": "unknown-bucket-type",
+        "/types/missing/buckets/b/props": "unknown-bucket-type",
+        "/types/multi/buckets/b/datatypes/k": "no-datatype",
+        f"{KEY}?r=x": "bad-request",
+        f"{KEY}?r=5": "quorum-too-large",
+        f"{KEY}?timeout=0": "timeout",
+        f"/types/two{KEY}?pr=2": "quorum-not-met",
+    }
+    codes = {path: (await client.get(path)).headers["x-dynamo-error"] for path in expected}
+    assert codes == expected
+
+
+@pytest.mark.parametrize(
+    ("request_bytes", "code"),
+    [
+        (b"GET / HTTP/1.1\r\nno colon\r\n\r\n", "bad-request"),
+        (b"BREW / HTTP/1.1\r\n\r\n", "not-implemented"),
+        (b"PUT /riak/b/k HTTP/1.0\r\nContent-Type: a/b\r\n\r\n", "length-required"),
+    ],
+)
+async def test_malformed_request_has_code(client, request_bytes, code):
+    client.writer.write(request_bytes)
+    assert (await client.hear()).headers["x-dynamo-error"] == code
+
+
+async def test_shed_request_has_code(node):
+    async with serving(node) as server:
+        replies = OverloadReplies(server.dispatcher)
+        response = replies.refuse_if_simple_request(f"GET {KEY} HTTP/1.1\r\n\r\n".encode())
+    assert b"\r\nX-Dynamo-Error: overloaded\r\n" in response
+
+
+def test_error_subclass_inherits_code():
+    assert reply_for_error(errors.ChunksMissing(), "GET").error_code == "not-ready"
+
+
+def test_timeout_with_specific_cause_is_unavailable():
+    error = errors.DeadlineExceeded("no replica has the session's data")
+    assert reply_for_error(error, "GET").error_code == "unavailable"
+
+
+def test_client_matches_text_only_if_code_is_missing():
+    for headers, code in [({}, "not-found"), ({"x-dynamo-error": "new-code"}, "new-code")]:
+        assert error_code(HttpAnswer(status=404, headers=headers, body=b"not found\n")) == code
+
+
+@pytest.mark.parametrize(("method", "name"), [("GET", "r"), ("DELETE", "pw"), ("DELETE", "rw")])
+async def test_oversized_quorum_names_its_parameter(client, method, name):
+    response = await client.ask(method, f"{KEY}?{name}=5")
+    with pytest.raises(errors.BadRequest) as caught:
+        expect_status(HttpAnswer(**response._asdict()), 200, read=True)
+    assert caught.value.__notes__[0].startswith(f"{name} cannot exceed")
+
+
+async def test_missed_quorum_is_explained_for_reads_bulk_requests_and_queries():
+    async with running(n_val=3) as node, serving_client(node) as client:
+        add_members(node, n2=(2,), n3=(5,))
+        read = await client.get(KEY)
+        bulk = await client.ask("POST", "/buckets/b/bulk/get", body=b'{"keys":["k"]}')
+        query = await client.get("/buckets/b/index/f_bin/x")
+    first_line, explanation = read.text.splitlines()
+    assert first_line == "R-value unsatisfied: 1/2"
+    assert "r=1" in explanation
+    error = error_of_5xx_answer(HttpAnswer(**read._asdict()), read=True)
+    assert (str(error), error.reason, error.__notes__) == (first_line, "", [explanation])
+    [result] = json.loads(bulk.body)["results"]
+    assert (result["code"], result["error"]) == ("quorum-not-met", first_line)
+    assert result["explanation"] == explanation
+    assert "r=1" in query.text
+    assert "allow_partial=true" in query.text
+
+
+@pytest.mark.parametrize(
+    ("got", "parameters", "is_consistent"), [(0, ["w"], False), (1, [], False), (1, ["w"], True)]
+)
+def test_lower_quorum_is_not_suggested_if_it_cannot_help(got, parameters, is_consistent):
+    error = errors.QuorumError("W", needed=2, got=got, definite=True)
+    text = quorum_explanation(error, parameters, is_consistent=is_consistent, is_read=True)
+    assert "w=" not in text
+    assert ("consistent read" in text) == is_consistent
+
+
+async def test_sibling_list_explains_how_to_read_values(client):
+    for value in (b"a", b"b"):
+        await client.put(f"/types/multi{KEY}", value)
+    response = await client.get(f"/types/multi{KEY}")
+    assert "Accept: multipart/mixed" in response.headers["x-dynamo-explanation"]
+
+
+async def test_case_insensitive_flags_do_not_warn(client):
+    for path in (
+        "/buckets/b/index/f_bin/a/z?allow_partial=True&return_terms=TRUE&pagination_sort=False",
+        f"{KEY}?notfound_ok=False&sloppy_quorum=True",
+    ):
+        assert "x-dynamo-warning" not in (await client.get(path)).headers
