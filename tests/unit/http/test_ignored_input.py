@@ -43,7 +43,7 @@ async def test_each_route_suggests_its_own_parameters(client):
 
 async def test_lowering_only_w_suggests_dw(client):
     path = "/types/two/buckets/b/keys/k"
-    response = await client.put(f"{path}?w=1&DW=1")
+    response = await client.put(f"{path}?w=1&dw=2&DW=1")
     assert (response.status, "w=1&dw=1" in response.text) == (503, True)
     assert "mean dw?" in response.headers["x-dynamo-warning"]
     assert (await client.put(f"{path}?w=1&dw=1")).status == 204
