@@ -1,7 +1,6 @@
 """Section 6.2: load imbalance with skewed keys, and the efficiency of partitioning strategies."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from statistics import fmean
 from typing import Final
 
@@ -10,7 +9,7 @@ from msgspec import Struct
 from chaos.experiments.paper import partitioning as ring
 from chaos.experiments.paper.samples import Estimate, compare_ratio
 from chaos.experiments.paper.testbed import VALUE_BYTES, Testbed, read_metric
-from chaos.report.paper.content import CALCULATED, REAL, Check, Conclusion, Panel, SectionReport
+from chaos.report.paper.content import CALCULATED, REAL, Check, Panel, SectionReport
 from chaos.report.tables import format_table
 from dynamo.bench.requests import key_names
 
@@ -19,6 +18,8 @@ _ENTRY_COUNTS: Final = (128, 256, 512, 1024)
 _PARTITIONS: Final = 256
 _REAL_NODES: Final = 5
 _DRAWN_KEYS: Final = 50_000
+_STORED_RATIO_RANGE: Final = (0.8, 1.5)
+"""The bytes stored for each byte of a value. Records also include keys and clocks."""
 
 
 class Results(Struct):
@@ -85,8 +86,12 @@ def _calculate(testbed: Testbed, results: Results) -> None:
                 rounds.append(fmean(ring.efficiency_percent(one[name]) for one in rings))
 
 
+def _mean(percentages: Sequence[float]) -> float | None:
+    return fmean(percentages) if percentages else None
+
+
 def _estimate(percentages: Sequence[float]) -> Estimate:
-    return Estimate(fmean(percentages), percentages, "%")
+    return Estimate(_mean(percentages), percentages, "%")
 
 
 def conclude(results: Results) -> SectionReport:
@@ -101,10 +106,13 @@ def conclude(results: Results) -> SectionReport:
     few, many = min(measured), max(measured)
     stored = sum(sum(loads) for rounds in results.stored.values() for loads in rounds)
     expected = ring.REPLICAS * VALUE_BYTES * results.acknowledged
+    has_load = all(any(loads) for rounds in results.stored.values() for loads in rounds)
+    low, high = _STORED_RATIO_RANGE
     counted = Check(
-        0.8 * expected < stored < 1.5 * expected,  # records include keys and clocks
+        has_load and low * expected < stored < high * expected,
         f"The real nodes stored {stored / 1e6:,.1f} MB, for {results.acknowledged:,} writes whose"
-        f" replicas contain {expected / 1e6:,.1f} MB of values.",
+        f" replicas contain {expected / 1e6:,.1f} MB of values. The ratio must be between {low}"
+        f" and {high}, and every round must store data.",
     )
     real, calculated = (
         compare_ratio(
@@ -122,36 +130,28 @@ def conclude(results: Results) -> SectionReport:
         for name in (ring.RANDOM_RANGES, ring.RANDOM_TOKENS, ring.EQUAL_SHARES)
     )
     best = compare_ratio(
-        "For the same amount of membership data, strategy 3 balances load best.",
+        "For the same amount of membership data, strategy 3 balances load best"
+        " (the amount is counted here in ring entries).",
         f"With {_PARTITIONS} ring entries, its efficiency was {{}}, and the next best {{}}",
         _estimate(third),
-        _estimate(max(first, second, key=fmean)),
+        _estimate(max(first, second, key=sum)),
         ratio_min=1.02,
         source=CALCULATED,
     )
     worst = compare_ratio(
-        "Strategy 2 balances load worst.",
+        "Strategy 2 balances load worst (tested here with the same tokens as strategy 1).",
         "The less efficient of the other two reached {}, and strategy 2 reached {}",
-        _estimate(min(first, third, key=fmean)),
+        _estimate(min(first, third, key=sum)),
         _estimate(second),
         ratio_min=1.02,
         source=CALCULATED,
     )
-    if worst.conclusion is Conclusion.NOT_REPRODUCED:
-        # With the same tokens, strategy 2 only rounds the range boundaries of strategy 1.
-        worst = replace(
-            worst,
-            result=f"{worst.result} Strategies 1 and 2 have the same tokens here, so a tie is"
-            " expected. Strategy 2 would have fewer tokens if its partitions also counted as"
-            " membership data, and the paper does not say whether they do.",
-            conclusion=Conclusion.INCONCLUSIVE,
-        )
     imbalance_panels = [
         Panel(
             title=f"Nodes out of balance, of {nodes} (%)",
             x_label="active keys, with Zipfian popularity",
             groups=[f"{keys:,}" for keys in by_keys],
-            series={"out of balance": [*map(fmean, by_keys.values())]},
+            series={"out of balance": [*map(_mean, by_keys.values())]},
             source=source,
         )
         for source, nodes, by_keys in imbalances
@@ -161,7 +161,7 @@ def conclude(results: Results) -> SectionReport:
         x_label="ring entries (tokens or partitions)",
         groups=[f"{entries:,}" for entries in results.efficiency_percent[ring.THIS_STORE]],
         series={
-            name: [*map(fmean, one.values())] for name, one in results.efficiency_percent.items()
+            name: [*map(_mean, one.values())] for name, one in results.efficiency_percent.items()
         },
         source=CALCULATED,
     )
@@ -179,7 +179,9 @@ def conclude(results: Results) -> SectionReport:
         " are means over random rings or key positions, and efficiency assumes uniform access."
         " Membership data is counted in ring entries, not bytes, so the paper's thousandfold"
         f" saving in size is not tested. Strategy 2 has {ring.PARTITIONS_PER_TOKEN} partitions per"
-        " token, and approaches strategy 1 as that number grows. This store assigns each replica"
+        " token, and approaches strategy 1 as that number grows, so a tie is expected. It would"
+        " have fewer tokens if its partitions also counted as membership data, and the paper does"
+        " not say whether they do. This store assigns each replica"
         " of a partition separately, instead of walking the ring.",
         comparisons=[real.require(counted), calculated, best, worst],
         checks=[counted],

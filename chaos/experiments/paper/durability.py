@@ -65,7 +65,7 @@ def conclude(results: Results) -> SectionReport:
     low, middle, high = loads = sorted(durable)
     serial_hz = {name: median(counts) / _PROBE_S for name, counts in results.serial_writes.items()}
     buffering = Check(
-        serial_hz[BUFFERED] > NOTICEABLE_RATIO * serial_hz[DURABLE],
+        serial_hz[BUFFERED] >= NOTICEABLE_RATIO * serial_hz[DURABLE] > 0,
         f"A single client completed {serial_hz[DURABLE]:,.0f} durable or"
         f" {serial_hz[BUFFERED]:,.0f} buffered writes per second. Buffering must be at least"
         f" {NOTICEABLE_RATIO} times as fast, which requires an idle machine, and"
@@ -78,26 +78,29 @@ def conclude(results: Results) -> SectionReport:
     }
     comparisons = [
         compare_ratio(
-            "Latency rises and falls with the daily request rate.",
+            "Latency rises and falls with the daily request rate (tested here at two fixed rates).",
             f"The mean was {{}} at {high}% load and {{}} at {low}% load",
             estimate_latency(durable[high], "mean"),
             estimate_latency(durable[low], "mean"),
         ),
         compare_ratio(
-            "Writes are slower than reads, because they always access the disk.",
+            "Writes are slower than reads, because they always access the disk"
+            " (the cause is not tested here).",
             f"At {middle}% load, the mean was {{}} for writes and {{}} for reads",
             estimate_latency(durable[middle], "mean", "write"),
             estimate_latency(durable[middle], "mean", "read"),
         ),
         compare_ratio(
-            "The p99.9, at about 200 ms, is roughly ten times the mean.",
+            "The p99.9, at about 200 ms, is roughly ten times the mean"
+            " (only a lower bound on the ratio is tested here).",
             f"At {middle}% load, the p99.9 was {{}} and the mean {{}}",
             estimate_latency(durable[middle], "p99.9"),
             estimate_latency(durable[middle], "mean"),
             ratio_min=5,
         ),
         compare_ratio(
-            "At peak traffic, buffering writes in memory cuts the p99.9 to a fifth.",
+            "At peak traffic, buffering writes in memory cuts the p99.9 to a fifth"
+            " (only a lower bound on the gain for writes is tested here).",
             f"At {high}% load, the p99.9 was {{}} for durable and {{}} for buffered writes",
             estimate_latency(durable[high], "p99.9", "write"),
             estimate_latency(buffered[high], "p99.9", "write"),

@@ -37,6 +37,7 @@ _VALUE_BYTES: Final = 16_000
 _REBUILD_S_MAX: Final = 180.0
 _POLL_S: Final = 0.1
 _SPEEDUP_MIN: Final = 1.5
+_IDLE_SHARE_MAX: Final = 0.05
 
 
 class Slice(Struct):
@@ -181,17 +182,20 @@ def _check_rebuilds(results: Results) -> list[Check]:
     return [
         Check(
             # Routine anti-entropy also copies a few keys whose writes are still in flight.
-            active[THROTTLED] == active[UNTHROTTLED] == total and idle_hz < 0.05 * fast_hz,
+            active[THROTTLED] == active[UNTHROTTLED] == total
+            and all(rounds[NO_REPAIR])
+            and idle_hz < _IDLE_SHARE_MAX * fast_hz,
             f"Keys were being rebuilt in {active[THROTTLED]} of {total} throttled rounds and"
             f" {active[UNTHROTTLED]} of {total} unthrottled rounds. Without a rebuild, the node"
-            f" fetched {idle_hz:,.0f} keys per second.",
+            f" fetched {idle_hz:,.0f} keys per second, which must be under {_IDLE_SHARE_MAX:.0%}"
+            " of the unthrottled rate.",
         ),
         Check(
-            fast_hz > _SPEEDUP_MIN * slow_hz and units[THROTTLED] > units[UNTHROTTLED],
+            fast_hz >= _SPEEDUP_MIN * slow_hz > 0 and units[THROTTLED] > units[UNTHROTTLED],
             f"The rebuild copied {slow_hz:,.0f} keys per second when throttled, and {fast_hz:,.0f}"
             f" when not, which must be at least {_SPEEDUP_MIN} times as many. The admission"
             f" controller handled {units[THROTTLED]:,.0f} and {units[UNTHROTTLED]:,.0f} units of"
-            " work, respectively.",
+            " work, respectively, and must handle more when throttled.",
         ),
     ]
 

@@ -19,6 +19,8 @@ from chaos.report.paper.content import Check, Panel, SectionReport
 ANY_NODE, DIRECT = "through any node", "directly to a replica"
 
 _LOAD_SHARE: Final = 0.25
+_FORWARDED_SHARE_MIN: Final = 0.2
+_DIRECT_FORWARDED_SHARE_MAX: Final = 0.01
 
 _PAPER_MS: Final = {
     ("mean", "read"): (3.9, 1.55),
@@ -60,14 +62,17 @@ def conclude(results: Results) -> SectionReport:
     writes = {name: pool_samples(rounds).count(["write"]) for name, rounds in samples.items()}
     routing = Check(
         # Two of the five nodes are not replicas of a given key, so about 40% are expected.
-        forwarded[ANY_NODE] > 0.2 * writes[ANY_NODE] and forwarded[DIRECT] < 0.01 * writes[DIRECT],
+        forwarded[ANY_NODE] > _FORWARDED_SHARE_MIN * writes[ANY_NODE] > 0
+        and forwarded[DIRECT] < _DIRECT_FORWARDED_SHARE_MAX * writes[DIRECT],
         f"Nodes forwarded {forwarded[ANY_NODE]:,.0f} writes when clients used any node, and"
-        f" {forwarded[DIRECT]:,.0f} when they went directly to a replica.",
+        f" {forwarded[DIRECT]:,.0f} when they went directly to a replica. These must be over"
+        f" {_FORWARDED_SHARE_MIN:.0%} of {writes[ANY_NODE]:,} writes and under"
+        f" {_DIRECT_FORWARDED_SHARE_MAX:.0%} of {writes[DIRECT]:,}, respectively.",
     )
     comparisons = [
         compare_ratio(
             f"Bypassing the load balancer and the extra hop lowers the {statistic} of {kind}s"
-            f" (from {server_ms} ms to {client_ms} ms).",
+            f" (from {server_ms} ms to {client_ms} ms; only the trend is tested here).",
             "It was {} through any node, and {} directly",
             estimate_latency(samples[ANY_NODE], statistic, kind),
             estimate_latency(samples[DIRECT], statistic, kind),

@@ -197,6 +197,7 @@ def _print_conclusions(
             for one in report.comparisons:
                 rows += [(one.conclusion, f"Paper: {one.finding}")]
                 rows += [("", f"{one.source.capitalize()}: {one.result}")]
+                rows += [("", f"Criterion: {one.criterion}.")]
             rows += [
                 ("checked" if one.passed else "CHECK FAILED", one.evidence) for one in report.checks
             ]

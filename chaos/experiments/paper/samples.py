@@ -84,7 +84,10 @@ def check_load(samples: Sequence[Sample]) -> Check:
     """Check that nearly all requests succeeded, since latencies cover only those that did."""
     missed = sum(sample.missed for sample in samples)
     total = missed + sum(sample.count() for sample in samples)
-    evidence = f"{missed:,} of {total:,} requests failed or could not be sent."
+    evidence = (
+        f"{missed:,} of {total:,} requests failed or could not be sent."
+        f" The limit is {_MISSED_SHARE_MAX:.1%}."
+    )
     return Check(total > 0 and missed <= _MISSED_SHARE_MAX * total, evidence)
 
 
@@ -98,7 +101,10 @@ def compare_ratio(
     source: str = REAL,
 ) -> Comparison:
     """Test whether `higher` is at least `ratio_min` times `lower`. `template` describes both."""
-    criterion = f"a ratio of at least {ratio_min:g}"
+    criterion = (
+        f"a ratio of at least {ratio_min:g}; inconclusive unless there are {_ROUNDS_MIN} or more"
+        f" rounds and at least {_AGREEMENT_MIN:.0%} of them agree with the overall result"
+    )
     if higher.overall is None or lower.overall is None:
         return Comparison(finding, "Too few samples.", criterion, Conclusion.INCONCLUSIVE, source)
 

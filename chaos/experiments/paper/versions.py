@@ -164,32 +164,39 @@ def conclude(results: Results) -> SectionReport:
     """Compare the results with the paper's profile of the shopping cart service."""
     healthy = results.reads[HEALTHY]
     most = max(healthy)
-    problems = "; ".join([*results.violated, *results.unverified])
+    unread = [
+        f"every workload has reads ({trial})"
+        for trial, by_writers in results.reads.items()
+        if not all(sum(reads.values()) for reads in by_writers.values())
+    ]
+    problems = "; ".join([*results.violated, *results.unverified, *unread])
     check = Check(
         not problems,
         f"Not verified: {problems}."
         if problems
         else "Both faults took effect, the load was sent, and the lab's standard invariants held.",
     )
-    # A lone writer on a healthy cluster cannot cause siblings, so it is only a lower bound.
-    low_contention = _divergent_interval(healthy[1])[0], _divergent_interval(healthy[2])[1]
+    # A lone writer on a healthy cluster cannot cause siblings, so it is no evidence.
     rare = Comparison(
-        "Divergence is rare: over one day, 99.94% of shopping cart requests saw a single version.",
+        "Divergence is rare: over one day, 99.94% of shopping cart requests saw a single version"
+        " (tested here with two writers per key).",
         f"With one writer per key and no fault, {_describe_divergence(healthy[1])} returned several"
         f" versions. With two writers, {_describe_divergence(healthy[2])} did. The paper does not"
         " say how often its writers overlap.",
-        f"the 95% confidence interval is below {_RARE_SHARE:.0%}, even with two writers",
-        _compare_intervals((_RARE_SHARE, _RARE_SHARE), low_contention),
+        f"with two writers, the share is below {_RARE_SHARE:.0%}; inconclusive if its 95%"
+        f" confidence interval includes {_RARE_SHARE:.0%}",
+        _compare_intervals((_RARE_SHARE, _RARE_SHARE), _divergent_interval(healthy[2])),
         SIMULATED,
     )
     causes = [
         Comparison(
-            f"Concurrent writers cause more divergence than failures do (here, a {fault}).",
+            f"Concurrent writers cause more divergence than failures do"
+            f" (here, {most} writers and a {fault}).",
             f"With {most} writers and no fault, {_describe_divergence(healthy[most])} returned"
             f" several versions. With one writer and a {fault},"
             f" {_describe_divergence(results.reads[fault][1])} did. The result depends on the"
             f" number of writers: with two and no fault, {_describe_divergence(healthy[2])} did.",
-            "the first share is higher, and the 95% confidence intervals do not overlap",
+            "the first share is higher; inconclusive if the 95% confidence intervals overlap",
             _compare_intervals(
                 _divergent_interval(healthy[most]), _divergent_interval(results.reads[fault][1])
             ),

@@ -96,11 +96,11 @@ def test_stored_bytes_must_account_for_the_writes(acknowledged, expected):
         {8: [0] * 5, 64: [0] * 5},
         {name: {256: [value] * 5} for name, value in efficiency.items()},
     )
-    assert conclusions_of(balance.conclude(results)) == [expected, NO, YES, UNKNOWN]
+    assert conclusions_of(balance.conclude(results)) == [expected, NO, YES, NO]
 
 
 @pytest.mark.parametrize(
-    ("unverified", "expected"), [([], [UNKNOWN, UNKNOWN, NO]), (["fault"], [UNKNOWN] * 3)]
+    ("unverified", "expected"), [([], [NO, UNKNOWN, NO]), (["fault"], [UNKNOWN] * 3)]
 )
 def test_divergence_is_compared_by_confidence_interval(unverified, expected):
     reads = {
@@ -110,7 +110,9 @@ def test_divergence_is_compared_by_confidence_interval(unverified, expected):
     assert conclusions_of(versions.conclude(versions.Results(1, reads, [], unverified))) == expected
 
 
-@pytest.mark.parametrize(("one", "two", "expected"), [(0, 1, YES), (0, 50, UNKNOWN), (50, 50, NO)])
+@pytest.mark.parametrize(
+    ("one", "two", "expected"), [(0, 1, YES), (0, 10, UNKNOWN), (0, 50, NO), (50, 50, NO)]
+)
 def test_single_writer_is_no_evidence_that_divergence_is_rare(one, two, expected):
     by_writers = {1: {1: 1000, 2: one}, 2: {1: 1000, 2: two}}
     reads = dict.fromkeys(("healthy", "crash", "partition"), by_writers)
