@@ -60,6 +60,35 @@ async def test_correct(dynamo_simulation):
     await is_acknowledged(dynamo_simulation)
 """
 
+REPORT_HOOK = """
+import pytest
+
+recorded = []
+
+def overrule(report):
+    {statement}
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    if report.when == "call":
+        overrule(report)
+    return report
+"""
+
+REPORT_STATEMENTS = {
+    "observer": "with open('outcomes', 'a') as file: print(report.outcome, file=file)",
+    "detected": "if recorded: report.outcome = 'failed'",
+    "declared": "if recorded: vars(report).update(outcome='failed')",
+}
+
+REPORTED_TESTS = """
+@pytest.mark.parametrize("plugin", ["detected", "declared"])
+async def test_fault(dynamo_simulation, plugin):
+    if not await is_acknowledged(dynamo_simulation):
+        __import__(plugin).recorded.append("the write failed")
+"""
+
 BUDGETS = """
 async def test_complete(dynamo_simulation):
     await is_acknowledged(dynamo_simulation)
@@ -86,6 +115,15 @@ def test_soft_assertion_fails_the_search(tmp_path):
     assert output.count("The test fails under this fault") == 2
     assert "the cleanup failed" in output
     assert "1 passed" in output
+
+
+def test_only_soft_assertion_hooks_see_the_reports_of_individual_runs(tmp_path):
+    for name, statement in REPORT_STATEMENTS.items():
+        (tmp_path / f"{name}.py").write_text(REPORT_HOOK.format(statement=statement))
+    (tmp_path / "conftest.py").write_text(f"pytest_plugins = {[*REPORT_STATEMENTS]}")
+    (tmp_path / "test_it.py").write_text(PRELUDE + REPORTED_TESTS)
+    output = pytest_in(tmp_path, "-o", "dynamo_soft_assertions=declared")
+    assert (tmp_path / "outcomes").read_text().split() == ["failed", "failed"], output
 
 
 def test_exhausted_budget_warns_unless_a_complete_search_is_required(tmp_path):

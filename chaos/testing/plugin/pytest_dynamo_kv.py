@@ -69,6 +69,12 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         "--dynamo-replay", metavar="RUN", help="Replay only this run, copied from a failure report."
     )
     parser.addini(
+        "dynamo_soft_assertions",
+        "Modules whose pytest_runtest_makereport hooks are called in each run of a fault search,"
+        " in addition to the hooks that set a report's outcome directly.",
+        type="args",
+    )
+    parser.addini(
         "dynamo_isolate",
         "Execute each run of a fault search in a forked process. If false, the runs share globals"
         " and wider-scoped fixtures with each other and with later tests. Default: true.",
