@@ -417,7 +417,8 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
 
     if process and processes:
         raise SystemExit(serve_supervised(config, process, processes))
-    run_node(config, stop_on_eof=stop_on_eof)
+    # A launcher, such as the chaos lab, may pass a `SwitchFactory` as the context's object.
+    run_node(config, stop_on_eof=stop_on_eof, make_switches=click.get_current_context().obj)
 
 
 @main.command(

@@ -51,6 +51,7 @@ from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.regions.wire import RegionWire, region_wire
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import advice, variables
+from dynamo.settings.repair_switches import RepairSwitches, SwitchFactory
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import Settings, load
 from dynamo.storage.disk import reserve
@@ -78,7 +79,13 @@ cycles. With Python's default of 700, collections take a fifth of a PUT's CPU ti
 thousands of connections they take half."""
 
 
-def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = None) -> bool:
+def serve(
+    path: Path,
+    *,
+    stop_on_eof: bool,
+    process: MachineProcess | None = None,
+    make_switches: SwitchFactory | None = None,
+) -> bool:
     """Run a node in the foreground. Returns after one of `STOP_SIGNALS`, when it has shut down.
 
     Args:
@@ -86,6 +93,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         stop_on_eof: also stop when standard input ends, so that the node does not outlive its
             parent process.
         process: this process's number on its machine, if `local/supervisor.py` has started it.
+        make_switches: creates the repair switches; None to follow the settings.
 
     Returns:
         Whether it has stopped because the node has left its cluster.
@@ -134,7 +142,10 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
             asyncio.Runner(loop_factory=_loop_factory()) as runner,
         ):
             directory.migrate(map_bytes_max=settings.node.map_bytes_max)
-            return runner.run(_run(settings, directory, certificates, stop_on_eof=stop_on_eof))
+            repairs = (make_switches or RepairSwitches.from_config)(settings.node)
+            return runner.run(
+                _run(settings, directory, certificates, repairs, stop_on_eof=stop_on_eof)
+            )
 
 
 def serve_supervised(path: Path, number: int, processes: int) -> int:
@@ -204,6 +215,7 @@ async def _run(
     settings: Settings,
     directory: DataDirectory,
     certificates: NodeCertificates | None,
+    repairs: RepairSwitches,
     *,
     stop_on_eof: bool,
 ) -> bool:
@@ -224,7 +236,7 @@ async def _run(
     if stop_on_eof:
         call_at_end_of_input(orphaned)
     try:
-        async with _serving(settings, directory, certificates) as node:
+        async with _serving(settings, directory, certificates, repairs) as node:
             config, scheme = settings.node, "https" if certificates else "http"
             print_line(
                 f"node {config.node_id} serves HTTP on {scheme}://{config.http_address},"
@@ -252,7 +264,10 @@ def _client_budget() -> ClientFileBudget:
 
 @asynccontextmanager
 async def _serving(
-    settings: Settings, directory: DataDirectory, certificates: NodeCertificates | None
+    settings: Settings,
+    directory: DataDirectory,
+    certificates: NodeCertificates | None,
+    repairs: RepairSwitches,
 ) -> AsyncIterator[Node]:
     """Start a node, yield it once it has joined its cluster, and shut it down on exit."""
     config = settings.node
@@ -267,6 +282,7 @@ async def _serving(
             wire,
             region_wire(config, certificates),
             PlacementComputeRunner(planning),
+            repairs=repairs,
         )
         put_away.push_async_callback(node.stop)
         put_away.enter_context(_raise_node_removed(node))
@@ -332,6 +348,8 @@ async def _node(
     wire: TcpWire,
     to_regions: RegionWire,
     planner: PlacementComputeRunner,
+    *,
+    repairs: RepairSwitches,
 ) -> Node:
     reserve.delete_reserve_file(directory.engine_path)
     engine = LmdbEngine(
@@ -355,6 +373,7 @@ async def _node(
             stopwatch_s=time.perf_counter,
             backup=read_backup(directory.path),
             planner=planner,
+            repairs=repairs,
         )
     except BaseException:
         await engine.close()

@@ -15,7 +15,7 @@ from dynamo.node.deadlines import Deadlines
 from dynamo.node.pacing import Pacer
 from dynamo.node.stats import Counters, Stats
 from dynamo.node.tasks import Tasks
-from dynamo.settings import repair_switches
+from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 TASKS_MAX: Final = 10_000
@@ -40,7 +40,7 @@ class NodeContext:
     me: NodeId
     cluster: ClusterConfig
     config: NodeConfig
-    repairs: repair_switches.RepairSwitches
+    repairs: RepairSwitches
     frame_bytes_max: int
 
     clock_s: Callable[[], float]
@@ -65,6 +65,7 @@ def new_context(
     cluster: ClusterConfig,
     config: NodeConfig,
     *,
+    repairs: RepairSwitches,
     frame_bytes_max: int,
     rng: random.Random,
     wall_ms: Callable[[], int],
@@ -77,9 +78,7 @@ def new_context(
         me=NodeId(config.node_id),
         cluster=cluster,
         config=config,
-        repairs=repair_switches.make_switches(
-            config.hinted_handoff, config.read_repair, config.anti_entropy
-        ),
+        repairs=repairs,
         frame_bytes_max=frame_bytes_max,
         clock_s=loop.time,
         wall_ms=wall_ms,

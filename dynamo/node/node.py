@@ -30,6 +30,7 @@ from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
+from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
@@ -93,6 +94,7 @@ class Node(NodeAssembly):
         backup: BackupInterval | None = None,
         planner: PlacementComputeRunner | None = None,
         region_wire: RegionWire | None = None,
+        repairs: RepairSwitches | None = None,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 
@@ -114,6 +116,7 @@ class Node(NodeAssembly):
             backup: the backup from which the disk was restored, if any.
             planner: computes placements; None to do that on the event loop.
             region_wire: the network to other regions; None for `wire`, without TLS.
+            repairs: which repair mechanisms are enabled; None to follow `config`.
 
         Raises:
             ConfigError: a bucket property in the settings is wrong.
@@ -123,6 +126,7 @@ class Node(NodeAssembly):
         ctx = new_context(
             cluster,
             with_safe_timeout(config, cluster),
+            repairs=repairs or RepairSwitches.from_config(config),
             frame_bytes_max=frame_bytes_max,
             rng=rng,
             wall_ms=wall_ms,

@@ -6,6 +6,9 @@ repairs: hints are still stored, and a node that lost its disk is still rebuilt.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Self
+
+from dynamo.settings.schema import NodeConfig
 
 
 @dataclass(slots=True)
@@ -16,6 +19,11 @@ class RepairSwitches:
     read_repair: bool
     anti_entropy: bool
 
+    @classmethod
+    def from_config(cls, config: NodeConfig) -> Self:
+        """The switches that a node's settings select."""
+        return cls(config.hinted_handoff, config.read_repair, config.anti_entropy)
 
-make_switches: Callable[[bool, bool, bool], RepairSwitches] = RepairSwitches
-"""Creates a node's switches from its settings. A launcher may replace it to control them."""
+
+SwitchFactory = Callable[[NodeConfig], RepairSwitches]
+"""Creates a node's switches from its settings. A launcher passes its own to control them."""

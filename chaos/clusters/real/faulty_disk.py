@@ -52,11 +52,9 @@ class _FaultyEnvironment:
 def run_node(arguments: list[str]) -> None:
     """Run the `dynamo` command with these arguments, on a disk that is initially healthy."""
     from dynamo.cli import main
-    from dynamo.settings import repair_switches
 
     settings_path = Path(arguments[arguments.index("--config") + 1]).absolute()
-    switches = partial(MappedSwitches, path_for_node(settings_path))
-    repair_switches.make_switches = switches  # type: ignore[assignment]
+    make_switches = partial(MappedSwitches.from_config, path_for_node(settings_path))
     path = settings_path.with_name(FILE_NAME)
     path.write_bytes(bytes(LAYOUT.size))
     with path.open("rb") as file:
@@ -78,7 +76,7 @@ def run_node(arguments: list[str]) -> None:
         return _FaultyEnvironment(open_lmdb(path, **options), has_space)
 
     os.pwrite, lmdb.open = faulty_pwrite, faulty_open  # type: ignore[assignment]
-    main(arguments, prog_name="dynamo")
+    main(arguments, prog_name="dynamo", obj=make_switches)
 
 
 if __name__ == "__main__":

@@ -6,10 +6,11 @@ reaches them at once, including nodes that are paused, cut off or started later.
 
 import mmap
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from chaos.errors import SettingError
 from chaos.faults.switches import MECHANISMS, Switches
+from dynamo.settings.schema import NodeConfig
 
 FILE_NAME: Final = "repair-switches"
 
@@ -50,6 +51,11 @@ class MappedSwitches:
         with path.open("a+b") as file:
             file.truncate(len(MECHANISMS))  # fills a new file with `_AS_CONFIGURED`
             self._states = mmap.mmap(file.fileno(), len(MECHANISMS), access=mmap.ACCESS_READ)
+
+    @classmethod
+    def from_config(cls, path: Path, config: NodeConfig) -> Self:
+        """Switches that follow a node's settings unless the file overrides them."""
+        return cls(path, *(getattr(config, name) for name in MECHANISMS))
 
     def __getattr__(self, name: str) -> bool:
         if (offset := _OFFSETS.get(name)) is None:
