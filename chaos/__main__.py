@@ -23,12 +23,12 @@ Usage: {name} COMMAND [ARGS]...
     {remedy}
 
   Then run:
-    {name} doctor
     {name} run half-split
 
   These commands work without them. The first prints the CAP map as a table:
     {name} matrix --simulated --fault split
     {name} run quick --simulated
+    {name} doctor
     {name} new
     {name} search -- COMMAND
     {name} exec -- COMMAND
@@ -44,7 +44,8 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
         from chaos.commands import commands_without_extras
 
         commands_without_extras(arguments, prog_name=prog_name)
-    if (names := missing_packages()) and "--simulated" not in arguments:
+    needs_extra = "--simulated" not in arguments and "doctor" not in arguments[:1]
+    if needs_extra and (names := missing_packages()):
         lack = f"needs packages that are not installed ({', '.join(names)})"
         remedy = install_command_for_extra("chaos")
         if arguments and {"-h", "--help"}.isdisjoint(arguments):

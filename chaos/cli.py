@@ -19,6 +19,7 @@ from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_le
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import write_file
+from chaos.clusters.local.packages import missing_packages
 from chaos.commands import SEED_MAX, exec_, new, search
 from chaos.errors import LabError, RecordingError, SettingError
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
@@ -32,6 +33,7 @@ from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.faults.links import CutKind, Link
 from chaos.report.checked import show_history_verdict
+from dynamo.process.installation import install_command_for_extra
 
 EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """The exit status for each result. Status 2 means a usage error or an error in the lab itself."""
@@ -337,6 +339,11 @@ def doctor() -> None:
     passed = {probe.name: probe.description for probe in probes if probe.passed}
     server = f", with Toxiproxy {passed['Toxiproxy']}" if "Toxiproxy" in passed else ""
     console.print(f"✔ {len(passed)} of {len(probes)} checks pass{server}", markup=False)
+    if missing := missing_packages():
+        click.echo(
+            f"Charts and experiments on real nodes also need {', '.join(missing)}:"
+            f" {install_command_for_extra('chaos')}"
+        )
     if failed:
         raise SystemExit(2)
 

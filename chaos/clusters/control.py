@@ -69,6 +69,7 @@ class ClusterControl:
         history: the latest operations, each as its shell command and its result line.
         observer: queries the running nodes directly, bypassing the proxies.
         proxy_name: the server that carries the links, such as "Toxiproxy".
+        proxy_url: the address of that server's HTTP API.
         last_rebalancing: the replicas that the latest `add` or `leave` moved.
     """
 
@@ -121,7 +122,7 @@ class ClusterControl:
 
     async def __aenter__(self) -> Self:
         self._proxied = await self._stack.enter_async_context(self._cluster_context)
-        self._local, self._mesh, self.observer, self.proxy_name = self._proxied
+        self._local, self._mesh, self.observer, self.proxy_name, self.proxy_url = self._proxied
         self._cluster = self._proxied.make_cluster()
         return self
 

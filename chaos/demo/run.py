@@ -33,6 +33,7 @@ def _first_steps(demo: RunningDemo) -> Iterator[str]:
     for name, node in demo.cluster.nodes.items():
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")
+    yield f"Inspect the toxics in {demo.cluster.proxy_name}: curl {demo.cluster.proxy_url}/proxies"
     yield f"\nOpen {demo.url} to watch the cluster and take the tour."
     if demo.why_no_consistent:
         yield demo.why_no_consistent

@@ -96,7 +96,7 @@ async def test_demo_falls_back_to_the_relay_without_toxiproxy(tmp_path, monkeypa
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     async with demo() as running:
-        await running.says(r"(?s)TOXIPROXY_BIN.*built-in relay.*chaos doctor.*Ctrl-C")
+        await running.says(r"(?s)TOXIPROXY_BIN.*built-in relay.*chaos doctor.*:\d+/proxies.*Ctrl-C")
         # Another cluster may be on the default port, or in DYNAMO_NODES.
         assert not re.findall(r"  dynamo (?!demo|.*--node).*", running.output)
         assert "n1 cut off" in await run_command("demo split n1")

@@ -1,5 +1,7 @@
 """The lab's checks of the local machine."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,19 @@ async def test_all_checks_pass_on_working_machine(
     assert names == ["Python", "dynamo", *EXTRA_MODULES, "ports", "Toxiproxy", *PROBE_NAMES]
     descriptions = {probe.name: probe.description for probe in probes}
     assert descriptions["Toxiproxy"] == f"2.12.0: {toxiproxy_bin}, specified by $TOXIPROXY_BIN"
+
+
+def test_doctor_checks_toxiproxy_without_the_chaos_extra(
+    toxiproxy_bin: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TOXIPROXY_BIN", str(toxiproxy_bin))
+    program = (
+        f"import runpy, sys; sys.modules.update(dict.fromkeys({[*EXTRA_MODULES.values()]}));"
+        "runpy.run_module('chaos', run_name='__main__')"
+    )
+    output = subprocess.check_output([sys.executable, "-c", program, "doctor"], text=True)
+    assert "with Toxiproxy 2.12.0" in output
+    assert "[chaos]" in output
 
 
 async def test_invalid_toxiproxy_binary_is_reported_with_its_output(

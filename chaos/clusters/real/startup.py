@@ -63,6 +63,7 @@ class ProxiedCluster(NamedTuple):
     mesh: ProxyMesh
     observer: Observer
     proxy_name: str
+    proxy_url: str
 
     def make_cluster(self) -> RealCluster:
         """A new `RealCluster` for these nodes. It assumes that no fault is active."""
@@ -148,7 +149,7 @@ async def start_proxied_cluster(
                 await local.start()
             urls = {str(name): f"http://{HOST}:{port}" for name, port in http_ports.items()}
             observer = await stack.enter_async_context(Observer(urls, timeout_s=_ASK_S_MAX))
-            yield ProxiedCluster(local, mesh, observer, api.name)
+            yield ProxiedCluster(local, mesh, observer, api.name, f"http://{api.address}")
 
 
 async def reset_cluster(local: LocalCluster) -> None:

@@ -109,6 +109,7 @@ class _Page:
                 "repairs": self._cluster.repairs,
                 "rebalancing": self._cluster.last_rebalancing,
                 "proxy": self._cluster.proxy_name,
+                "proxy_url": self._cluster.proxy_url,
                 "key": poller.key,
                 "place": poller.place,
                 "load": self._load.report(),

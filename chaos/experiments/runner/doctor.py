@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.recordings.recording import SelfTestResult
-from chaos.clusters.local.packages import EXTRA_MODULES
+from chaos.clusters.local.packages import EXTRA_MODULES, missing_packages
 from chaos.clusters.local.ports import free_base_port, free_ports
 from chaos.clusters.proxies.probes import run_probes
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter, find_or_install, open_server
@@ -26,7 +26,8 @@ async def check_machine(say: LinePrinter) -> tuple[SelfTestResult, ...]:
 
 def _packages() -> tuple[SelfTestResult, ...]:
     versions = {"Python": platform.python_version(), "dynamo": STORE_VERSION}
-    versions |= {package: version(package) for package in EXTRA_MODULES}
+    missing = missing_packages()
+    versions |= {package: version(package) for package in EXTRA_MODULES if package not in missing}
     return tuple(
         SelfTestResult(name=name, passed=True, description=description)
         for name, description in versions.items()

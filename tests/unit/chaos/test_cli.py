@@ -28,7 +28,7 @@ from tests.unit.chaos.checkers.histories import HistoryBuilder
 from tests.unit.chaos.experiments.recordings import named
 
 
-@pytest.mark.parametrize("command", ["doctor", "--help"])
+@pytest.mark.parametrize("command", ["run", "--help"])
 def test_missing_packages_are_listed(command: str) -> None:
     without = (
         "import runpy, sys; sys.modules.update(numpy=None, redis=None);"

@@ -63,7 +63,7 @@ function identity(state) {
       h("b", "dynamo demo"),
       node && h("a", { href: `${node.url}/console`, target: "_blank" }, "Console"),
     ),
-    state && h("p.muted", `Proxy: ${state.proxy}`),
+    state && h("p.muted", `Proxy: ${state.proxy}, API at ${state.proxy_url}`),
   );
 }
 
