@@ -14,8 +14,6 @@ from chaos.demo.page.key import KeyRequest, send_key_request
 from dynamo import QuorumError
 from dynamo.cli import main as dynamo
 
-N = 3
-
 
 class Case(NamedTuple):
     r: int
@@ -23,26 +21,30 @@ class Case(NamedTuple):
     sloppy: bool
     can_read: bool
     can_write: bool
+    n: int = 3
 
 
-# By the side that is split off. Requests go to n1, the only primary of the key on that side.
+# By the side that is split off. Requests go to n1, the only primary of the key on that side,
+# except that every node is a primary if N is 5.
 CASES = {
     "n1": [
         Case(r=1, w=1, sloppy=True, can_read=True, can_write=True),
         Case(r=2, w=2, sloppy=True, can_read=False, can_write=False),
         Case(r=2, w=1, sloppy=False, can_read=False, can_write=True),
+        Case(n=5, r=2, w=1, sloppy=True, can_read=False, can_write=True),
     ],
     "n1,n2": [
         Case(r=2, w=2, sloppy=True, can_read=True, can_write=True),
         Case(r=3, w=3, sloppy=True, can_read=False, can_write=False),
         Case(r=1, w=2, sloppy=False, can_read=True, can_write=False),
         Case(r=1, w=1, sloppy=False, can_read=True, can_write=True),
+        Case(n=5, r=3, w=2, sloppy=False, can_read=False, can_write=True),
     ],
 }
 
 
 def is_placed_for_cases(primaries):
-    return len(primaries) == N and "n1" in primaries and "n2" not in primaries
+    return len(primaries) == 5 or ("n1" in primaries and "n2" not in primaries)
 
 
 def find_key(bucket):
@@ -64,10 +66,12 @@ class Interfaces:
 
     NAMES = ("http", "bulk", "data_type", "sync_client", "async_client", "cli", "demo_page")
 
-    def __init__(self, cluster, client, session):
+    def __init__(self, cluster, client, session, n):
         self._cluster, self._session, self._bucket = cluster, session, client.bucket("b")
-        client.create_bucket_type("tallies", {"datatype": "counter"})
+        client.create_bucket_type("tallies", {"datatype": "counter", "n_val": n})
         client.activate_bucket_type("tallies")
+        self._bucket.set_properties({"n_val": n})
+        cluster.recover()  # waits until the replicas have moved
         self._key = find_key(self._bucket)
         self._counter = find_key(client.bucket("b", bucket_type="tallies"))
 
@@ -122,15 +126,16 @@ class Interfaces:
 
 
 @pytest.mark.filterwarnings("ignore:reduced-durability")
-def test_requests_have_the_same_outcome_in_every_interface(dynamo_simulation):
+@pytest.mark.parametrize("n", [3, 5])
+def test_requests_have_the_same_outcome_in_every_interface(dynamo_simulation, n):
     with (
         dynamo_simulation.sync_client("n1") as client,
         httpx.Client(base_url=dynamo_simulation.url("n1"), trust_env=False, timeout=90) as session,
     ):
-        interfaces, wrong = Interfaces(dynamo_simulation, client, session), []
+        interfaces, wrong = Interfaces(dynamo_simulation, client, session, n), []
         for side, cases in CASES.items():
             with dynamo_simulation.split(side, how="refuse"):
-                for case in cases:
+                for case in (one for one in cases if one.n == n):
                     for name in Interfaces.NAMES:
                         send = getattr(interfaces, name)
                         read = send("get", r=case.r, sloppy_quorum=case.sloppy)
@@ -146,7 +151,7 @@ def test_requests_have_the_same_outcome_in_an_experiment_file(side, tmp_path, mo
     # Pictures take seconds.
     monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
     quorums = [
-        f"{{ n = {N}, r = {case.r}, w = {case.w}, sloppy = {str(case.sloppy).lower()} }}"
+        f"{{ n = {case.n}, r = {case.r}, w = {case.w}, sloppy = {str(case.sloppy).lower()} }}"
         for case in CASES[side]
     ]
     (tmp_path / "cases.toml").write_text(f"""
