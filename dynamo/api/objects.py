@@ -58,8 +58,8 @@ NO_VALUE_FOUND: Final = (
 """The warning for a precautionary delete. Clients match on its first word."""
 
 REDUCED_DURABILITY: Final = (
-    "reduced-durability: the write met its w, but fewer than a majority of replicas have stored it;"
-    " set dw to require more, or dw=1 to accept this"
+    "reduced-durability: the write met its w, but fewer than a majority of replicas have stored it"
+    " (set dw to require more, or dw=1 to accept this)"
 )
 """The warning for a write that has succeeded without the built-in `dw`."""
 

@@ -38,7 +38,7 @@ from dynamo.client.errors import (
 from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest, checked_timeout_s
-from dynamo.client.usage_warnings import NO_VALUE_FOUND, warn_at_caller
+from dynamo.client.usage_warnings import warn_of_server_warnings
 from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResponseBody, BulkResult, from_json
 from dynamo.core.ids import check_key
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
@@ -222,8 +222,8 @@ class BulkCall(Generic[_Given, _Done]):
         return entry, self._decode_result(result)
 
     def _decode_result(self, result: BulkResult) -> _Done | DynamoError:
-        if result.warning is not None and not result.warning.startswith(NO_VALUE_FOUND):
-            warn_at_caller(result.warning)
+        if result.warning is not None:
+            warn_of_server_warnings({"x-dynamo-warning": result.warning})
         if result.error is not None:
             return error_of_bulk_result(result, is_read=self._is_read)
         try:

@@ -37,7 +37,8 @@ _MUST_MATCH: Final = frozenset(
 )
 _IMMUTABLE: Final = ("write_once", "datatype", "consistent")
 _RUN_TIME_NAMES_LEVEL: Final = 8
-_UNLESS_SET: Final = {"consistent": False}
+_OMITTED_QUORUMS_LEVEL: Final = 9
+_UNLESS_SET: Final = {"consistent": False, "dw": DEFAULTS["dw"], "rw": DEFAULTS["rw"]}
 
 
 class RestorePlan(NamedTuple):
@@ -77,7 +78,7 @@ def bucket_entries_of(
     found, entries = selected_bucket_properties(registry, selection), []
     for name, properties in found.items():
         changes = registry.stored_changes(name)
-        own = changes if name.bucket else properties.everything
+        own = changes if name.bucket else _type_properties(properties, level)
         encoded = to_json_text({one: own[one] for one in own if one not in _CLUSTER_SPECIFIC})
         if name.bucket or level < _RUN_TIME_NAMES_LEVEL:
             entries.append(BucketEntry(*name, encoded))
@@ -86,6 +87,14 @@ def bucket_entries_of(
             at_creation = _non_default_names(name, created.given if created else {})
             entries.append(BucketEntry(*name, encoded, sorted({*changes, *at_creation})))
     return entries
+
+
+def _type_properties(properties: Properties, level: int) -> Given:
+    """Omit the built-in `dw` and `rw`, because setting them to the same values has an effect."""
+    if level < _OMITTED_QUORUMS_LEVEL:
+        return properties.everything
+    is_set = {"dw": properties.dw_is_set, "rw": properties.rw is not None}
+    return {one: value for one, value in properties.everything.items() if is_set.get(one, True)}
 
 
 def _non_default_names(name: Bucket, given: Given) -> set[str]:

@@ -255,19 +255,22 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
     if stored.left_ms is not None:
         result.ttl_s = stored.left_ms / 1000
     if stored.is_less_durable:
-        result.warning = result.warning or REDUCED_DURABILITY
+        _add_warning(result, REDUCED_DURABILITY)
     if stored.is_from_stand_ins:
         result.primaries = 0
 
 
 def _render_deleted(request: HttpRequest, result: BulkResult, deleted: DeleteResult) -> None:
     result.status = 204 if deleted.was_there or result.warning else 404
-    if deleted.is_less_durable:
-        result.warning = result.warning or REDUCED_DURABILITY
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
         if deleted.is_from_stand_ins and result.status == 404 and may_be_older_client(request):
             result.warning = ONLY_STAND_INS
-            return
-    if deleted.is_from_stand_ins:
+    if deleted.is_from_stand_ins and result.warning != ONLY_STAND_INS:
         result.primaries = 0
+    if deleted.is_less_durable:
+        _add_warning(result, REDUCED_DURABILITY)
+
+
+def _add_warning(result: BulkResult, warning: str) -> None:
+    result.warning = f"{result.warning}; {warning}" if result.warning else warning

@@ -10,9 +10,11 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket
+from dynamo.errors import QuorumError
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.restoring import dumped, prepared, restored
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
@@ -124,3 +126,44 @@ def test_explicit_dw_is_required(defaults):
 
     cluster = replace(OPTIONS.cluster, bucket_defaults=defaults)
     run(scenario, options=replace(OPTIONS, nodes=3, cluster=cluster))
+
+
+def test_bulk_result_keeps_the_warning_next_to_another_one():
+    async def scenario(world, nodes):
+        isolate(world, nodes[:1])
+        await asyncio.sleep(5)
+        path, body = "/buckets/b/bulk/delete?rw=1", b'{"keys": ["k"]}'
+        reply = await HttpPorts(world).ask(nodes[0], "POST", path, JSON, body)
+        [result] = json.loads(reply.body)["results"]
+        codes = [warning.partition(":")[0] for warning in result["warning"].split("; ")]
+        assert codes == ["no-value-found", "reduced-durability"]
+
+    run(scenario)
+
+
+def test_restore_requires_the_built_in_dw():
+    async def scenario(world, nodes):
+        await ask(world, "n1", path_of(KEY))
+        dump = await dumped(world)
+        isolate(world, nodes[1:3])
+        await asyncio.sleep(5)
+        with pytest.raises(QuorumError):
+            await restored(world, dump, nodes[0])
+
+    run(scenario, options=replace(OPTIONS, cluster=ClusterConfig(bucket_defaults={"w": 1})))
+
+
+def test_restored_type_sets_only_the_quorums_that_its_source_had_set():
+    dumps = []
+
+    async def dump(world, _nodes):
+        dumps.append(await dumped(world))
+
+    async def restore(world, _nodes):
+        assert len((await prepared(world, dumps[0])).notes) == len(TYPES)
+        for name, given in TYPES.items():
+            properties = world.node("n1").properties.properties_of((name.encode(), b""))
+            assert (properties.dw_is_set, properties.rw) == ("dw" in given, None)
+
+    run(dump)
+    run(restore, options=replace(OPTIONS, cluster=ClusterConfig()))

@@ -198,7 +198,10 @@ class DumpRestorer:
             raise UnknownBucketType(bucket_type)
         if properties.consistent:
             self._view.require_feature(Feature.CONSISTENT_BUCKETS)
-        quorum = dataclasses.replace(properties.write_quorum(), sloppy=False)
+        # A restore keeps no hints and cannot warn about a key, so it requires the built-in `dw`.
+        write = properties.write_quorum()
+        dw = max(write.dw, write.preferred_acks)
+        quorum = dataclasses.replace(write, dw=dw, preferred_acks=0, sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
         quick = [slot for slot in route.slots if slot.node not in self._view.lagging]
         tally = Tally(quorum, quick, route.preference.sets, route.preference.machines)
