@@ -65,25 +65,23 @@ import pytest
 
 recorded = []
 
-def overrule(report):
-    {statement}
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     report = yield
     if report.when == "call":
-        overrule(report)
+        {statement}
     return report
 """
 
 REPORT_STATEMENTS = {
     "observer": "with open('outcomes', 'a') as file: print(report.outcome, file=file)",
-    "detected": "if recorded: report.outcome = 'failed'",
-    "declared": "if recorded: vars(report).update(outcome='failed')",
+    "declared": "with open('outcomes', 'a') as file: print(vars(report)['outcome'], file=file)",
+    "direct": "if recorded: report.outcome = 'failed'",
+    "indirect": "if recorded: vars(report).update(outcome='failed')",
 }
 
 REPORTED_TESTS = """
-@pytest.mark.parametrize("plugin", ["detected", "declared"])
+@pytest.mark.parametrize("plugin", ["direct", "indirect"])
 async def test_fault(dynamo_simulation, plugin):
     if not await is_acknowledged(dynamo_simulation):
         __import__(plugin).recorded.append("the write failed")
@@ -120,10 +118,10 @@ def test_soft_assertion_fails_the_search(tmp_path):
 def test_only_soft_assertion_hooks_see_the_reports_of_individual_runs(tmp_path):
     for name, statement in REPORT_STATEMENTS.items():
         (tmp_path / f"{name}.py").write_text(REPORT_HOOK.format(statement=statement))
-    (tmp_path / "conftest.py").write_text(f"pytest_plugins = {[*REPORT_STATEMENTS]}")
+    (tmp_path / "conftest.py").write_text(f"pytest_plugins = {[*reversed(REPORT_STATEMENTS)]}")
     (tmp_path / "test_it.py").write_text(PRELUDE + REPORTED_TESTS)
-    output = pytest_in(tmp_path, "-o", "dynamo_soft_assertions=declared")
-    assert (tmp_path / "outcomes").read_text().split() == ["failed", "failed"], output
+    output = pytest_in(tmp_path, "-o", "dynamo_report_observers=declared")
+    assert (tmp_path / "outcomes").read_text().split() == ["failed"] * 4, output
 
 
 def test_exhausted_budget_warns_unless_a_complete_search_is_required(tmp_path):

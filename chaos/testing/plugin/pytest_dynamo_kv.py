@@ -69,9 +69,9 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         "--dynamo-replay", metavar="RUN", help="Replay only this run, copied from a failure report."
     )
     parser.addini(
-        "dynamo_soft_assertions",
-        "Modules whose pytest_runtest_makereport hooks are called in each run of a fault search,"
-        " in addition to the hooks that set a report's outcome directly.",
+        "dynamo_report_observers",
+        "Modules whose pytest_runtest_makereport hooks never fail a test. They see one result for"
+        " each test, instead of one for each run of a fault search.",
         type="args",
     )
     parser.addini(
