@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from chaos.checkers.outcomes import Numbers, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import (
+    LATE,
     Action,
     ClusterSample,
     Operation,
@@ -274,10 +275,14 @@ def _slower(window: _Window) -> Numbers:
 
 
 def _stalled(window: _Window) -> Numbers:
-    """Some requests succeeded only after `_STALLED_S`, which none did without faults."""
+    """Some requests succeeded only after `_STALLED_S`, which none did without faults.
+
+    Time for which the machine delayed the lab itself is no evidence of a fault.
+    """
+    limit_s = _STALLED_S + window.scene.trial.head.figures.get(LATE, 0.0)
     calm, stalled = (
-        sum(one.is_answered and one.returned_s - one.invoked_s > _STALLED_S for one in requests)
-        for requests in (window.scene.calm, window.asked)
+        sum(one.is_answered and one.returned_s - one.invoked_s > over_s for one in requests)
+        for requests, over_s in ((window.scene.calm, _STALLED_S), (window.asked, limit_s))
     )
     return {"stalled_requests": stalled} if stalled and window.scene.calm and not calm else {}
 

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.recordings.recording import ClusterSample
+from chaos.checkers.recordings.recording import LATE, ClusterSample
 from chaos.checkers.rules import fault_effects
 from chaos.faults.links import Direction, Link, TrafficKind
 from tests.unit.chaos.checkers.histories import (
@@ -171,6 +171,15 @@ def test_stalled_request_confirms_delay_unless_requests_also_stall_without_it() 
     history.read(at=(11.0, 12.6))
     assert _check(history).numbers == {"stalled_requests": 1}
     history.read(at=(2.0, 3.6))
+    assert _check(history).verdict is Verdict.INVALID
+
+
+def test_stall_of_the_whole_machine_does_not_confirm_delay() -> None:
+    history = _hit("latency", "n1>n2")
+    for span in ((1.0, 9.0), (10.0, 19.0)):
+        _asked(history, 0.01, *span)
+    history.read(at=(11.0, 12.6))
+    history.head = {**history.head, "figures": {LATE: 1.5}}
     assert _check(history).verdict is Verdict.INVALID
 
 
