@@ -17,7 +17,7 @@ from chaos.checkers.findings import (
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import LATE, Operation, RecordedFault, Trial
-from chaos.checkers.rules.last_write_wins import find_anomalies
+from chaos.checkers.rules.last_write_wins import find_anomalies, find_lost_updates
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
@@ -99,7 +99,8 @@ def measure_sla(trials: Sequence[Trial]) -> Iterator[Finding]:
         yield make_observation(
             "With {setting}, {failed} of {requests:request} failed, and {late} more took longer"
             " than {limit_ms}. The bucket without siblings had {stale_reads:stale read} and"
-            " {lost_updates:lost update}.",
+            " {lost_updates:lost update}, which discarded {lost_writes:acknowledged write}.",
+            lost_writes=find_lost_updates(trial).lost,
             setting=trial.head.title,
             limit_ms=LIMIT_MS,
             **results,

@@ -4,12 +4,15 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from chaos.checkers.findings import ClientImpact, PeriodImpact, Proportion
+from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
+from chaos.checkers.rules import consistent_buckets
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.lost_writes import find_lost_writes
 from chaos.checkers.rules.staleness import check_reads_for_staleness
+from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import key_histories, select_by_conflict_mode
 from chaos.report.times import fault_spans, modes_of, requests_under_load
 
@@ -56,3 +59,9 @@ def _check_writes(trial: Trial) -> Iterator[tuple[int, bool]]:
     for key in (*settled, *key_histories(trial, Conflicts.LWW)):
         if not key.final.why_incomplete:
             yield from ((write.index, write.index in lost) for write in key.acknowledged_writes)
+    # A linearizable history that ends with a read lost nothing. Any other has no definite count.
+    consistent = select_by_conflict_mode(trial, Conflicts.CONSISTENT)
+    reread = {read.bucket_and_key for read in consistent.last_reads if read.is_answered}
+    if reread and consistent_buckets.check(consistent).verdict is Verdict.PASS:
+        writes = acknowledged_writes(consistent.operations)
+        yield from ((write.index, False) for write in writes if write.bucket_and_key in reread)

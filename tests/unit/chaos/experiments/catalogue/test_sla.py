@@ -23,6 +23,7 @@ from chaos.experiments.catalogue.sla import (
 from chaos.experiments.trial.deployments.dynamo_nodes import NODE
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes
 from chaos.report.charts.sla import draw_sla
+from chaos.report.sentences import describe_findings
 from chaos.simulation.loop import simulate
 from dynamo.client.client import Client
 from dynamo.core.quorums.grace import longest_wait_s
@@ -142,6 +143,7 @@ def test_stale_read_is_reported_and_fails_the_run_only_before_the_partition(read
     findings = measure_sla([msgspec.structs.replace(trial, final=final)])
     assert rule(findings, READS_ARE_CURRENT, HEDGED).verdict is expected
     assert (measured(findings)["stale_reads"], measured(findings)["lost_updates"]) == (1, 1)
+    assert "1 lost update, which discarded 2 acknowledged writes" in describe_findings(findings)
 
 
 def test_sla_miss_is_invalid_on_a_busy_machine():

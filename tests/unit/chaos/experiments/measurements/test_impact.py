@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from rich.console import Console, Group
 
 from chaos.checkers.findings import ClientImpact, PeriodImpact, Proportion
+from chaos.checkers.recordings.modes import CONSISTENT
 from chaos.experiments.measurements.impact import measure_impact
 from chaos.report.impact_table import render_impact
 from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault
@@ -55,3 +56,13 @@ def test_legend_names_trials_whose_sides_differ():
     other = HEAD | {"name": "other", "sides": {"A": ("n1",), "B": ("n2",), "C": ("n3",)}}
     trials = [HistoryBuilder(head=head).trial() for head in (HEAD, other)]
     assert "Sides in other: A = n1; B = n2; C = n3." in render(trials, [])
+
+
+@pytest.mark.parametrize(("final", "checked"), [("kept", 1), ("missing", 0), ("unread", 0)])
+def test_consistent_write_counts_as_kept_only_if_a_final_read_confirms_it(final, checked):
+    history = HistoryBuilder(mode=CONSISTENT, head=HEAD | {"modes": (CONSISTENT,)})
+    write = history.write("value", at=(4, 4.1))
+    reads = {"kept": (history.read(write, at=(9, 9.1)),), "missing": (history.read(at=(9, 9.1)),)}
+    trial = replace(history.trial(), operations=(write,), last_reads=reads.get(final, ()))
+    [row] = measure_impact(trial)
+    assert row.during.lost == Proportion(0, checked)
