@@ -154,7 +154,7 @@ def test_delete_that_misses_most_primaries_removes_the_value_that_it_could_not_r
     async def scenario(key):
         key.isolate([key.primaries[0], key.others[0]], 3)
         assert (await key.ask(key.primaries[1], "PUT", b"v")).status == 204
-        assert (await key.ask(key.primaries[0], "DELETE")).status == 204
+        assert (await key.ask(key.primaries[0], "DELETE")).status == 404
         assert key.took_s < GRACE_S + SLA_S
         await asyncio.sleep(6)
         assert (await key.ask(key.others[1], "GET", query="?r=3&pr=3")).status == 404

@@ -52,7 +52,7 @@ def test_read_without_reachable_primaries_misses_key_and_reports_zero_primaries(
                 world.network.cut(there, here, Cut.REFUSE)
         await asyncio.sleep(NOTICED_S)
         assert await read(world, small_side[0]) == (False, 0)
-        assert await delete(world, small_side[0]) == (False, True, False)
+        assert await delete(world, small_side[0]) == (False, True, False, False)
         found, reached = await read(world, holders[0])
         assert found
         assert reached >= 2
