@@ -24,7 +24,7 @@ from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_ot
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReadLimiter, decode_view_in_steps
-from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
@@ -36,12 +36,12 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.views import ObjectView, object_view_of
-from dynamo.core.retries.attempts import Attempt
-from dynamo.core.retries.cancellations import may_have_taken_effect
+from dynamo.core.retries.attempts import Attempt, RecordedAttempt
+from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
-from dynamo.errors import BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
+from dynamo.errors import AttemptRejected, BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
 from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
 from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
@@ -333,6 +333,19 @@ class ObjectService:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(asked)
+        if attempt is not None and self._needs_record(attempt, properties):
+            put = partial(
+                self.put,
+                key,
+                value,
+                context,
+                asked,
+                trace=trace,
+                session=session,
+                return_object=return_object,
+                condition=condition,
+            )
+            return self._retry_if_recorded(put, key, attempt, asked, timeout_s)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
@@ -376,6 +389,31 @@ class ObjectService:
         if at_ms is None and not return_object:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, return_object))
+
+    def _needs_record(self, attempt: Attempt, properties: Properties) -> bool:
+        return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)
+
+    async def _retry_if_recorded(
+        self,
+        write: Callable[..., Work[_T]],
+        key: Key,
+        attempt: Attempt,
+        asked: RequestOptions,
+        timeout_s: float,
+    ) -> _T:
+        """Run a retry after its window has ended, if the key still shows an earlier attempt."""
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + timeout_s
+        view = await self.read(
+            key, asked, timeout_s, self.view_of_finished_read, None, None, self._read_uncounted
+        )
+        if earlier_attempts(view.state, attempt.alias).isdisjoint(dict(view.values)):
+            raise AttemptRejected(
+                "the idempotency key is outside the retry window, and no earlier attempt is visible"
+            )
+        return await write(
+            max(deadline_s - clock_s(), 0.0), attempt=RecordedAttempt(attempt.key, attempt.number)
+        )
 
     async def _put_if(
         self,
@@ -506,6 +544,11 @@ class ObjectService:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
+        if attempt is not None and self._needs_record(attempt, properties):
+            delete = partial(
+                self.delete, key, context, asked, trace=trace, session=session, condition=condition
+            )
+            return await self._retry_if_recorded(delete, key, attempt, asked, timeout_s)
         is_decided = properties.consistent
         alias = None if attempt is None or properties.consistent else attempt.alias
         if condition is not None and not is_decided:

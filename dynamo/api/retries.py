@@ -6,6 +6,7 @@ from dynamo.api.buckets import BucketService
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.ledger import retry_window_ms
 from dynamo.errors import NotReady
 from dynamo.node.node import Node
@@ -35,6 +36,15 @@ class RetryService:
             time_ms=self._node.cluster_ms(),
             window_ms=retry_window_ms(self._node.cluster.stragglers_s_max),
         )
+
+    def was_never_valid(self, attempt: Attempt) -> bool:
+        """Whether an idempotency key has been outside the retry window since the cluster began."""
+        node, placement = self._node, self._node.view.ring.placement
+        margin_ms = 2 * retry_window_ms(node.cluster.stragglers_s_max)  # allows for clock skew
+        founded_ms = (
+            placement.born_ms if placement and placement.born_ms <= node.cluster_ms() else 0
+        )
+        return not founded_ms - margin_ms <= attempt.time_ms <= node.cluster_ms() + margin_ms
 
     def require_known_level(self) -> None:
         """Raise `NotReady` if other nodes may already offer retries, but this one cannot yet.

@@ -36,6 +36,7 @@ from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
 from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, coded_reply, text_reply
 from dynamo.http.request import Headers, HttpRequest
+from dynamo.http.resources.retries import is_rejection_definite
 from dynamo.http.router import Router
 
 log = logging.getLogger(__name__)
@@ -165,7 +166,8 @@ class Dispatcher:
         if isinstance(error, QuorumError):
             self._router.explain(request, error)
         if isinstance(error, AttemptRejected):
-            reply = rejected_attempt_reply(error, self._api.cluster_ms())
+            definite = is_rejection_definite(self._api, request)
+            reply = rejected_attempt_reply(error, self._api.cluster_ms(), definite=definite)
         else:
             reply = self.error_reply(error, request.method)
         error.__traceback__ = None  # the traceback keeps the value and the error's future alive

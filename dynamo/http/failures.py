@@ -139,14 +139,14 @@ def _render_error(error: DynamoError, method: str) -> HttpReply:
     return with_retry_headers(method, reply, error)
 
 
-def rejected_attempt_reply(error: AttemptRejected, now_ms: int) -> HttpReply:
-    """The response to a rejected attempt. It is never definite, as any request may be a copy."""
+def rejected_attempt_reply(error: AttemptRejected, now_ms: int, *, definite: bool) -> HttpReply:
+    """The response to a rejected attempt. `definite` must cover every copy of the request."""
     remedy = (
         "if this write may have been sent before, read the key to find out whether it took effect;"
         " otherwise use a new idempotency key, based on the time in X-Dynamo-Time"
     )
     head = f"{PLAIN}X-Dynamo-Time: {now_ms}\r\n"
-    head += "X-Dynamo-Acks: 0\r\nX-Dynamo-Definite: false\r\n"
+    head += f"X-Dynamo-Acks: 0\r\nX-Dynamo-Definite: {str(definite).lower()}\r\n"
     if error.receipt:
         head += receipt_line(error.receipt)
     message = f"attempt rejected: {error}\n{remedy}\n"

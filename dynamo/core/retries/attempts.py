@@ -63,3 +63,7 @@ class Attempt(Struct, frozen=True, array_like=True, gc=False):
 def looks_like_cancellation(entry: Dot) -> bool:
     """Whether a clock entry has the form of an alias. A node's actor can match by chance."""
     return entry.actor.startswith(_ALIAS_PREFIX) and entry.counter < ATTEMPTS_MAX
+
+
+class RecordedAttempt(Attempt, frozen=True, gc=False):
+    """An attempt in an ordinary bucket whose key still shows an earlier attempt of its write."""

@@ -31,16 +31,27 @@ def attempt_of(
     number = request.derived[_attempt_number]
     if not number:  # applications and HTTP libraries send their own keys, under other rules
         reason = f"{IDEMPOTENCY_KEY} has no effect without {ATTEMPT}"
-    elif not (match := _match_key(headers.get(IDEMPOTENCY_KEY, ""))):
+    elif not (key := _idempotency_key(headers)):
         raise BadRequest(f"{IDEMPOTENCY_KEY} must be a version 7 UUID")
     elif reason := _why_unsupported(api, target, is_touch=is_touch):
         api.retries.require_known_level()
     else:
-        return Attempt(bytes.fromhex(match[2].replace("-", "")), number)
+        return Attempt(key, number)
     if number > 1:
         raise AttemptRejected(reason)
     request.warnings += (f"not-retryable: {reason}",)
     return None
+
+
+def is_rejection_definite(api: Api, request: HttpRequest) -> bool:
+    """Whether no copy of a rejected request can have taken effect."""
+    key = _idempotency_key(request.headers) if request.headers.get(ATTEMPT) == "1" else b""
+    return bool(key) and api.retries.was_never_valid(Attempt(key, 1))
+
+
+def _idempotency_key(headers: Headers) -> bytes:
+    match = _match_key(headers.get(IDEMPOTENCY_KEY, ""))
+    return bytes.fromhex(match[2].replace("-", "")) if match else b""
 
 
 def _attempt_number(headers: Headers) -> int:

@@ -10,7 +10,7 @@ A write that learns of a flush while it runs is rejected by `node/requests/flush
 
 from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import Bucket, encode_bucket
-from dynamo.core.retries.attempts import Attempt
+from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.ledger import retry_window_ms
 from dynamo.errors import AttemptRejected, OutcomeUnknown
 from dynamo.node.context import NodeContext
@@ -39,6 +39,11 @@ class LateAttemptGuard:
             self.check(Bucket(*request.key[:2]), attempt, has_ledger=has_ledger)
             request.has_idempotency_key = True
 
+    def needs_record(self, attempt: Attempt) -> bool:
+        """Whether a retry is so late that it is safe only as a `RecordedAttempt`."""
+        is_retry = attempt.number > 1 and type(attempt) is not RecordedAttempt
+        return is_retry and abs(attempt.time_ms - self._cluster_ms()) > self._window_ms
+
     def check(self, bucket: Bucket, attempt: Attempt, *, has_ledger: bool = False) -> None:
         """Raise `AttemptRejected` if the write may have taken effect and been forgotten.
 
@@ -48,6 +53,8 @@ class LateAttemptGuard:
             OutcomeUnknown: the key predates this node's start, so another node must decide. After a
                 rejection, the client would repeat a write that may still be stored.
         """
+        if type(attempt) is RecordedAttempt:
+            return
         now_ms = self._cluster_ms()
         if not has_ledger:
             attempt.require_within_window(now_ms, self._window_ms)

@@ -140,11 +140,25 @@ async def test_key_outside_window_is_rejected_with_cluster_time(
     node, client, send, ahead_ms, method, path, headers
 ):
     before_ms = node.cluster_ms()
-    for number in 1, 2:
+    for number, definite in (1, "true"), (2, "false"):
         rejected = await send(method, path, number, b"", headers, ahead_ms=ahead_ms)
-        assert outcome(rejected) == (409, "false")
+        assert outcome(rejected) == (409, definite)
         assert before_ms <= int(rejected.headers["x-dynamo-time"]) <= node.cluster_ms()
     assert (await client.get(path.partition("/touch")[0])).status == 404
+
+
+@pytest.mark.parametrize("path", [MANY, LATEST])
+async def test_late_retry_is_accepted_only_while_its_earlier_attempt_is_visible(
+    node, client, send, path
+):
+    assert (await send("PUT", path, 1, b"first", ahead_ms=-29_000)).status == 204
+    node.coordinator.late_attempts._cluster_ms = lambda: node.cluster_ms() + 2000
+    assert outcome(await send("PUT", path, 1, b"first", ahead_ms=-29_000)) == (409, "false")
+    assert (await send("PUT", path, 2, b"second", ahead_ms=-29_000)).status == 204
+    assert (await client.get(path)).body == b"second"
+    assert (await client.ask("DELETE", path)).status == 204
+    assert outcome(await send("PUT", path, 3, b"third", ahead_ms=-29_000)) == (409, "false")
+    assert (await client.get(path)).status == 404
 
 
 @pytest.mark.parametrize(("method", "path", "headers"), WRITES)
