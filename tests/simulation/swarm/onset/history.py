@@ -84,7 +84,7 @@ class History:
         if {*read.values} - {one.number for one in self._writes_visible_to(read)}:
             yield "failed write is visible"
 
-    def check_freshness(self, read, *, merges, skew_s, deletes_see_all):
+    def check_freshness(self, read, *, merges, skew_s, deletes_see_all, deletes_spare_unseen=False):
         """Yield the rules that a read violates if it must reflect every acknowledged write.
 
         Args:
@@ -92,6 +92,8 @@ class History:
             merges: concurrent writes are all kept. Otherwise the last one by wall clock wins.
             skew_s: the maximum difference between wall clocks.
             deletes_see_all: the read that precedes a blind delete cannot be stale either.
+            deletes_spare_unseen: a delete can remove the winner and spare an older value that it
+                has not seen, as in a merging Redis database.
         """
         writes = self._writes_visible_to(read)
         completed = [one for one in writes if one.applied_by_s < read.began_s]
@@ -110,7 +112,7 @@ class History:
                     one.is_blind_delete and one.applied_by_s >= write.began_s for one in deletes
                 )
             else:
-                winners = returned or deletes
+                winners = returned + deletes if deletes_spare_unseen else returned or deletes
                 is_superseded = any(one.applied_by_s + skew_s >= write.began_s for one in winners)
             if not is_superseded:
                 yield "lost"

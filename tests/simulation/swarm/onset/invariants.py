@@ -114,6 +114,7 @@ class Invariants:
             "merges": workload.merges,
             "skew_s": (self._plan.skew_ms + CLOCK_RESOLUTION_MS) / 1000,
             "deletes_see_all": is_fresh,
+            "deletes_spare_unseen": isinstance(workload, RedisString) and not is_fresh,
         }
         for history in workload.histories:
             final = history.requests[-1]
