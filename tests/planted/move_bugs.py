@@ -75,8 +75,8 @@ def the_stage_is_not_on_disk():
 
 def a_refused_write_keeps_its_answers():
     def wrong(right):
-        def new_write(writer, key_request, route):
-            before, anew = key_request.phase, right(writer, key_request, route)
+        def new_write(writer, key_request, *more):
+            before, anew = key_request.phase, right(writer, key_request, *more)
             for node in before.write._tally.good if isinstance(before, WritingPhase) else ():
                 anew._tally.record_stand_in_asked(f"earlier {node}", None)
                 anew._tally.record_success(f"earlier {node}")

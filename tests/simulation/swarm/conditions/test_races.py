@@ -153,16 +153,23 @@ def test_only_one_conditional_write_succeeds_when_replica_lookup_times_out(monke
     assert [204, 204] not in statuses
 
 
-@pytest.mark.usefixtures("without_hedging")
-@pytest.mark.parametrize(
-    ("bug", "first_seed"),
-    [(bugs.former_coordinator_is_not_asked, 4), (bugs.former_coordinator_still_decides, 4)],
-)
-def test_incomplete_handover_bug_is_detected(monkeypatch, bug, first_seed):
-    # Claims would mask these bugs, but release 0.6.0 sends none, so the handover must work alone.
+@pytest.fixture
+def without_claims(monkeypatch):
+    """Claims would mask handover bugs, but 0.6.0 sends none, so the handover must work alone."""
     monkeypatch.setattr(RivalCoordinators, "rivals_of", lambda *_: set())
-    with bug():
-        runs = map(race_through_moves, range(first_seed, first_seed + 20))
+
+
+@pytest.mark.usefixtures("without_hedging", "without_claims")
+def test_two_writes_win_if_the_former_coordinator_is_not_asked():
+    assert [204, 204] not in race_with_a_paused_former_coordinator(0)
+    with bugs.former_coordinator_is_not_asked():
+        assert [204, 204] in race_with_a_paused_former_coordinator(0)
+
+
+@pytest.mark.usefixtures("without_hedging", "without_claims")
+def test_two_writes_win_if_the_former_coordinator_still_decides():
+    with bugs.former_coordinator_still_decides():
+        runs = map(race_through_moves, range(4, 24))
         assert any(one.rule == "winners" for clients in runs for one in clients.violations)
 
 
