@@ -49,9 +49,10 @@ def main():
     gc.disable()
     requests, shares = uniform_mix(options.keys), []
     with (
-        tempfile.TemporaryDirectory() as scratch,
-        loaded_cluster(options.command, Path(scratch, "healthy"), options) as healthy,
-        loaded_cluster(options.command, Path(scratch, "degraded"), options) as degraded,
+        tempfile.TemporaryDirectory() as healthy_dir,
+        tempfile.TemporaryDirectory() as degraded_dir,
+        loaded_cluster(options.command, Path(healthy_dir), options) as healthy,
+        loaded_cluster(options.command, Path(degraded_dir), options) as degraded,
         cpu_quotas([*healthy.pids, *degraded.pids[1:]], options.cores / options.nodes),
     ):
         os.kill(degraded.pids[0], signal.SIGKILL)
