@@ -118,6 +118,7 @@ class BucketClient(SingleKeyRequests[T]):
         indexes: Indexes | None = None,
         conditional: bool = False,
         drop_undeclared: bool = False,
+        rewrite: bool = False,
         retry_s: float = RETRY_S,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
@@ -142,6 +143,8 @@ class BucketClient(SingleKeyRequests[T]):
             indexes: New secondary index terms by field. Other fields keep their terms.
             conditional: Write only if the key is unchanged since the read.
             drop_undeclared: Remove the stored fields that the model class does not declare.
+            rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
+                fields are encoded again, and undeclared fields are removed.
             retry_s: The time after which no new attempt starts.
             **options: Options for the read and the write. `timeout_s` applies to each separately.
 
@@ -168,6 +171,7 @@ class BucketClient(SingleKeyRequests[T]):
                 indexes=indexes,
                 conditional=conditional,
                 drop_undeclared=drop_undeclared,
+                rewrite=rewrite,
             )
         )
 
@@ -182,13 +186,14 @@ class BucketClient(SingleKeyRequests[T]):
         indexes: Indexes | None,
         conditional: bool,
         drop_undeclared: bool,
+        rewrite: bool,
     ) -> T | ConditionFailed | None:
         """One attempt of `update`."""
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
-        inheritance = Inheritance(seen, drop_undeclared=drop_undeclared)
+        inheritance = Inheritance(seen, drop_undeclared=drop_undeclared, rewrite=rewrite)
         changed = change(inheritance.current)
         if changed is None:
             if not (seen or seen.reached_primary):

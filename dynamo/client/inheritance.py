@@ -33,14 +33,16 @@ class Inheritance(Generic[T]):
         current: The value to pass to the application's function, which may modify it in place.
     """
 
-    def __init__(self, found: Found[T], *, drop_undeclared: bool = False) -> None:
+    def __init__(
+        self, found: Found[T], *, drop_undeclared: bool = False, rewrite: bool = False
+    ) -> None:
         codec = found.codec
-        if isinstance(codec, ModelCodec):
+        if isinstance(codec, ModelCodec) and not rewrite:
             unknown: UnknownFields[T] = UnknownFields(codec, drop_undeclared=drop_undeclared)
             current = unknown.read(found)
             codec = ModelCodec(unknown.encode, codec.decode)
         else:
-            if drop_undeclared:
+            if drop_undeclared and not isinstance(codec, ModelCodec):
                 warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
             current = found.value
         self.current = current

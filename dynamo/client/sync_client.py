@@ -212,6 +212,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         indexes: Indexes | None = None,
         conditional: bool = False,
         drop_undeclared: bool = False,
+        rewrite: bool = False,
         retry_s: float = RETRY_S,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
@@ -222,6 +223,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
             indexes=indexes,
             conditional=conditional,
             drop_undeclared=drop_undeclared,
+            rewrite=rewrite,
             retry_s=retry_s,
             **options,
         )

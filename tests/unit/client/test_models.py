@@ -353,6 +353,13 @@ async def test_drop_undeclared_removes_undeclared_fields():
     assert one.bodies[2] == msgspec.json.encode(order)
 
 
+async def test_rewrite_stores_exactly_the_returned_instance():
+    async with node(shows(b'{"price": "1", "tax": 5}'), STORED) as one, Client(one.url) as client:
+        lines = client.bucket("b", codec=pydantic.create_model("Line", price=(int, ...)))
+        await lines.update("k", lambda line: line, rewrite=True)
+    assert one.bodies[1] == b'{"price":1}'
+
+
 def test_update_does_not_mix_the_formats_of_a_migrating_class():
     @dataclass
     class Price:
