@@ -44,12 +44,18 @@ def _instead(owner, name, wrong):
 
 
 def local_proof():
-    """Each region collects by the proof of one cluster."""
+    """Each region collects by the proof of one cluster.
+
+    Failure: a region that was unreachable resurrects the value.
+    """
     return _instead(RegionReplication, "_proof_of", lambda regions, key: None)
 
 
 def expired_locally():
-    """Only expired keys do, since they expire everywhere."""
+    """Only expired keys do, since they expire everywhere.
+
+    Failure: an expired value is still needed as the tombstone for the value it replaced.
+    """
 
     def wrong(right):
         def proof_of(regions, key):
@@ -62,7 +68,10 @@ def expired_locally():
 
 
 def grace_period():
-    """A region that has long been silent is not asked."""
+    """A region that has long been silent is not asked.
+
+    Failure: a region that was unreachable resurrects the value.
+    """
 
     def wrong(right):
         def round_of(rounds, linked):
@@ -77,7 +86,10 @@ def grace_period():
 
 
 def stored_there():
-    """It is enough that one node of a region has the tombstone."""
+    """It is enough that one node of a region has the tombstone.
+
+    Failure: another replica in the remote region still holds the value.
+    """
 
     def only_reachable(right):
         def ask_each(region, requests):
@@ -109,7 +121,10 @@ def stored_there():
 
 
 def no_wait():
-    """All nodes of all regions hold the tombstone now, so it can go."""
+    """All nodes of all regions hold the tombstone now, so it can go.
+
+    Failure: a stale state arrives after the tombstone has been collected.
+    """
     return _all(
         _instead(CrossRegionClockPoller, "_wait_before", lambda rounds, end: end),
         _instead(RemovalTracker, "recently_removed_keys", lambda watch, storage_keys, since: set()),
@@ -117,12 +132,18 @@ def no_wait():
 
 
 def no_age_limit():
-    """The link delivers a state however late it is."""
+    """The link delivers a state however late it is.
+
+    Failure: a stale state arrives after the tombstone has been collected.
+    """
     return takes_messages_however_old()
 
 
 def queue_of_states():
-    """The backlog keeps states, not names of keys."""
+    """The backlog keeps states, not names of keys.
+
+    Failure: a stale state arrives after the tombstone has been collected.
+    """
 
     def keeping(right):
         def note(outbox, key):
@@ -142,17 +163,26 @@ def queue_of_states():
 
 
 def askers_clock():
-    """The collector's clock decides what has expired."""
+    """The collector's clock decides what has expired.
+
+    Failure: the value has not yet expired in a region whose clock is behind.
+    """
     return _instead(answers, "is_collectable", lambda state, now_ms: True)
 
 
 def own_list():
-    """The collector asks the regions that it knows, and compares no lists."""
+    """The collector asks the regions that it knows, and compares no lists.
+
+    Failure: some node still accepts messages from a removed region or node.
+    """
     return _instead(CrossRegionClockPoller, "_check_terms", lambda *_: None)
 
 
 def added_by_one():
-    """One region adds another, and the rest hear of it later."""
+    """One region adds another, and the rest hear of it later.
+
+    Failure: a new region receives its initial sync from a region that is being removed.
+    """
 
     def wrong(right):
         def with_share(region_config, share, theirs, **known):
@@ -168,22 +198,34 @@ def added_by_one():
 
 
 def serves_early():
-    """A new region serves shared buckets before it is admitted and filled."""
+    """A new region serves shared buckets before it is admitted and filled.
+
+    Failure: a new region returns "not found" for keys that it has not received yet.
+    """
     return _instead(RegionFacts, "check_bucket_is_served", lambda facts, key: None)
 
 
 def removed_returns():
-    """A removed region is listened to again, with its data."""
+    """A removed region is listened to again, with its data.
+
+    Failure: some node still accepts messages from a removed region or node.
+    """
     return _instead(Region, "state", property(lambda region: "linked"))
 
 
 def pause_own_actors():
-    """In a pause, keys go that the paused region never wrote."""
+    """In a pause, keys go that the paused region never wrote.
+
+    Failure: the paused region received the value before every node had stopped sending.
+    """
     return _instead(CrossRegionTombstoneCheck, "why_not_collectable", lambda questions, state: "")
 
 
 def pause_unconfirmed():
-    """In a pause, a node takes its inner actor without asking the others."""
+    """In a pause, a node takes its inner actor without asking the others.
+
+    Failure: the paused region received the value before every node had stopped sending.
+    """
 
     async def seal(pauses, _rounds):
         local, view, dot_generator = (
@@ -210,7 +252,10 @@ def pause_unconfirmed():
 
 
 def skips_expired():
-    """Expired states are not sent, since they read as missing."""
+    """Expired states are not sent, since they read as missing.
+
+    Failure: an expired value is still needed as the tombstone for the value it replaced.
+    """
 
     def wrong(right):
         def send(outbox, keys, **how):
@@ -225,7 +270,10 @@ def skips_expired():
 
 
 def queue_alone():
-    """The queue delivers everything, so regions are not compared."""
+    """The queue delivers everything, so regions are not compared.
+
+    Failure: the regions diverge after crashes and queue overflows.
+    """
 
     async def equal(comparing, node, partitions):
         return True
@@ -234,7 +282,10 @@ def queue_alone():
 
 
 def actor_per_region():
-    """The nodes of a region are one actor, to keep clocks short."""
+    """The nodes of a region are one actor, to keep clocks short.
+
+    Failure: two nodes generate the same dots.
+    """
 
     def wrong(right):
         def renew(dot_generator):
@@ -247,17 +298,27 @@ def actor_per_region():
 
 
 def forgets_removed_nodes():
-    """A region does not tell the others which nodes it has removed."""
+    """A region does not tell the others which nodes it has removed.
+
+    Failure: some node still accepts messages from a removed region or node.
+    """
     return _instead(LocalRegion, "removed_nodes", ())
 
 
 def keeps_no_rollback_counters():
-    """Nobody notices that a region's disks are from the past."""
+    """Nobody notices that a region's disks are from the past.
+
+    Failure: a region running on outdated disks resurrects deleted values
+    (`node/extensions/regions/rollback_guard.py`).
+    """
     return _instead(RollbackGuard, "remember_counter", lambda rollback_guard, region, counter: None)
 
 
 def pieces_of_any_age():
-    """Each piece of a large state is in time, so the state is."""
+    """Each piece of a large state is in time, so the state is.
+
+    Failure: a stale state arrives after the tombstone has been collected.
+    """
 
     async def send(transfer, piece):
         return await transfer._link.call_in_window(
