@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, cast, get_origin, overload
 
 from dynamo.client.checked_values import checked_value
 from dynamo.client.errors import Undecodable
-from dynamo.client.models import ModelFormat
+from dynamo.client.models.formats import ModelFormat
 from dynamo.client.paths import Name
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
@@ -57,10 +57,16 @@ class Codec(Generic[T]):
         object.__setattr__(self, "decode", decode)
 
 
+@dataclass(frozen=True)
 class ModelCodec(Codec[T]):
     """The codec of a dataclass, a msgspec struct or a pydantic model."""
 
-    __slots__ = ()
+    format: ModelFormat
+
+    def __setstate__(self, state: list[Any]) -> None:
+        if len(state) == 2:  # pickled by 0.7.0 or 0.8.0, which stored only the bound methods
+            state = [*state, state[0].__self__]
+        ModelCodec.__init__(self, *state)
 
 
 def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
@@ -77,7 +83,7 @@ def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
             f" pydantic model, got {given!r:.80}"
         )
     model = ModelFormat(given)
-    return ModelCodec(model.encode, model.decode)
+    return ModelCodec(model.encode, model.decode, model)
 
 
 def encode_with(

@@ -8,8 +8,8 @@ from typing import Any, Generic
 
 from dynamo.client.codecs import NO_CODEC, ModelCodec, T, decode_with, encode_with, is_built_in
 from dynamo.client.errors import Undecodable
-from dynamo.client.round_trips import differences
-from dynamo.client.unknown_fields import UnknownFields
+from dynamo.client.models.round_trips import differences, overridden
+from dynamo.client.models.updates import UnknownFields
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
@@ -40,7 +40,7 @@ class Inheritance(Generic[T]):
         if isinstance(codec, ModelCodec) and not rewrite:
             unknown: UnknownFields[T] = UnknownFields(codec, drop_undeclared=drop_undeclared)
             current = unknown.read(found)
-            codec = ModelCodec(unknown.encode, codec.decode)
+            codec = replace(codec, encode=unknown.encode)
         else:
             if drop_undeclared and not isinstance(codec, ModelCodec):
                 warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
@@ -82,22 +82,28 @@ class Inheritance(Generic[T]):
         return Value(body=b"")
 
     def _decoding_check(self, plain: Value, changed: object) -> Callable[[Value], bool]:
-        """Return a test of whether a value decodes to `changed`, or to the same as `plain`."""
+        """Return a test of whether a value decodes to `changed` at least as well as `plain`."""
         codec = self._codec
 
         def is_read_correctly(candidate: Value) -> bool:
             with suppress(Exception):  # a wrong label can make a decoder raise anything
                 read = decode_with(candidate, codec)
-                if not any(differences(changed, read)):
+                if not (found := list(differences(changed, read))):
                     return True
                 try:
                     expected, again = decode_with(plain, codec), decode_with(plain, codec)
                 except Undecodable:  # the decoder needs an inherited attribute
                     return True
-                unstable = {one.path for one in differences(expected, again)}
-                if () in unstable:  # the objects cannot be compared
-                    return encode_with(read, codec).body == encode_with(expected, codec).body
-                return all(one.path in unstable for one in differences(expected, read))
+                is_comparable = all(one.path for one in differences(expected, again))
+                wrong = overridden(found, read, expected, again)
+                if is_comparable and not wrong:
+                    return True
+                if {one.path for one in wrong} - {
+                    one.path for one in differences(changed, expected)
+                }:
+                    return False
+                # These fields differ either way, so they matter only if they come from the body.
+                return encode_with(read, codec).body == encode_with(expected, codec).body
             return False
 
         return is_read_correctly

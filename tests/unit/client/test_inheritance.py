@@ -94,12 +94,13 @@ def test_deflate_encoding_is_kept_only_for_a_compressed_body():
     assert updated(NO_CODEC, b"ab", stored).content_encoding == ""
 
 
-def test_metadata_that_changes_how_the_body_decodes_is_not_inherited():
+@pytest.mark.parametrize("amount", [501, 501.5], ids=["exact", "rounded"])
+def test_metadata_that_changes_how_the_body_decodes_is_not_inherited(amount):
     def decode(value):
         return int(value.body) * (100 if ("unit", "dollars") in value.meta else 1)
 
     stored = Value(body=b"5", meta=(("author", "ann"), ("unit", "dollars")))
-    value = updated(Codec(lambda cents: Value(body=b"%d" % cents), decode), 501, stored)
+    value = updated(Codec(lambda cents: Value(body=b"%d" % cents), decode), amount, stored)
     assert value.meta == (("author", "ann"),)
 
 
@@ -118,3 +119,13 @@ def test_encoder_may_modify_or_reject_the_old_object(old):
     inheritance = Inheritance(Found(siblings=(stored,), context=None, codec=codec))
     assert inheritance.current == old
     assert inheritance.encode({"email": "new"}).indexes == (("email_bin", "new"), *stored.indexes)
+
+
+@pytest.mark.parametrize("rest", [{"author": "ann", "at": 7}, {"author": "bob", "at": 7}, {}])
+def test_metadata_that_the_codec_only_reads_is_inherited(rest):
+    def decode(value):
+        author = dict(value.meta).get("author")
+        return {"text": value.body, "author": author, "at": value.modified_at_ms}
+
+    codec = Codec(lambda page: Value(body=page["text"]), decode)
+    assert updated(codec, {"text": b"2"} | rest, DESCRIBED).meta == DESCRIBED.meta

@@ -22,6 +22,7 @@ from dynamo.client.inheritance import Inheritance
 
 pytestmark = pytest.mark.parametrize("library", ["dataclass", "struct", "pydantic"])
 SEEDS = range(20)
+WRITES_SUBCLASS_FIELDS = "polymorphic_serialization" in pydantic.ConfigDict.__annotations__
 
 # Each type has stored JSON, most of which the class would write differently.
 LEAVES = [
@@ -119,6 +120,10 @@ def test_write_is_read_back_equal_or_reported(library, seed):
         elif hazard == "subclass":
             subclass = codec_for(define(library, {"own": str}, base=schema.child.old))
             instance.one = decode_with(stored(schema.child.document() | {"own": "A77"}), subclass)
+            if library == "pydantic" and not WRITES_SUBCLASS_FIELDS:
+                with pytest.raises(BadRequest, match="'one'"):
+                    encode_with(instance, codec)
+                continue
         elif hazard == "infinity":
             target.free = [float("inf")]
             with pytest.raises(BadRequest, match="free"):
@@ -149,6 +154,7 @@ def change_both(random, schema, instance, document):
         getattr(content["many"], change)()
 
 
+@pytest.mark.filterwarnings("ignore:.*changed nothing:dynamo.UsageWarning")
 @pytest.mark.filterwarnings("ignore:.*recent:dynamo.UsageWarning")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_update_changes_only_what_its_function_changed(library, seed):

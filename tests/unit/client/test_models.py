@@ -1,10 +1,14 @@
 """Dataclasses, msgspec structs and pydantic models as codecs."""
 
+import cProfile
+import enum
 import itertools
 import json
 import pickle
+import warnings
 from collections import deque
 from dataclasses import dataclass, field
+from datetime import UTC, time, tzinfo
 from typing import Annotated, Any, Generic, TypeVar
 from uuid import UUID
 
@@ -45,10 +49,10 @@ class PydanticOrder(pydantic.BaseModel):
 for_each_library = pytest.mark.parametrize("model", [DataclassOrder, StructOrder, PydanticOrder])
 
 
-def updated(model, change, *documents):
+def updated(model, change, *documents, resolve=lambda siblings: siblings[0]):
     """The document that `update` writes, if `change` modifies the first sibling in place."""
     siblings = tuple(Value(body=json.dumps(one).encode()) for one in documents)
-    found = Found(siblings=siblings, context=None, codec=codec_for(model), resolve=lambda xs: xs[0])
+    found = Found(siblings=siblings, context=None, codec=codec_for(model), resolve=resolve)
     inheritance = Inheritance(found)
     change(inheritance.current)
     return json.loads(inheritance.encode(inheritance.current).body)
@@ -112,9 +116,10 @@ def test_unsupported_class_is_rejected():
             codec_for(model)
 
 
-def test_lossy_pydantic_field_is_rejected():
+@pytest.mark.parametrize("secret", [pydantic.SecretStr, pydantic.SecretBytes])
+def test_lossy_pydantic_field_is_rejected(secret):
     class Login(pydantic.BaseModel):
-        token: pydantic.SecretStr
+        token: secret
 
     with pytest.raises(BadRequest, match="'token'"):
         encode_with(Login(token="abc"), codec_for(Login))
@@ -162,12 +167,12 @@ def test_undeclared_fields_of_siblings_are_merged_unless_they_conflict():
         updated(StructOrder, id, *siblings, {"item": "a", "x": 3})
 
 
-def test_update_fails_if_an_old_alias_would_undo_it():
+def test_update_changes_every_stored_spelling_of_a_field():
     class Renamed(pydantic.BaseModel):
         new: int = pydantic.Field(validation_alias=pydantic.AliasChoices("old", "new"))
 
-    with pytest.raises(BadRequest, match="'old'"):
-        updated(Renamed, lambda instance: setattr(instance, "new", 2), {"old": 1})
+    for stored in {"old": 1}, {"old": 1, "new": 1}, {"old": 1, "new": 2}:
+        assert updated(Renamed, lambda one: setattr(one, "new", 2), stored) == {"old": 2, "new": 2}
 
 
 def test_undeclared_fields_follow_items_that_the_class_reorders():
@@ -179,7 +184,8 @@ def test_undeclared_fields_follow_items_that_the_class_reorders():
             self.lines.sort(key=lambda line: line.price)
 
     lines = [{"price": 2, "tax": 5}, {"price": 1}]
-    assert updated(Sorted, id, {"lines": lines}) == {"lines": lines}
+    with pytest.warns(UsageWarning, match="rewrite=True"):
+        assert updated(Sorted, id, {"lines": lines}) == {"lines": lines}
     assert updated(Sorted, lambda one: one.lines.pop(0), {"lines": lines}) == {"lines": lines[:1]}
     with pytest.warns(UsageWarning, match="lines"):
         written = updated(Sorted, lambda one: one.lines.append(Line(0)), {"lines": lines})
@@ -269,7 +275,8 @@ def test_duplicates_in_a_stored_set_are_not_undeclared_fields(base):
 
     line = {"price": 1, "tax": 5}
     stored = {"tags": ["a", "a"], "lines": [line, line]}
-    assert updated(Post, id, stored) == stored
+    with pytest.warns(UsageWarning, match="rewrite=True"):
+        assert updated(Post, id, stored) == stored
 
     def add(post):
         post.lines |= {Line(2)}
@@ -371,7 +378,10 @@ def test_update_does_not_mix_the_formats_of_a_migrating_class():
                 self.unit, self.amount = "cents", self.amount * 100
 
     stored = {"unit": "dollars", "amount": 5, "x": 1}
-    written = updated(Price, lambda price: setattr(price, "amount", 501), stored)
+    with pytest.warns(UsageWarning, match="rewrite=True"):
+        assert updated(Price, id, stored) == stored
+    with pytest.warns(UsageWarning, match="'unit'"):
+        written = updated(Price, lambda price: setattr(price, "amount", 501), stored)
     assert written == {"unit": "cents", "amount": 501, "x": 1}
 
 
@@ -409,6 +419,9 @@ def test_union_member_that_is_read_as_another_class_is_rejected():
     ("kind", "content"),
     [
         (deque[Any], [(1, 2)]),
+        (Annotated[str, pydantic.PlainSerializer(lambda text: text.lower())], "Ann"),
+        (Annotated[list[int], pydantic.PlainSerializer(lambda items: items[:1])], [1, 2]),
+        (Annotated[dict[str, int], pydantic.PlainSerializer(lambda _: {})], {"a": 0}),
         (Annotated[list[str], pydantic.PlainSerializer(sorted)], ["b", "a"]),
         (Annotated[float, pydantic.PlainSerializer(lambda number: round(number, 1))], 0.123),
         (Annotated[str | None, pydantic.PlainSerializer(lambda text: text or "")], None),
@@ -442,3 +455,116 @@ def test_validated_form_is_not_stored_if_it_would_lose_undeclared_fields():
     with pytest.warns(UsageWarning, match="name"):
         written = updated(list[Customer], rename, [{"name": "a", "x": 1}, {"name": "b", "x": 2}])
     assert written == [{"name": "C", "x": 1}, {"name": "D", "x": 2}]
+
+
+def test_converted_dict_key_is_not_duplicated():
+    stored = {UUID(int=1).hex: 1, str(UUID(int=2)): 2}
+    written = updated(dict[UUID, int], lambda counts: counts.update({UUID(int=1): 3}), stored)
+    assert written == stored | {UUID(int=1).hex: 3}
+
+
+def test_warning_about_converted_dict_keys_does_not_blame_the_type():
+    with pytest.warns(UsageWarning, match="different contents"):
+        encode_with(Page({1: 2}), codec_for(Page[Any]))
+
+
+def test_update_removes_only_the_old_name_that_a_validator_reads():
+    class User(pydantic.BaseModel):
+        name: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def migrate(cls, data):
+            return {"name": data["login"]} if "login" in data else data
+
+    others = {f"x{number}": number for number in range(200)}
+    with pytest.warns(UsageWarning, match="'login'"):
+        written = updated(User, lambda user: setattr(user, "name", "b"), {"login": "a"} | others)
+    assert written == {"name": "b"} | others
+
+
+def test_class_that_forbids_extra_fields_can_update_an_alias():
+    class Address(pydantic.BaseModel, populate_by_name=True, extra="forbid"):
+        zip_code: str = pydantic.Field(alias="zipCode")
+
+    with warnings.catch_warnings(action="ignore", category=UsageWarning):
+        written = updated(Address, lambda one: setattr(one, "zip_code", "b"), {"zip_code": "a"})
+    assert set(written.values()) == {"b"}
+
+
+def test_default_that_a_serializer_would_change_is_not_stored():
+    class Card(pydantic.BaseModel):
+        pin: Annotated[str, pydantic.PlainSerializer(lambda _: "hidden")] = "0000"
+
+    assert updated(Card, id, {}) == {}
+
+
+class Status(enum.Enum):
+    UNKNOWN = "unknown"
+
+    @classmethod
+    def _missing_(cls, _value):
+        return cls.UNKNOWN
+
+
+def test_untouched_field_keeps_the_json_of_the_sibling_that_supplied_it():
+    model, first, second = dict[str, Status], {"tea": "refunded"}, {"jam": "disputed"}
+    for union in lambda both: both[0] | both[1], lambda both: both[0].update(both[1]) or both[0]:
+        assert updated(model, id, first, second, resolve=union) == first | second
+    assert updated(model, id, {"tea": "unknown"}, first) == {"tea": "unknown"}
+
+
+def test_update_warns_if_either_sibling_could_have_supplied_a_field():
+    with pytest.warns(UsageWarning, match="cannot keep"):
+        updated(list[Status], id, ["refunded"], ["disputed"], resolve=lambda xs: xs[0] + xs[1])
+
+
+def test_merge_work_is_linear_in_the_number_of_distinct_keys():
+    def calls(size):
+        stored = [{f"id{number}": 1} for number in range(size)]
+        with cProfile.Profile() as profile:
+            updated(list[dict[str, float]], list.pop, stored)
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert calls(400) < 5 * calls(100)
+
+
+class NamedZone(tzinfo):
+    """Like a `ZoneInfo`, it has no offset without a date."""
+
+    def utcoffset(self, _moment):
+        return None
+
+
+@pytest.mark.parametrize("base", [msgspec.Struct, pydantic.BaseModel])
+def test_time_that_loses_its_zone_causes_a_warning(base):
+    class Shop(base):
+        opens: list[time]
+
+    encode_with(Shop(opens=[time(9), time(9, tzinfo=UTC)]), codec_for(Shop))
+    zoned = time(9, tzinfo=NamedZone())
+    with pytest.warns(UsageWarning, match="opens.*zone"):
+        encode_with(Shop(opens=[zoned]), codec_for(Shop))
+    with pytest.warns(UsageWarning, match="opens.*zone"):
+        updated(Shop, lambda shop: shop.opens.append(zoned), {"opens": [], "x": 1})
+
+
+def test_codec_pickled_by_an_earlier_release_is_usable():
+    codec = pickle.loads(
+        b"ccopy_reg\n_reconstructor\np0\n(cdynamo.client.codecs\nModelCodec\nc__b"
+        b"uiltin__\nobject\np1\nNtR(lc__builtin__\ngetattr\np2\n(g0\n(cdynamo.clien"
+        b"t.models\nModelFormat\ng1\nNtRp3\n(lctypes\nGenericAlias\n(c__builtin__\n"
+        b"list\n(c__builtin__\nlong\nttRabVencode\ntRag2\n(g3\nVdecode\ntRab."
+    )
+    assert codec.format == codec_for(list[int]).format
+    assert decode_with(Value(body=b"[1]"), codec) == [1]
+
+
+def test_subclass_in_a_set_is_stored_with_its_fields():
+    @dataclass(frozen=True)
+    class TaxedLine(Line):
+        tax: int
+
+    with pytest.warns(UsageWarning):
+        value = encode_with({TaxedLine(1, 5)}, codec_for(set[Line]))
+    assert json.loads(value.body) == [{"price": 1, "tax": 5}]

@@ -8,27 +8,17 @@ import pickle
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import date, time, timedelta
+from datetime import time
 from enum import Enum
 from itertools import chain
-from numbers import Number
 from operator import attrgetter
 
 import msgspec
 
-from dynamo.client.model_parts import (
-    SCALARS,
-    Json,
-    JsonPath,
-    Part,
-    children,
-    class_layout,
-    content_at,
-    layout_of,
-)
-
-_INEXACT = (Number, date, time, timedelta, Iterator, type(None))
-"""The types that a serializer may approximate. Rounding a timestamp, for example, is deliberate."""
+from dynamo.client.models import pydantic_adapter
+from dynamo.client.models.documents import SCALARS, Json, JsonPath, Part, content_at
+from dynamo.client.models.parts import children, class_layout, layout_of, parts_by_path
+from dynamo.client.models.pydantic_adapter import EXTRA_FIELDS, IS_ROOT_MODEL, VALIDATOR
 
 
 class Cause(Enum):
@@ -36,7 +26,9 @@ class Cause(Enum):
 
     VALIDATED = "will be read back with a different value, because the class changes it on reading"
     RETYPED = "will be read back as {read} instead of {written}; declare its exact type"
-    ROUNDED = "will be read back with a different value, because its serializer is not exact"
+    CONVERTED = "will be read back with different contents; check its declared type and aliases"
+    NO_ZONE = "will be read back without its time zone; store the zone in a separate field"
+    INEXACT = "will be read back with a different value, because its serializer is not exact"
     EXCLUDED = "is not stored, because the class excludes it from its JSON"
     NOT_FINITE = "is NaN or infinity, which JSON cannot represent; use None instead"
     WRONG_CLASS = (
@@ -44,11 +36,6 @@ class Cause(Enum):
         " tag field"
     )
     LOST = "would lose its value; give it a type, alias or serializer that preserves it in JSON"
-
-    @property
-    def destroys_data(self) -> bool:
-        """Whether the write must be rejected. Other causes only warrant a warning."""
-        return self in (Cause.NOT_FINITE, Cause.WRONG_CLASS, Cause.LOST)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,64 +45,75 @@ class Difference:
     path: JsonPath
     written: Part
     read: Part
-    is_excluded: bool = False
-    is_unreadable: bool = False
+    known_cause: Cause | None = None
 
     def cause(self, written_document: Json, read_document: Json) -> Cause:
         """Classify the difference, given the JSON of both instances."""
         written, read = self.written, self.read
         content = content_at(written_document, self.path)
-        if self.is_excluded:
+        if self.known_cause is Cause.EXCLUDED:
             return Cause.EXCLUDED
-        if loss := Cause.LOST if self.is_unreadable else loss_in(written, content):
-            return loss
+        evidence = _revealed(read) if content is msgspec.UNSET else content
+        if cause := loss_in(written, evidence, read) or self.known_cause:
+            return cause
+        if isinstance(written, set | frozenset) and isinstance(read, set | frozenset):
+            bases = {base for one in written if layout_of(one) for base in type(one).__mro__[1:]}
+            if not bases.isdisjoint(map(type, read)):
+                return Cause.CONVERTED  # the validated form would lack the fields of a subclass
         if type(written) is type(read) or read is None or written is None:
             if content is msgspec.UNSET and written_document != read_document:
                 return Cause.VALIDATED  # a custom serializer has changed the document's structure
             if content != content_at(read_document, self.path) or content == written:
                 return Cause.VALIDATED
-            if read is not None and (isinstance(written, _INEXACT) or _is_reordered(written, read)):
-                return Cause.ROUNDED
-            return Cause.RETYPED if _has_same_size(written, read) else Cause.LOST
-        # `Box(...)` and `Box[int](...)` are instances of the same generic pydantic model.
-        origin = getattr(read, "__pydantic_generic_metadata__", {}).get("origin") or type(read)
+            return Cause.CONVERTED if isinstance(written, dict | set | frozenset) else Cause.INEXACT
+        origin = pydantic_adapter.generic_origin(read)
         if layout_of(written) and layout_of(read) and not isinstance(written, origin):
             return Cause.WRONG_CLASS
         return Cause.RETYPED
 
 
-def _is_reordered(written: Part, read: Part) -> bool:
-    """Whether two sequences hold the same scalars."""
-    return (
-        isinstance(written, list | tuple)
-        and SCALARS.issuperset(map(type, written))
-        and sorted(map(repr, written)) == sorted(map(repr, read))
-    )
+def _revealed(part: Part) -> Part:
+    return part.get_secret_value() if hasattr(part, "get_secret_value") else part
 
 
-def _has_same_size(written: Part, read: Part) -> bool:
-    return isinstance(written, dict | set | frozenset) and len(written) == len(read or ())
-
-
-def loss_in(part: Part, content: Json) -> Cause | None:
-    """Look for information in `part` that its JSON `content` lacks."""
+def loss_in(part: Part, content: Json, read: Part = None) -> Cause | None:
+    """Look for a non-finite number, a secret or a subclass's field that the JSON lacks."""
     if isinstance(part, float) and not math.isfinite(part) and content is None:
         return Cause.NOT_FINITE
-    if hasattr(part, "get_secret_value") and content == str(part) != part.get_secret_value():
-        return Cause.LOST
-    layout = layout_of(part)
-    if isinstance(part, dict) and isinstance(content, dict) and len(content) < len(part):
-        return Cause.LOST
+    if (secret := _revealed(part)) is not part and content != secret:
+        return Cause.LOST if content in (str(part), "**********", b"**********") else None
+    layout, theirs = layout_of(part), children(read)
+    is_subclass = type(read) in type(part).__mro__[1:] and not isinstance(part, msgspec.Struct)
     for step, child in children(part).items() if isinstance(content, dict | list) else ():
-        inner = content_at(content, (step,))
-        if inner is not msgspec.UNSET:
-            if loss := loss_in(child, inner):
+        if (inner := content_at(content, (step,))) is not msgspec.UNSET:
+            if loss := loss_in(child, inner, theirs.get(step)):
                 return loss
         elif child is None or child is msgspec.UNSET:
             continue
-        elif layout and step not in layout.excluded and not isinstance(part, msgspec.Struct):
+        elif is_subclass and layout and step not in theirs and step not in layout.excluded:
             return Cause.LOST
     return None
+
+
+def lost_zones(written: Part, read: Part) -> Iterator[Difference]:
+    """Yield the times that lose a named zone, which `==` ignores because it has no fixed offset."""
+    ours = parts_by_path(written)
+    zoned = {path for path, part in ours.items() if isinstance(part, time) and part.tzinfo}
+    for path, part in parts_by_path(read).items() if zoned else ():
+        if path in zoned and isinstance(part, time) and not part.tzinfo:
+            yield Difference(path, ours[path], part, Cause.NO_ZONE)
+
+
+def overridden(found: list[Difference], read: Part, plain: Part, again: Part) -> list[Difference]:
+    """Select the differences due to inherited data. `plain` and `again` are read without it."""
+    paths = {one.path for one in differences(plain, read)}
+    paths -= {one.path for one in differences(plain, again)}  # such as the time of the read
+    parents = {path[:length] for path in paths for length in range(len(path) + 1)}
+    return [
+        one
+        for one in found
+        if one.path in parents or any(one.path[:end] in paths for end in range(len(one.path)))
+    ]
 
 
 def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Difference]:
@@ -125,22 +123,21 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
     ours, theirs = children(written), children(read)
     layout = layout_of(written)
     is_same_type = type(written) is type(read)
-    if layout and is_same_type and getattr(written, "__pydantic_root_model__", False):
+    if layout and is_same_type and getattr(written, IS_ROOT_MODEL, False):
         yield from differences(written.root, read.root, path)
         return
     if layout and layout_of(read):
         if not is_same_type or ours.keys() != theirs.keys():
             yield Difference(path, written, read)
-    elif not (is_same_type and _have_same_keys(written, read)) or _is_reordered(written, read):
+    elif not (is_same_type and _have_same_keys(written, read)):
         if not (is_same_type and _have_same_state(written, read)):
             yield Difference(path, written, read)
         return
     for step, child in ours.items():
-        if layout and step in layout.excluded:
+        if layout and (step in layout.excluded or step in layout.unreadable):
             if not are_equal(child, theirs.get(step)):
-                yield Difference((*path, step), child, theirs.get(step), is_excluded=True)
-        elif layout and step in layout.unreadable and not are_equal(child, theirs.get(step)):
-            yield Difference((*path, step), child, theirs.get(step), is_unreadable=True)
+                cause = Cause.EXCLUDED if step in layout.excluded else Cause.CONVERTED
+                yield Difference((*path, step), child, theirs.get(step), cause)
         elif step in theirs:
             yield from differences(child, theirs[step], (*path, step))
 
@@ -162,7 +159,7 @@ def _have_same_state(first: Part, second: Part) -> bool:
 def are_equal(first: Part, second: Part) -> bool:
     """Like `==`, but False if the objects cannot be compared."""
     try:
-        if hasattr(type(first), "__pydantic_validator__") or type(first) is list:
+        if hasattr(type(first), VALIDATOR) or type(first) is list:
             return _are_columns_equal([first], [second])
         return bool(first == second)
     except (TypeError, ValueError, AttributeError, ArithmeticError, RecursionError):
@@ -181,12 +178,12 @@ def _are_columns_equal(ours: list[Part], theirs: list[Part]) -> bool:
             [*chain.from_iterable(ours)], [*chain.from_iterable(theirs)]
         )
     layout = class_layout(ours[0].__class__)
-    if not layout or layout.excluded or not hasattr(kind, "__pydantic_extra__"):
+    if not layout or layout.excluded or not hasattr(kind, EXTRA_FIELDS):
         return ours == theirs
     names = [*layout.attributes.values()]
     if all(type(getattr(ours[0], name)) in SCALARS for name in names):
         names = ["__dict__"]
     return all(
         _are_columns_equal([*map(getter, ours)], [*map(getter, theirs)])
-        for getter in map(attrgetter, [*names, "__pydantic_extra__"])
+        for getter in map(attrgetter, [*names, EXTRA_FIELDS])
     )

@@ -1,32 +1,19 @@
-"""Stores dataclasses, msgspec structs and pydantic models as JSON.
+"""Stores dataclasses, msgspec structs and pydantic models as JSON."""
 
-pydantic is imported only for a class that was defined with it, so it is not a dependency.
-"""
-
-import inspect
 import json
 import re
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
 from functools import lru_cache
-from importlib import import_module
 from typing import Any, get_args, get_origin
 
 import msgspec
 
 from dynamo.client.errors import FieldError
-from dynamo.client.model_parts import (
-    Json,
-    Part,
-    children,
-    class_layout,
-    layout_of,
-    parse,
-    parts_by_path,
-    serialize,
-)
-from dynamo.client.model_parts import field_path as field_path
-from dynamo.client.round_trips import Cause, Difference, differences, loss_in
+from dynamo.client.models import pydantic_adapter
+from dynamo.client.models.documents import Json, Part, field_path, parse, serialize
+from dynamo.client.models.parts import children, class_layout, layout_of, parts_by_path
+from dynamo.client.models.round_trips import Cause, Difference, differences, loss_in, lost_zones
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -47,7 +34,7 @@ class ModelFormat:
 
     def __post_init__(self) -> None:
         model = self.model
-        if any(map(_is_pydantic_v1, _classes_in(model))):
+        if any(map(pydantic_adapter.is_v1, _classes_in(model))):
             raise BadRequest(
                 f"{self._name} cannot be a codec: it uses the pydantic v1 API. Derive it from"
                 " BaseModel of pydantic 2, or use a Codec with its json and parse_raw methods"
@@ -79,7 +66,7 @@ class ModelFormat:
             if cause := loss_in(instance, json.loads(value.body)):
                 raise ValueError(f"{error}. A field {cause.value}") from error
             raise
-        found = list(differences(instance, read))
+        found = self.compare(instance, read)
         if found and (validated := self.review(found, value.body, read)):
             return self.if_read_as(read, validated) or value
         return value
@@ -99,10 +86,15 @@ class ModelFormat:
             return encoded
         # Use the instance's own class, because pydantic would omit the fields of a subclass.
         model: type = self.model if is_generic else type(instance)
-        body: bytes = _validator(model).dump_json(instance, **_dump_options())
+        body: bytes = _validator(model).dump_json(instance, **pydantic_adapter.dump_options())
         if _has_one_way_alias(model):
             return serialize(_with_readable_names(parse(body), instance))
         return body
+
+    def compare(self, written: object, read: object) -> list[Difference]:
+        """Return the differences between an instance and what is read in its place."""
+        zones = lost_zones(written, read) if _has_time_field(self.model) else ()
+        return [*differences(written, read), *zones]
 
     def explain(self, found: list[Difference], body: bytes, read: object) -> dict[Cause, str]:
         """Describe the first difference of each cause. `body` encodes the written instance.
@@ -118,7 +110,7 @@ class ModelFormat:
             what = f"field {field_path(one.path)!r:.200}" if one.path else "this instance"
             types = {"written": type(one.written).__name__, "read": type(one.read).__name__}
             messages[cause] = f"{what} of {self._name} {cause.value.format_map(types)}"
-            if cause.destroys_data:
+            if cause in (Cause.NOT_FINITE, Cause.WRONG_CLASS, Cause.LOST):
                 raise ValueError(messages[cause])
         return messages
 
@@ -128,8 +120,8 @@ class ModelFormat:
         for message in messages.values():
             warn_at_caller(message)
         # If a type has changed, `read` may lack the fields of a subclass.
-        is_validated = Cause.VALIDATED in messages and Cause.RETYPED not in messages
-        return self.dump(read) if is_validated else None
+        is_complete = Cause.RETYPED not in messages and Cause.CONVERTED not in messages
+        return self.dump(read) if is_complete and Cause.VALIDATED in messages else None
 
     def if_read_as(self, expected: object, body: bytes) -> Value | None:
         """Return a value with `body` if it decodes to `expected`. Validators may change it."""
@@ -145,32 +137,19 @@ class ModelFormat:
         Raises:
             ValueError: it is not JSON, or does not match the class (`FieldError`).
         """
-        validator = _validator(self.model)
-        if not _uses_pydantic(self.model):
-            try:
-                return validator.decode(value.body)
-            except msgspec.ValidationError as error:
-                raise _msgspec_field_error(str(error)) from error
-            except msgspec.DecodeError as error:
-                raise ValueError(str(error)) from error
+        if _uses_pydantic(self.model):
+            return pydantic_adapter.decode(self.model, value.body)
         try:
-            return validator.validate_json(value.body)
-        except import_module("pydantic").ValidationError as error:
-            first = error.errors()[0]
-            raise FieldError(field_path(first["loc"]), first["msg"]) from error
+            return _validator(self.model).decode(value.body)
+        except msgspec.ValidationError as error:
+            raise _msgspec_field_error(str(error)) from error
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from error
 
 
 def json_value(body: bytes) -> Value:
     """Return the value that stores a JSON document."""
     return Value(body=body, content_type="application/json")
-
-
-def json_with_computed_fields(instance: object) -> bytes:
-    """Serialize a pydantic instance with its computed fields. Other instances give `{}`."""
-    own_class: type = type(instance)
-    if not _uses_pydantic(own_class):
-        return b"{}"
-    return bytes(_validator(own_class).dump_json(instance, by_alias=True))
 
 
 def _require_finite_numbers(instance: object) -> None:
@@ -185,7 +164,7 @@ def _require_finite_numbers(instance: object) -> None:
 @lru_cache(maxsize=256)
 def _has_custom_equality(model: type) -> bool:
     """Whether `==` may skip a field of a dataclass or struct in `model`, and so hide its loss."""
-    for one in _classes_in_schema(msgspec.inspect.type_info(model)):
+    for one in _classes_in_schema(model):
         code = getattr(one.__eq__, "__code__", None)
         if code and code.co_filename != "<string>":  # generated methods have no source file
             return True
@@ -208,21 +187,27 @@ def _with_readable_names(content: Json, part: Part) -> Json:
 
 @lru_cache(maxsize=256)
 def _has_one_way_alias(model: type) -> bool:
-    layouts = map(class_layout, _classes_in_schema(_validator(model).core_schema))
+    layouts = map(class_layout, _classes_in_schema(model))
     return any(layout and layout.renamed for layout in layouts)
 
 
-def _classes_in_schema(schema: object) -> list[type]:
-    parts = (get_origin(part) or part for part in parts_by_path(schema).values())
+@lru_cache(maxsize=256)
+def _has_time_field(model: type) -> bool:
+    return any(
+        isinstance(part, msgspec.inspect.TimeType) or children(part).get("type") == "time"
+        for part in _schema_parts(model)
+    )
+
+
+def _schema_parts(model: type) -> list[Part]:
+    if _uses_pydantic(model):
+        return [*parts_by_path(_validator(model).core_schema).values()]
+    return [*parts_by_path(msgspec.inspect.type_info(model)).values()]
+
+
+def _classes_in_schema(model: type) -> list[type]:
+    parts = (get_origin(part) or part for part in _schema_parts(model))
     return [part for part in parts if isinstance(part, type)]
-
-
-@lru_cache(maxsize=1)
-def _dump_options() -> dict[str, bool]:
-    """Older pydantic releases omit the fields of a nested subclass, so such a write is rejected."""
-    supported = inspect.signature(import_module("pydantic").TypeAdapter.dump_json).parameters
-    wanted = ("by_alias", "round_trip", "polymorphic_serialization")
-    return {name: True for name in wanted if name in supported}
 
 
 def _classes_in(model: object) -> list[object]:
@@ -230,19 +215,15 @@ def _classes_in(model: object) -> list[object]:
     return [get_origin(model) or model, *nested]
 
 
-def _is_pydantic_v1(model: object) -> bool:
-    return hasattr(model, "__config__") and hasattr(model, "parse_raw")
-
-
 @lru_cache(maxsize=256)
 def _uses_pydantic(model: type) -> bool:
-    return any(hasattr(one, "__pydantic_validator__") for one in _classes_in(model))
+    return any(hasattr(one, pydantic_adapter.VALIDATOR) for one in _classes_in(model))
 
 
 @lru_cache(maxsize=256)
 def _validator(model: type) -> Any:  # noqa: ANN401 - pydantic may not be installed
     if _uses_pydantic(model):
-        return import_module("pydantic").TypeAdapter(model)
+        return pydantic_adapter.type_adapter(model)
     return msgspec.json.Decoder(model)
 
 

@@ -9,23 +9,15 @@ contains. Documents cannot show whether an object was modified or replaced by an
 the identity of the Python object decides whether a changed object can keep its undeclared fields.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
 import msgspec
 
-from dynamo.client.model_parts import (
-    Json,
-    JsonPath,
-    Part,
-    children,
-    field_path,
-    layout_of,
-    parse,
-    serialize,
-)
-from dynamo.client.models import json_with_computed_fields
+from dynamo.client.models.documents import Json, JsonPath, Part, content_at, field_path, serialize
+from dynamo.client.models.parts import children, layout_of
+from dynamo.client.models.pydantic_adapter import with_computed_fields
 from dynamo.errors import BadRequest
 
 REPLACED = "its object was replaced instead of being modified in place"
@@ -46,7 +38,11 @@ class Merge:
     Attributes:
         parts: The objects that were decoded from the document, by their original paths.
         resolved: Likewise, the objects that the application received after siblings were resolved.
+        obsolete: The old field names to remove, each with the class that reads it.
+        copied: Likewise, the names that the result keeps although their class does not write them.
         undeclared: The undeclared fields that the result keeps.
+        divergent: The unchanged fields whose stored JSON differs from the class's encoding.
+        lost: The unchanged fields whose stored JSON the result may not keep.
         orphans: An undeclared field of each stored list item that may have been replaced.
         kept: The stored list items that the result keeps.
         shortened: The lists that lose stored items because the class ignores them.
@@ -56,7 +52,11 @@ class Merge:
     resolved: dict[JsonPath, object]
     unchanged: Unchanged = Unchanged.STORED_OR_DEFAULT
     drop_undeclared: bool = False
+    obsolete: frozenset[tuple[type, str]] = frozenset()
+    copied: list[tuple[type, str]] = field(default_factory=list)
     undeclared: list[JsonPath] = field(default_factory=list)
+    divergent: list[JsonPath] = field(default_factory=list)
+    lost: list[JsonPath] = field(default_factory=list)
     orphans: dict[tuple[JsonPath, bytes], JsonPath] = field(default_factory=dict)
     kept: set[tuple[JsonPath, bytes]] = field(default_factory=set)
     shortened: list[JsonPath] = field(default_factory=list)
@@ -72,7 +72,7 @@ class Merge:
         if _is_same(stored, original):
             return modified
         if type(stored) is type(original) is type(modified):
-            if isinstance(part, dict) and (spelling := _stored_keys(stored, original)):
+            if isinstance(part, dict) and (spelling := self._stored_keys(stored, original)):
                 stored = dict(zip(original, stored.values(), strict=True))
                 merged = self._merge_object(stored, original, modified, part, path)
                 return {spelling.get(key, key): content for key, content in merged.items()}
@@ -83,14 +83,27 @@ class Merge:
                 return [*self._merge_object(first, second, third, part, path).values()]
             if isinstance(stored, list):
                 return self._merge_list(stored, original, modified, part, path)
-        if self.unchanged is not Unchanged.REENCODED and _is_same(original, modified):
-            return stored
-        return modified
+        if not _is_same(original, modified):
+            return modified
+        self.divergent.append(path)
+        return modified if self.unchanged is Unchanged.REENCODED else stored
+
+    def _stored_keys(self, stored: Json, original: Json) -> dict[str, str]:
+        """Return the stored spelling of the dict keys that the class converts, such as UUIDs."""
+        if not isinstance(stored, dict) or len(stored) != len(original):
+            return {}
+        pairs = {ours: key for ours, key in zip(original, stored, strict=True) if ours != key}
+        may_guess = self.unchanged is not Unchanged.REENCODED and not self.drop_undeclared
+        is_plausible = may_guess or all(ours.lower() == key.lower() for ours, key in pairs.items())
+        return pairs if is_plausible and pairs.keys().isdisjoint(stored) else {}
 
     def _merge_object(
         self, stored: Json, original: Json, modified: Json, part: Part, path: JsonPath
     ) -> Json:
         merged, inner, layout = {}, children(part), layout_of(part)
+        aliases = layout.aliases if layout else {}
+        by_field = {aliases[name]: stored[name] for name in reversed(aliases) if name in stored}
+        stored = by_field | stored
         for name, content in modified.items():
             if name not in original:
                 merged[name] = content
@@ -101,13 +114,18 @@ class Merge:
             elif self.unchanged is not Unchanged.STORED_ONLY or content != original[name]:
                 merged[name] = content
         for name, content in stored.items():
-            if name in original or name in modified:
+            if name in original or name in modified or (type(part), name) in self.obsolete:
                 continue
             if layout and name in layout.computed:
-                merged[name] = parse(json_with_computed_fields(part)).get(name, content)
+                merged[name] = with_computed_fields(part).get(name, content)
             elif name in inner:
                 merged[name] = content
             elif not self.drop_undeclared:
+                self.copied.append((type(part), name))
+                if (main := aliases.get(name)) in merged:  # other readers may use either name
+                    is_unchanged = _is_same(original.get(main), modified.get(main))
+                    merged[name] = content if is_unchanged else merged[main]
+                    continue
                 if path and not self._was_read_at(path, part) and original != modified:
                     raise cannot_preserve((*path, name), REPLACED)
                 self.undeclared.append((*path, name))
@@ -131,6 +149,8 @@ class Merge:
         origins = self._original_positions(original, modified, items, path)
         is_rearranged = [*sources.values()] != [*range(len(stored))]
         is_rewritten = is_reencoded or self.drop_undeclared
+        if is_rearranged and not self.drop_undeclared:
+            self.divergent.append(path)
         if is_rearranged and not is_rewritten and _is_same(original, modified):
             return stored
         if is_rearranged and modified:
@@ -211,8 +231,12 @@ class ValidationMerge(Merge):
         return origins | {after[at]: before[index] for at, index in pairs.items()}
 
 
-def combine(first: Json, second: Json, modified: Json, path: JsonPath = ()) -> Json:
-    """Combine the merges with two siblings. For a declared field, the first one takes precedence.
+def combine(
+    first: Json, second: Json, modified: Json, chosen: Json, lost: list[JsonPath], path: JsonPath
+) -> Json:
+    """Combine the merges with two siblings. `chosen` is the one that the resolver returned, if any.
+
+    If either could have supplied a field, the first takes precedence, and `lost` receives the path.
 
     Raises:
         BadRequest: they disagree about an undeclared field.
@@ -223,7 +247,8 @@ def combine(first: Json, second: Json, modified: Json, path: JsonPath = ()) -> J
         combined = first | second
         for name in filter(second.__contains__, first):
             if name in modified:
-                combined[name] = combine(first[name], second[name], modified[name], (*path, name))
+                inner = first[name], second[name], modified[name], content_at(chosen, (name,))
+                combined[name] = combine(*inner, lost, (*path, name))
             elif first[name] != second[name]:
                 raise cannot_preserve((*path, name), "it differs between siblings")
         return combined
@@ -235,8 +260,13 @@ def combine(first: Json, second: Json, modified: Json, path: JsonPath = ()) -> J
             len(one) == len(modified) and _stored_positions(one, modified) == in_order
             for one in (first, second)
         ):
-            return [combine(first[at], second[at], modified[at], (*path, at)) for at in in_order]
+            items = enumerate(zip(first, second, modified, strict=True))
+            return [combine(*inner, msgspec.UNSET, lost, (*path, at)) for at, inner in items]
         raise cannot_preserve(path, "it differs between siblings")
+    if not _is_same(first, chosen):
+        if _is_same(first, modified):
+            return second
+        lost.append(path)
     return first
 
 
@@ -253,15 +283,16 @@ def _stored_positions(
         [item if isinstance(item, dict) else {"": item} for item in items]
         for items in (original, stored)
     )
-    intact, is_converted = [], False
-    for name in {name for item in ours for name in item}:
-        decoded, source = ([item.get(name) for item in items] for items in (ours, theirs))
-        if decoded == source or Counter(map(serialize, decoded)) <= Counter(map(serialize, source)):
-            intact.append(name)
-        elif any(not isinstance(content, dict | list | None) for content in source):
+    intact, is_converted, sources = set(), False, _columns(theirs)
+    for name, decoded in _columns(ours).items():
+        source = sources[name]
+        is_cleared = len(ours) - len(decoded) > len(theirs) - len(source)
+        if not is_cleared and Counter(map(serialize, decoded)) <= Counter(map(serialize, source)):
+            intact.add(name)
+        elif any(not isinstance(content, dict | list) for content in source):
             is_converted = True
     wanted, offered = (
-        {at: serialize([*map(item.get, intact)]) for at, item in enumerate(items)}
+        {at: _fingerprint(item, intact) for at, item in enumerate(items)}
         for items in (ours, theirs)
     )
     if must_be_unique or len(stored) != len(original) or (is_converted and not may_guess):
@@ -271,13 +302,19 @@ def _stored_positions(
     return _match(wanted, offered)
 
 
-def _stored_keys(stored: Json, original: Json) -> dict[str, str]:
-    """Return the stored spelling of dict keys whose case the class changes, as for a UUID."""
-    if not isinstance(stored, dict) or stored.keys() == original.keys():
-        return {}
-    if [*map(str.lower, stored)] != [*map(str.lower, original)]:
-        return {}
-    return dict(zip(original, stored, strict=True))
+def _columns(items: list[Json]) -> dict[str, list[Json]]:
+    """Return the values of each field, other than null."""
+    columns: dict[str, list[Json]] = defaultdict(list)
+    for item in items:
+        for name, content in item.items():
+            column = columns[name]
+            if content is not None:
+                column.append(content)
+    return columns
+
+
+def _fingerprint(item: Json, names: set[str]) -> bytes:
+    return serialize(sorted(one for one in item.items() if one[0] in names and one[1] is not None))
 
 
 def _match(wanted: dict[int, bytes], offered: dict[int, bytes]) -> dict[int, int]:

@@ -1,0 +1,67 @@
+"""Relates the objects in a model instance to the parts of its JSON document. Pure.
+
+The result is incomplete if a class has a custom serializer that changes the document's structure.
+"""
+
+from collections import deque
+from dataclasses import fields, is_dataclass
+from functools import lru_cache
+
+import msgspec
+
+from dynamo.client.models.documents import SCALARS, JsonPath, Layout, Part
+from dynamo.client.models.pydantic_adapter import (
+    EXTRA_FIELDS,
+    IS_ROOT_MODEL,
+    VALIDATOR,
+    model_layout,
+)
+
+
+def layout_of(part: Part) -> Layout | None:
+    """Return the layout of a dataclass, struct or pydantic instance, and None for other objects."""
+    return class_layout(part.__class__)
+
+
+@lru_cache(maxsize=1024)
+def class_layout(model: Part) -> Layout | None:
+    """Like `layout_of`, for a class."""
+    if issubclass(model, msgspec.Struct):
+        config, names = model.__struct_config__, model.__struct_fields__
+        if config.array_like:
+            return Layout(dict(enumerate(names, start=0 if config.tag is None else 1)))
+        return Layout(dict(zip(model.__struct_encode_fields__, names, strict=True)))
+    if hasattr(model, VALIDATOR):
+        return model_layout(model)
+    if is_dataclass(model):
+        return Layout({field.name: field.name for field in fields(model)})
+    return None
+
+
+def children(part: Part) -> dict[str | int, Part]:
+    """Return the objects directly inside `part`, by their JSON name or position."""
+    if layout := layout_of(part):
+        if "root" in layout.attributes and getattr(part, IS_ROOT_MODEL, False):
+            return children(part.root)
+        found = {step: getattr(part, name, None) for step, name in layout.attributes.items()}
+        return found | (getattr(part, EXTRA_FIELDS, None) or {})
+    if isinstance(part, dict):
+        return {str(getattr(key, "value", key)): child for key, child in part.items()}
+    if isinstance(part, list | tuple | deque | set | frozenset):
+        return dict(enumerate(part))
+    return {}
+
+
+def parts_by_path(instance: object) -> dict[JsonPath, object]:
+    """Map each path to its object, except for the paths of scalars."""
+    parts: dict[JsonPath, object] = {}
+    visited: set[int] = set()  # a field that is not written may refer back to its parent
+    pending: list[tuple[JsonPath, Part]] = [((), instance)]
+    for path, part in pending:
+        parts[path] = part
+        if id(part) not in visited:
+            visited.add(id(part))
+            for step, child in children(part).items():
+                if type(child) not in SCALARS:
+                    pending.append(((*path, step), child))
+    return parts

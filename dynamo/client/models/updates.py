@@ -1,0 +1,200 @@
+"""Preserves whatever a model class cannot reproduce when `update` rewrites a document. Pure.
+
+Decoding and encoding would delete the fields of a newer class, mask secrets and round numbers.
+`merging.py` restores them. A class can read a document in arbitrary ways, so every merged document
+is decoded and compared with the application's instance before it is written.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import product
+from typing import Generic
+
+import msgspec
+
+from dynamo.client.codecs import ModelCodec, T
+from dynamo.client.models import merging
+from dynamo.client.models.documents import JsonPath, content_at, field_path, parse, serialize
+from dynamo.client.models.formats import json_value
+from dynamo.client.models.merging import Merge, Unchanged, ValidationMerge, cannot_preserve
+from dynamo.client.models.parts import parts_by_path
+from dynamo.client.models.round_trips import Cause, Difference, differences, overridden
+from dynamo.client.usage_warnings import warn_at_caller
+from dynamo.client.values import Found
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest
+
+_Names = frozenset[tuple[type, str]]
+_PROBES_MAX = 100  # each one merges and decodes the whole document
+
+
+@dataclass(frozen=True, slots=True)
+class _Sibling:
+    """A stored value, as it was before the application could modify its instance."""
+
+    stored: bytes
+    original: bytes
+    parts: dict[JsonPath, object]
+
+
+class UnknownFields(Generic[T]):
+    """Carries the stored JSON of one read over to the value that replaces it."""
+
+    def __init__(self, codec: ModelCodec[T], *, drop_undeclared: bool = False) -> None:
+        self._format = codec.format
+        self._drop_undeclared = drop_undeclared
+        self._siblings: list[_Sibling] = []
+        self._resolved: dict[JsonPath, object] = {}
+        self._failure: Exception | None = None
+
+    def read(self, found: Found[T]) -> T | None:
+        """Return `found.value`, and record what each sibling was decoded to.
+
+        Decoding the siblings again later would not do, because a default may be random.
+        """
+        current = replace(found, codec=replace(found.codec, decode=self._decode)).value
+        if all(sibling.stored == sibling.original for sibling in self._siblings):
+            self._siblings.clear()
+        elif len(found.siblings) > 1:
+            self._resolved = parts_by_path(current)
+            self._siblings.sort(key=lambda sibling: sibling.parts[()] is not current)
+        return current
+
+    def _decode(self, sibling: Value) -> T:
+        instance: T = self._format.decode(sibling)
+        try:
+            original = self._format.dump(instance)
+        except (TypeError, ValueError, OverflowError) as error:
+            self._failure = error  # matters only if the update writes an instance
+            return instance
+        parts = {(): instance} if original == sibling.body else parts_by_path(instance)
+        self._siblings.append(_Sibling(sibling.body, original, parts))
+        return instance
+
+    def encode(self, instance: T) -> Value:
+        """Encode the result of the application's function.
+
+        Raises:
+            BadRequest: an undeclared field cannot be preserved.
+            ValueError: the instance is invalid, or cannot be stored without loss.
+        """
+        if self._failure is not None and not self._drop_undeclared:
+            raise cannot_preserve((), f"the stored value cannot be encoded ({self._failure})")
+        if not self._siblings:
+            return self._format.encode(instance)
+        modified = self._format.dump(instance)
+        errors: list[Exception] = []
+        for may_remove, unchanged in product((False, True), Unchanged):
+            try:
+                names = self._old_names(instance, modified, unchanged) if may_remove else _Names()
+                return self._merge_and_verify(instance, modified, unchanged, names)
+            except msgspec.DecodeError as error:
+                if self._drop_undeclared:
+                    return self._format.encode(instance)
+                raise cannot_preserve((), f"the JSON cannot be parsed ({error})") from error
+            except (BadRequest, ValueError) as error:
+                errors.append(error)
+        raise errors[0]
+
+    def _old_names(self, instance: T, body: bytes, mode: Unchanged) -> _Names:
+        """Find by bisection the stored names that the class reads in place of the updated ones."""
+
+        def is_correct_without(names: _Names) -> bool:
+            with suppress(Exception):  # a validator may fail on a part of an old format
+                value, _ = self._merge(instance, body, mode, names)
+                return not self._caused_by_merge(instance, self._format.decode(value), body)
+            return False
+
+        _, merge = self._merge(instance, body, mode, frozenset())
+        names, groups = frozenset(merge.copied), [list(dict.fromkeys(merge.copied))]
+        for _ in range(_PROBES_MAX if is_correct_without(names) else 0):
+            group = groups.pop()
+            if is_correct_without(names.difference(group)):
+                names = names.difference(group)
+            elif len(group) > 1:
+                groups += group[::2], group[1::2]
+            if not groups:
+                return names
+        raise ValueError("no old name explains the failure")
+
+    def _merge_and_verify(self, instance: T, body: bytes, mode: Unchanged, old: _Names) -> Value:
+        value, merge = self._merge(instance, body, mode, old)
+        read = self._format.decode(value)
+        if found := self._format.compare(instance, read):
+            _reject_changes_to_excluded_fields(found, value)
+            if wrong := self._caused_by_merge(instance, read, body):
+                self._format.explain(wrong, body, read)
+                if merge.undeclared:
+                    raise cannot_preserve(merge.undeclared[0], "it would change the updated value")
+                raise ValueError(f"field {field_path(wrong[0].path)!r:.200} {Cause.LOST.value}")
+            if Cause.INEXACT in self._format.explain(found, body, read):  # possibly just a default
+                with suppress(BadRequest):
+                    sparse, _ = self._merge(instance, body, Unchanged.STORED_ONLY, old)
+                    if self._format.if_read_as(instance, sparse.body):
+                        value, found = sparse, []
+            if validated := self._format.review(found, body, read):
+                value = self._validated(value, body, validated, read) or value
+        if mode is Unchanged.REENCODED:
+            merge.lost += merge.divergent
+        elif [sibling.original for sibling in self._siblings] == [body]:
+            _warn(merge.divergent, "changed nothing; pass rewrite=True to encode {} again")
+        _warn(merge.lost, "cannot keep the stored JSON of {}, which the function did not change")
+        _warn([(name,) for _, name in old], "removes the old field {}, which would undo the change")
+        _warn(
+            merge.shortened,
+            "removes the stored items of {} that the codec's class discards on reading",
+        )
+        return value
+
+    def _validated(self, value: Value, modified: bytes, validated: bytes, read: T) -> Value | None:
+        """Apply the validators' changes to `value`, unless that could lose an undeclared field."""
+        merge = ValidationMerge({}, {})
+        try:
+            document = merge.merge(parse(value.body), parse(modified), parse(validated), read)
+        except BadRequest:
+            return None
+        return None if merge.orphans else self._format.if_read_as(read, serialize(document))
+
+    def _merge(self, instance: T, body: bytes, mode: Unchanged, old: _Names) -> tuple[Value, Merge]:
+        modified, merges, documents = parse(body), [], []
+        total = Merge({}, self._resolved, mode, self._drop_undeclared, old)
+        for sibling in self._siblings:
+            merge = replace(total, parts=sibling.parts, orphans={}, kept=set())  # shares the lists
+            stored, original = parse(sibling.stored), parse(sibling.original)
+            documents.append(merge.merge(stored, original, modified, instance))
+            merges.append(merge)
+        # Several siblings may hold the same list item, and one copy of it suffices.
+        for item, path in (orphan for merge in merges for orphan in merge.orphans.items()):
+            if not any(item in merge.kept and item not in merge.orphans for merge in merges):
+                raise cannot_preserve(path, merging.REPLACED)
+        first, document = self._siblings[0], documents[0]
+        chosen = parse(first.stored) if first.parts[()] is self._resolved.get(()) else msgspec.UNSET
+        for other in documents[1:]:
+            document = merging.combine(document, other, modified, chosen, total.lost, ())
+        return json_value(serialize(document)), total
+
+    def _caused_by_merge(self, instance: T, read: T, modified: bytes) -> list[Difference]:
+        """Return the differences that `modified`, which has no stored JSON, would not have."""
+        found, plain = list(differences(instance, read)), json_value(modified)
+        with suppress(ValueError):
+            return overridden(found, read, self._format.decode(plain), self._format.decode(plain))
+        return found
+
+
+def _warn(paths: list[JsonPath], message: str) -> None:
+    if names := ", ".join(sorted({repr(field_path(path) or "value") for path in paths})):
+        warn_at_caller(f"update() {message.format(names[:200])}")
+
+
+def _reject_changes_to_excluded_fields(found: list[Difference], merged: Value) -> None:
+    document = parse(merged.body)
+    for one in found:
+        if (
+            one.known_cause is Cause.EXCLUDED
+            and content_at(document, one.path) is not msgspec.UNSET
+        ):
+            raise BadRequest(
+                f"update() cannot change the stored field {field_path(one.path)!r:.200}, which the"
+                " codec's class excludes from its JSON. Nothing was written. Stop excluding the"
+                " field, or replace the whole value with put()"
+            )
