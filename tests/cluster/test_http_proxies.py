@@ -97,8 +97,10 @@ class LossyRelay:
         await asyncio.gather(copy(near_reader, far_writer), copy(far_reader, near_writer))
 
 
-def test_manual_shows_the_shipped_nginx_configuration():
-    assert f"```nginx\n{read_sample('nginx.conf')}```" in MANUAL.read_text()
+def test_manual_links_to_the_shipped_nginx_configuration():
+    link = "../../config/nginx.conf"
+    assert f"]({link})" in MANUAL.read_text()
+    assert (MANUAL.parent / link).read_text() == read_sample("nginx.conf")
 
 
 @in_shared_loop
