@@ -203,9 +203,10 @@ class ClusterConfig:
         type_defaults: Default properties for all bucket types. A type created at run time keeps the
             defaults that were in effect when it was created.
         stragglers_s_max: Time in seconds after which a delayed message between nodes can no longer
-            take effect. It does not limit how late a client's request can arrive. Set it to several
-            times `replica_timeout_s`: if a replica fails a write after this time, no stand-in is
-            used and no hint is stored. Tombstones are kept for at least eight times this long.
+            take effect. It does not limit how late a client's request can arrive, so clients must
+            reset the connection of a write that they abandon. Set it to several times
+            `replica_timeout_s`: if a replica fails a write after this time, no stand-in is used and
+            no hint is stored. Tombstones are kept for at least eight times this long.
             Despite its name, this setting is unrelated to the slow nodes (stragglers) that hedging
             routes around.
     """
