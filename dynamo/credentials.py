@@ -53,17 +53,42 @@ NO_LOGIN: Final[CredentialOptions] = {"user": ""}
 """Client arguments that disable the login, even if environment variables give one."""
 
 
+class CaFile:
+    """A file of trusted CA certificates, which a CA rotation changes while clients are running.
+
+    Attributes:
+        context: a TLS context that trusts only the certificates that were last read from the file.
+    """
+
+    def __init__(self, path: File) -> None:
+        self.context = _tls_context_for(path)
+        self._path = Path(os.fsdecode(path)).absolute()  # the program may change its directory
+        self._reloaded: bytes | None = None
+
+    def reload(self) -> None:
+        """Read the file again. If it is missing or invalid, keep the current certificates."""
+        with suppress(OSError, ConfigError):
+            # Reading a pipe for a second time could block.
+            if self._path.is_file() and (content := self._path.read_bytes()) != self._reloaded:
+                self.context, self._reloaded = _tls_context_for(self._path), content
+
+
 @dataclass(frozen=True, slots=True)
 class Credentials:
     """A login, and the certificate authority (CA) to trust for the nodes' certificates.
 
     Attributes:
         headers: the HTTP headers that carry the login; empty without a login.
-        tls: a context that trusts only the CA file; None to trust the system's CAs.
+        ca_file: the CAs to trust; None to trust the system's CAs.
     """
 
     headers: dict[str, str] = field(default_factory=dict, repr=False)
-    tls: ssl.SSLContext | None = None
+    ca_file: CaFile | None = None
+
+    @property
+    def tls(self) -> ssl.SSLContext | None:
+        """A context that trusts only the CA file, if there is one."""
+        return None if self.ca_file is None else self.ca_file.context
 
     def is_safe_to_send_to(self, url: str) -> bool:
         """Whether the login may be sent to this URL: it has TLS, or is on this machine.
@@ -107,7 +132,7 @@ def find_credentials(
     elif user and password is None:
         password = _password_from_variable()
     ca_file = ca_file or variable(CA_FILE_VARIABLE)
-    return Credentials(_headers(user, password), _tls_context_for(ca_file) if ca_file else None)
+    return Credentials(_headers(user, password), CaFile(ca_file) if ca_file else None)
 
 
 def _password_from_variable() -> str | None:

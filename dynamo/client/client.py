@@ -99,7 +99,8 @@ class Client:
             password: The password. Defaults to `DYNAMO_PASSWORD`.
             login_file: A private file that contains `user:password`, instead of those arguments.
             ca_file: The CA certificate that signed the nodes' certificates. Defaults to
-                `DYNAMO_CA_FILE`, or else to the system's trust store.
+                `DYNAMO_CA_FILE`, or else to the system's trust store. The file is read again when
+                a certificate is not trusted.
 
         Raises:
             ConfigError: An endpoint is invalid, the list is empty, `all_members` is combined with

@@ -22,12 +22,17 @@ from dynamo.tls.names import CA_FILE
 _ROTATION_STEPS: Final = {
     "start": (
         CertificateAuthority.start_rotation,
-        "Give {ca} to all clients, and a new card to linked regions. Then run the `switch` step.",
+        "Give {ca} to all clients, and a new card to linked regions.\n"
+        "Python clients of release 0.9.0 or later reload the file; restart all other clients.\n"
+        "The file contains two certificates. Java's keytool imports only the first certificate of"
+        " a file, so import each one separately.\n"
+        "Then run the `switch` step.",
     ),
     "switch": (CertificateAuthority.switch_to_new_ca, "Then run the `finish` step."),
     "finish": (
         CertificateAuthority.finish_rotation,
-        "Give {ca} to all clients, and a new card to linked regions, to complete the rotation.",
+        "Give {ca} to all clients, and a new card to linked regions, to complete the rotation.\n"
+        "Running clients may trust the old CA until you restart them.",
     ),
 }
 

@@ -18,6 +18,7 @@ from typing import Any
 import aiohttp
 from aiohttp.connector import Connection
 
+from dynamo.credentials import CaFile
 from dynamo.system.sockets import LINGER_RESET
 
 
@@ -56,11 +57,28 @@ _current_use: ContextVar[ConnectionUse | None] = ContextVar("connection_use", de
 
 
 class ReportingConnector(aiohttp.TCPConnector):
-    """Notifies the current `ConnectionUse` before it hands out a connection."""
+    """Notifies the current `ConnectionUse` before it hands out a connection.
+
+    If a certificate is not trusted, it reads the CA file again, since the CA may have been rotated.
+    """
+
+    def __init__(self, ca_file: CaFile | None, **options: Any) -> None:  # noqa: ANN401 - passed through
+        super().__init__(ssl=True if ca_file is None else ca_file.context, **options)
+        self._ca_file = ca_file
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:  # noqa: ANN401 - passed through
         """See `aiohttp.BaseConnector.connect`."""
-        connection = await super().connect(*args, **kwargs)
+        context = self._ssl
+        try:
+            connection = await super().connect(*args, **kwargs)
+        except aiohttp.ClientConnectorCertificateError:
+            if self._ca_file is None:
+                raise
+            self._ca_file.reload()
+            if self._ca_file.context is context:
+                raise
+            self._ssl = self._ca_file.context  # aiohttp has no public setter
+            connection = await super().connect(*args, **kwargs)
         if (use := _current_use.get()) is not None:
             use.on_connected(connection.transport)
         return connection

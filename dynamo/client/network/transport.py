@@ -73,8 +73,9 @@ class Transport:
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
-        tls = credentials.tls or True
-        connector = partial(ReportingConnector, ssl=tls, resolver=ThreadedDnsResolver(), limit=0)
+        connector = partial(
+            ReportingConnector, credentials.ca_file, resolver=ThreadedDnsResolver(), limit=0
+        )
         session = partial(
             aiohttp.ClientSession,
             headers={"User-Agent": f"dynamo-kv/{VERSION}", **credentials.headers},
