@@ -13,6 +13,7 @@ from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.client.update_queue import UpdateQueues
 from dynamo.client.usage_warnings import warn_of_server_warnings, warn_of_stand_ins
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
@@ -43,6 +44,7 @@ class SharedClientState:
     timeout_s: float
     loads: SingleFlightLoads
     endpoints: int = 1
+    updates: UpdateQueues = field(default_factory=UpdateQueues)
     checked: set[Bucket] = field(default_factory=set)
     warned: set[Bucket] = field(default_factory=set)
 

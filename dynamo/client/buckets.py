@@ -2,7 +2,15 @@
 
 import inspect
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar, Unpack
@@ -47,7 +55,7 @@ class BucketClient(SingleKeyRequests[T]):
     """
 
     async def get_many(
-        self, keys: Iterable[Name], **options: Unpack[ReadOptions]
+        self, keys: Iterable[Name] | AsyncIterable[Name], **options: Unpack[ReadOptions]
     ) -> list[Found[T]]:
         """Read any number of keys, up to 1,000 per request, and return the results in order.
 
@@ -62,7 +70,7 @@ class BucketClient(SingleKeyRequests[T]):
         return await pages.run()
 
     async def get_each(
-        self, keys: Iterable[KeyName], **options: Unpack[ReadOptions]
+        self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[ReadOptions]
     ) -> AsyncIterator[tuple[KeyName, Found[T] | DynamoError]]:
         """Like `get_many`, but yield each key with its result or error, in no particular order.
 
@@ -79,7 +87,8 @@ class BucketClient(SingleKeyRequests[T]):
         self,
         values: Mapping[str, T | Value | bytes]
         | Mapping[bytes, T | Value | bytes]
-        | Iterable[tuple[Name, T | Value | bytes] | Put],
+        | Iterable[tuple[Name, T | Value | bytes] | Put]
+        | AsyncIterable[tuple[Name, T | Value | bytes] | Put],
         **options: Unpack[PutOptions],
     ) -> None:
         """Write a dict, key-value pairs, or `Put` items, which can have a context and a TTL.
@@ -93,7 +102,8 @@ class BucketClient(SingleKeyRequests[T]):
 
     async def delete_many(
         self,
-        keys: Iterable[Name | tuple[Name, Context | None]],
+        keys: Iterable[Name | tuple[Name, Context | None]]
+        | AsyncIterable[Name | tuple[Name, Context | None]],
         **options: Unpack[DeleteOptions],
     ) -> list[bool]:
         """Delete any number of keys. Each item is a key, or a pair of a key and a context.
@@ -132,6 +142,9 @@ class BucketClient(SingleKeyRequests[T]):
         Otherwise, concurrent updates create siblings in a bucket with `allow_mult`, and overwrite
         each other in other buckets.
 
+        One client's updates of a key wait in a queue. The queue is not a lock: updates run
+        concurrently if it stalls for about a second, or once they have waited for `retry_s`.
+
         Args:
             key: The key to update.
             change: Receives the current value, or None if there is none. Returns the new value, or
@@ -145,7 +158,7 @@ class BucketClient(SingleKeyRequests[T]):
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
-            retry_s: The time after which no new attempt starts.
+            retry_s: The time after which no retry starts, including the time spent in the queue.
             **options: Options for the read and the write. `timeout_s` applies to each separately.
 
         Returns:
@@ -159,7 +172,9 @@ class BucketClient(SingleKeyRequests[T]):
             DynamoError: If the error is not `definite`, the change is applied once or not at all.
         """
         check_options(options, UpdateOptions)
-        retries = UpdateRetries(self._client_parts.connections, retry_s)
+        retries = UpdateRetries(
+            self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
+        )
         return await retries.retry_until_condition_holds(
             partial(
                 self._try_update,

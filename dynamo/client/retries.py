@@ -18,10 +18,12 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from dynamo.client.answers import HttpAnswer, expect_status
+from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import ConditionFailed
-from dynamo.client.network.connections import Connections
 from dynamo.client.network.endpoint_log import describe_failure, log
 from dynamo.client.requests import checked_timeout_s
+from dynamo.client.update_queue import UpdateTurn
+from dynamo.core.ids import Key
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError
 
@@ -40,15 +42,19 @@ _R = TypeVar("_R")
 
 
 class UpdateRetries:
-    """The backoff and the deadline of one update."""
+    """The turn, the backoff and the deadline of one update."""
 
-    def __init__(self, connections: Connections, retry_s: float) -> None:
+    def __init__(
+        self, shared: SharedClientState, key: Key, retry_s: float, timeout_s: float | None
+    ) -> None:
         """Start the clock.
 
         Raises:
-            BadRequest: `retry_s` is not a finite positive number.
+            BadRequest: `retry_s` or `timeout_s` is not a finite positive number.
         """
-        self._sleep = connections.sleep
+        timeout_s = shared.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
+        self._turn = UpdateTurn(shared.updates, shared.connections, key, timeout_s)
+        self._sleep = shared.connections.sleep
         self._retry_s = retry_s
         self._deadline_s = time.monotonic() + checked_timeout_s(retry_s, "retry_s")
         self._pause_s = 0.0
@@ -64,15 +70,24 @@ class UpdateRetries:
         Raises:
             ConditionFailed: all attempts until the deadline have lost to other writes.
         """
-        while isinstance(result := await attempt(), ConditionFailed):
-            if not await self._pause():
-                result.add_note(
-                    f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"
-                    " changed nothing. Try again, or increase retry_s."
-                )
-                raise result
-            log.debug("update conflicted with a concurrent write; reading the key again")
-        return result
+        with self._turn:
+            await self._turn.wait(self._deadline_s)
+            while isinstance(result := await attempt(), ConditionFailed):
+                if not await self._wait_for_retry():
+                    result.add_note(
+                        f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"
+                        " changed nothing. Try again, or increase retry_s."
+                    )
+                    raise result
+                log.debug("update conflicted with a concurrent write; reading the key again")
+            return result
+
+    async def _wait_for_retry(self) -> bool:
+        """Back off, and wait for this update's turn. Returns False if no time is left."""
+        if not await self._pause():
+            return False
+        await self._turn.wait(self._deadline_s)
+        return time.monotonic() < self._deadline_s
 
     async def write_at_most_once(
         self,

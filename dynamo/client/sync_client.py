@@ -10,6 +10,7 @@ Each method runs its asynchronous counterpart, and has the same parameters and d
 """
 
 from collections.abc import (
+    AsyncIterable,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -183,12 +184,14 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         return run_blocking(write)
 
     @_documented_like(BucketClient.get_many)
-    def get_many(self, keys: Iterable[Name], **options: Unpack[ReadOptions]) -> list[Found[T]]:
+    def get_many(
+        self, keys: Iterable[Name] | AsyncIterable[Name], **options: Unpack[ReadOptions]
+    ) -> list[Found[T]]:
         return run_blocking(self._wrapped.get_many(keys, **options))
 
     @_documented_like(BucketClient.get_each)
     def get_each(
-        self, keys: Iterable[KeyName], **options: Unpack[ReadOptions]
+        self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[ReadOptions]
     ) -> Iterator[tuple[KeyName, Found[T] | DynamoError]]:
         return iterate_blocking(self._wrapped.get_each(keys, **options))
 
@@ -197,7 +200,8 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         self,
         values: Mapping[str, T | Value | bytes]
         | Mapping[bytes, T | Value | bytes]
-        | Iterable[tuple[Name, T | Value | bytes] | Put],
+        | Iterable[tuple[Name, T | Value | bytes] | Put]
+        | AsyncIterable[tuple[Name, T | Value | bytes] | Put],
         **options: Unpack[PutOptions],
     ) -> None:
         run_blocking(self._wrapped.put_many(values, **options))

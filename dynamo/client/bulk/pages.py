@@ -9,7 +9,7 @@ Reads of such keys are repeated as single requests, which the client routes by k
 """
 
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, TypeVar
@@ -95,13 +95,13 @@ class BulkCall(Generic[_Given, _Done]):
         self,
         requests: BucketRequestSender,
         operation: BulkOperation[_Given, _Done],
-        given: Iterable[_Given],
+        given: Iterable[_Given] | AsyncIterable[_Given],
         options: KeyOptions,
     ) -> None:
         self._parameters = query_parameters_of(options, operation.kind)
         if options.get("session") is not None or options.get("request_id") is not None:
             raise BadRequest("session and request_id are supported only for single-key requests")
-        if isinstance(given, str | bytes) or not isinstance(given, Iterable):
+        if isinstance(given, str | bytes) or not isinstance(given, Iterable | AsyncIterable):
             raise BadRequest(f"{operation.name}_many expects a collection, got {given!r:.80}")
         self._client_parts = requests.client_parts
         timeout_s = options.get("timeout_s")
@@ -123,7 +123,7 @@ class BulkCall(Generic[_Given, _Done]):
             BulkError: any other failure.
         """
         # Read the caller's iterable to its end first: if it raises, nothing has been written yet.
-        self._items = list(self._items)
+        self._items = [item async for _, item in _enumerate(self._items)]
         results: list[Any] = [None] * len(self._items)
         async for entry, result in self.iter_results():
             results[entry.position] = result
@@ -140,7 +140,7 @@ class BulkCall(Generic[_Given, _Done]):
         page: list[BulkEntry[_Given]] = []
         names: set[bytes] = set()  # a page writes each key once, so retries cannot reorder
         size_bytes = 0
-        for position, given in enumerate(self._items):
+        async for position, given in _enumerate(self._items):
             try:
                 entry = BulkEntry(position, given, *self._operation.encode(given))
             except BadRequest as error:
@@ -270,6 +270,20 @@ class BulkCall(Generic[_Given, _Done]):
     def _check_no_failure(self) -> None:
         if self._has_failed:
             raise Unreachable("not sent, because an earlier request failed")
+
+
+async def _enumerate(
+    items: Iterable[_Given] | AsyncIterable[_Given],
+) -> AsyncIterator[tuple[int, _Given]]:
+    # Some collections, such as Django's query sets, are both, and `SyncClient` cannot await them.
+    if isinstance(items, Iterable):
+        for pair in enumerate(items):
+            yield pair
+    else:
+        position = 0
+        async for item in items:
+            yield position, item
+            position += 1
 
 
 def _has_missed_replicas(result: BulkResult) -> bool:

@@ -1,6 +1,6 @@
 """Reads of many keys."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from dynamo.client.bucket_requests import BucketRequestSender
@@ -24,7 +24,7 @@ _Key = TypeVar("_Key", bound=Name)
 
 def make_bulk_read_call(
     requests: BucketRequestSender,
-    keys: Iterable[_Key],
+    keys: Iterable[_Key] | AsyncIterable[_Key],
     options: ReadOptions,
     codec: Codec[T],
     resolve: Resolver[T] | None,

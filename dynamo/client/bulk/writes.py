@@ -1,6 +1,6 @@
 """Writes and deletes of many keys."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from dynamo.client.answers import reports_no_value
@@ -47,7 +47,9 @@ class Put(NamedTuple):
 
 async def put_many(
     requests: BucketRequestSender,
-    values: Mapping[Any, Any] | Iterable[tuple[Name, Any] | Put],
+    values: Mapping[Any, Any]
+    | Iterable[tuple[Name, Any] | Put]
+    | AsyncIterable[tuple[Name, Any] | Put],
     options: PutOptions,
     codec: Codec[Any],
     put: Callable[..., Awaitable[None]],
@@ -77,7 +79,9 @@ async def put_many(
 
 
 async def delete_many(
-    requests: BucketRequestSender, keys: Iterable[_Delete], options: DeleteOptions
+    requests: BucketRequestSender,
+    keys: Iterable[_Delete] | AsyncIterable[_Delete],
+    options: DeleteOptions,
 ) -> list[bool]:
     """See `BucketClient.delete_many`."""
     operation = BulkOperation("delete", DeleteOptions, _encode_delete, _key_existed, _too_large)

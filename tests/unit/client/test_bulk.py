@@ -63,6 +63,31 @@ async def test_put_get_and_delete_many(pages_of_two):
         assert await bucket.get_many([]) == []
 
 
+@pytest.mark.parametrize(
+    "listing", [lambda bucket: bucket.list_keys(), lambda bucket: bucket.query("user_bin", "ann")]
+)
+async def test_bulk_methods_accept_async_listings(pages_of_two, listing):
+    async with real() as client:
+        bucket, copy = client.bucket("b", codec=JSON), client.bucket("copy", codec=JSON)
+        keys = ["a/b %41", "é", b"\xff"]
+        await bucket.put_many(Put(key, 1, indexes={"user_bin": "ann"}) for key in keys)
+        await copy.put_many((key, one.value) async for key, one in bucket.get_each(listing(bucket)))
+        assert [one.value for one in await copy.get_many(listing(bucket))] == [1, 1, 1]
+        assert await bucket.delete_many(listing(bucket)) == [True] * 3
+
+
+async def test_nothing_is_deleted_if_async_listing_fails(pages_of_two):
+    async def listing():
+        for key in "abc":
+            yield key
+        raise OSError
+
+    async with node(hangs_up) as one, Client([one.url]) as client:
+        with pytest.raises(OSError):
+            await client.bucket("b").delete_many(listing())
+    assert not one.requests
+
+
 async def test_get_many_matches_single_reads():
     value = Value(body=b"\xff", meta=(("a", "é"),), links=((b"b", b"\xfe", b"t"),))
     async with real() as client:
