@@ -30,9 +30,9 @@ class Shopper:
         self.added = {}
         self.orders = {}
 
-    async def send(self, method, url):
+    async def send(self, method, url, body=None):
         self.requests += 1
-        async with self.http.request(method, url) as response:
+        async with self.http.request(method, url, json=body) as response:
             if response.ok:
                 return await response.json(content_type=None)
             self.errors.append(f"{method} {url}: {response.status} {await response.text()}")
@@ -51,7 +51,7 @@ class Shopper:
                 await self.add_item(shop)
                 await asyncio.sleep(self.random.uniform(0, 2))
             card = self.random.choice(["visa", "visa", "visa", "declined"])
-            self.orders[visit] = await self.send("PUT", f"{shop}/orders/{visit}?card={card}")
+            self.orders[visit] = await self.send("PUT", f"{shop}/orders/{visit}", {"card": card})
             await self.send("GET", f"{shop}/orders")
 
     async def list_orders(self, shop):

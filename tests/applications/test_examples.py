@@ -56,8 +56,8 @@ def test_complete_shop_passes_the_fault_search_and_recovers_from_crashes():
     selection = sized("not (declined or one_owner or every_change)", thorough="")
     arguments = ["docs/examples/fastapi_shop", "-k", selection, f"--dynamo-seeds={SEEDS}"]
     output = search_example(ROOT, *arguments, faults="lose-replies")
-    assert re.search(rf"^{sized(7, thorough=10)} passed", output, re.M), output
-    assert output.count("every single fault") == sized(1, thorough=4), output
+    assert re.search(rf"^{sized(12, thorough=15)} passed", output, re.M), output
+    assert output.count("every single fault") == sized(2, thorough=5), output
 
 
 def test_manual_example_fails_and_its_fix_passes(tmp_path):

@@ -183,7 +183,7 @@ async def test_readme_commands_without_the_tutorial(tmp_path: Path) -> None:
 
 
 async def _check_on_one_cluster(trials: list[Trial], tmp_path: Path) -> None:
-    base_port = free_base_port(8) + 1  # the demo's page is below the nodes, the shop is above
+    base_port = free_base_port(8) + 2  # the shop and the demo's page are below the nodes
     (tmp_path / "docs").symlink_to(ROOT / "docs")
     async with AsyncExitStack() as stack:
         if _types_verbs(trials):

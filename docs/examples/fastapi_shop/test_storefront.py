@@ -5,15 +5,19 @@ pytest docs/examples/fastapi_shop
 
 import asyncio
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
 
-from dynamo import DynamoError
+from dynamo import ConditionFailed, Denied, DynamoError, RateLimited
 from storefront.accounts import SESSION_TTL_S
 from storefront.inventory import INITIAL_STOCK, PRICES_CENTS, Stock
 from storefront.main import create_app
+from storefront.orders import Order
 from storefront.shop import Shop
+
+VISA = {"card": "visa"}
 
 
 @pytest.fixture
@@ -50,11 +54,15 @@ async def attempt(request):
 
 
 async def assert_books_balance(shop):
-    """Ann has either bought and paid for her tea in order o1, or still has it in her cart."""
-    order = await shop.orders.get("o1")
-    sold = 1 if order and order.status == "paid" else 0
+    """Ann has either bought and paid for her tea in one order, or still has it in her cart."""
+    sold = 0
+    for order_id in ("o1", "o2", "o3"):
+        order = await shop.orders.get(order_id)
+        units = 1 if order and order.status == "paid" else 0
+        assert await shop.payments.charged_cents(order_id) == units * PRICES_CENTS["tea"]
+        sold += units
+    assert sold <= 1, "Ann paid for the same item twice"
     assert await shop.inventory.get("tea") == Stock(available=INITIAL_STOCK - sold)
-    assert await shop.payments.charged_cents("o1") == sold * PRICES_CENTS["tea"]
     assert len((await shop.carts.get("ann")).items) == 1 - sold
     assert not await shop.orders.list_unfinished()
 
@@ -62,11 +70,26 @@ async def assert_books_balance(shop):
 async def test_double_click_buys_once(dynamo_simulation, east, browser):
     """Repeating a checkout returns the same order."""
     await browser.post("/cart/tea")
-    await asyncio.gather(browser.put("/orders/o1?card=visa"), browser.put("/orders/o1?card=visa"))
-    order = (await browser.put("/orders/o1?card=visa")).json()
+    await asyncio.gather(browser.put("/orders/o1", json=VISA), browser.put("/orders/o1", json=VISA))
+    order = (await browser.put("/orders/o1", json=VISA)).json()
     assert order["status"] == "paid"
     assert (await browser.get("/orders")).json()["orders"] == [order]
     await assert_books_balance(east)
+
+
+async def test_card_is_required_in_the_body_or_the_url(dynamo_simulation, browser):
+    """The query parameter is deprecated, but works."""
+    await browser.post("/cart/tea")
+    assert (await browser.put("/orders/o1")).status_code == 422
+    assert (await browser.put("/orders/o1?card=visa")).json()["status"] == "paid"
+
+
+async def test_only_invalid_input_is_a_bad_request(dynamo_simulation, east, browser):
+    """The customer cannot correct the shop's own problems."""
+    assert (await browser.get("/orders?continuation=!")).status_code == 400
+    for error in (Denied(403, "denied"), RateLimited("limit", 1), ConditionFailed()):
+        east.inventory.get = AsyncMock(side_effect=error)
+        assert (await browser.get("/stock/tea")).status_code == 503
 
 
 async def test_session_has_a_ttl_and_ends_at_logout(dynamo_simulation, east, browser):
@@ -82,7 +105,7 @@ async def test_partition_leaves_carts_writable_and_orders_partial(dynamo_simulat
     """A server lists only the orders that have a majority of their replicas on its side."""
     for number in range(8):
         await browser.post("/cart/tea")
-        await browser.put(f"/orders/o{number}?card=visa")
+        await browser.put(f"/orders/o{number}", json=VISA)
     async with dynamo_simulation.split("n1,n2", "n3,n4,n5"):
         jam = (await browser.post("/cart/jam")).json()
         rice = await west.carts.add("ann", "rice")
@@ -114,6 +137,31 @@ async def test_recovery_can_overtake_a_slow_checkout(dynamo_simulation, east, we
     assert await west.payments.charged_cents("o1") == PRICES_CENTS["tea"]
     await west.checkout.recover(older_than_s=0)
     assert (await checkout).status == "abandoned"
+    await assert_books_balance(west)
+
+
+@pytest.mark.filterwarnings("ignore::dynamo.PartialResultWarning")
+async def test_recovery_skips_unreachable_data(dynamo_simulation, west):
+    """During a partition, a server still abandons every interrupted order that it can reach."""
+    order_ids = [f"o{number}" for number in range(8)]
+    for order_id in order_ids:
+        await west.orders.create(Order(id=order_id, customer="ann", items={}, placed_at_s=0))
+    async with dynamo_simulation.split("n1,n2", "n3,n4,n5"):
+        await west.checkout.recover()
+        orders = [await attempt(west.orders.get(order_id)) for order_id in order_ids]
+    assert None in orders
+    assert {order.status for order in orders if order} == {"abandoned"}
+
+
+async def test_claims_last_until_the_order_fails(dynamo_simulation, east, west):
+    """A pending or paid order keeps its items, and an abandoned order releases them."""
+    await east.carts.add("ann", "tea")
+    checkout = asyncio.create_task(east.checkout.place_order("o1", "ann", "slow"))
+    await asyncio.sleep(5)
+    assert (await west.checkout.place_order("o2", "ann", "visa")).status == "duplicate"
+    await west.checkout.recover(older_than_s=0)
+    assert (await west.checkout.place_order("o3", "ann", "visa")).status == "paid"
+    assert not await east.claims.acquire(await checkout)
     await assert_books_balance(west)
 
 
@@ -153,6 +201,19 @@ async def test_cart_keeps_every_change(dynamo_simulation, east, west):
     if jam:
         assert jam in items
         assert milk not in items
+
+
+async def test_simultaneous_checkouts_buy_an_item_once(dynamo_simulation, east, west):
+    """Ann checks out in two tabs, which reach different servers. If both fail, she tries again."""
+    await east.carts.add("ann", "tea")
+    await dynamo_simulation.under_faults(
+        attempt(east.checkout.place_order("o1", "ann", "visa")),
+        attempt(west.checkout.place_order("o2", "ann", "visa")),
+    )
+    await west.checkout.recover(older_than_s=0)
+    await west.checkout.place_order("o3", "ann", "visa")
+    await assert_books_balance(west)
+    assert not (await west.carts.get("ann")).items
 
 
 @pytest.mark.dynamo_faults(kill_caller=True)

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter, Cookie, Depends, HTTPException, Path, Request, Response
+from fastapi import APIRouter, Body, Cookie, Depends, HTTPException, Path, Query, Request, Response
 
 from storefront.inventory import PRICES_CENTS, Stock
 from storefront.orders import Order, OrderPage
@@ -33,6 +33,19 @@ async def _require_product(product: str) -> str:
     return product
 
 
+async def _require_card(
+    card: Annotated[str | None, Body(embed=True)] = None,
+    card_in_url: Annotated[str | None, Query(alias="card", deprecated=True)] = None,
+) -> str:
+    # Prefer the body, because servers and proxies write URLs to their logs.
+    if card is not None:
+        return card
+    if card_in_url is not None:
+        return card_in_url
+    raise HTTPException(422, 'the card is missing; send a JSON body such as {"card": "visa"}')
+
+
+Card = Annotated[str, Depends(_require_card)]
 Customer = Annotated[str, Depends(_require_login)]
 Product = Annotated[str, Depends(_require_product)]
 
@@ -87,7 +100,7 @@ async def remove_item(shop: CurrentShop, customer: Customer, item_id: Name) -> N
 
 
 @router.put("/orders/{order_id}")
-async def place_order(shop: CurrentShop, customer: Customer, order_id: Name, card: str) -> Order:
+async def place_order(shop: CurrentShop, customer: Customer, order_id: Name, card: Card) -> Order:
     """Buy the items in the cart. The caller chooses the ID, so a double click buys them once."""
     placed = await shop.checkout.place_order(order_id, customer, card)
     order = placed or await shop.orders.get(order_id)

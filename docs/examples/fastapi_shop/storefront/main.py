@@ -1,7 +1,6 @@
 """The web server: `uvicorn storefront.main:app`."""
 
 import asyncio
-import logging
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,23 +8,18 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from dynamo import BadRequest, DynamoError
+from dynamo import BadRequest, ConditionFailed, Denied, DynamoError, RateLimited
 from storefront.api import router
 from storefront.shop import Shop
 
 DEMO_NODES = ",".join(f"http://127.0.0.1:{port}" for port in range(8098, 8103))
 RECOVERY_INTERVAL_S = 10
 
-log = logging.getLogger(__name__)
-
 
 async def recover_periodically(shop: Shop) -> None:
     """Finish interrupted checkouts, including those of other servers."""
     while True:
-        try:
-            await shop.checkout.recover()
-        except DynamoError as error:
-            log.warning("checkout recovery is postponed: %s", error)
+        await shop.checkout.recover()
         await asyncio.sleep(RECOVERY_INTERVAL_S)
 
 
@@ -47,7 +41,10 @@ def create_app(shop: Shop) -> FastAPI:
     @app.exception_handler(DynamoError)
     async def report_error(_: Request, error: DynamoError) -> JSONResponse:
         # The client has already retried the request wherever that was safe.
-        return JSONResponse({"detail": str(error)}, 400 if isinstance(error, BadRequest) else 503)
+        # Contention and the shop's own grants and rate limits are not the customer's mistakes.
+        is_internal = isinstance(error, ConditionFailed | Denied | RateLimited)
+        status = 400 if isinstance(error, BadRequest) and not is_internal else 503
+        return JSONResponse({"detail": str(error)}, status)
 
     return app
 

@@ -7,7 +7,7 @@ from pydantic import BaseModel
 
 from dynamo import BulkError, Client, ConditionFailed, Found
 
-Status = Literal["pending", "paid", "sold out", "declined", "abandoned"]
+Status = Literal["pending", "paid", "duplicate", "sold out", "declined", "abandoned"]
 
 
 class Order(BaseModel):
@@ -70,8 +70,9 @@ class Orders:
         await self._orders.update(order.id, lambda stored: stored, indexes={"saga_bin": []})
 
     async def list_unfinished(self) -> set[str]:
-        """Return the IDs of orders whose checkout is in progress or was interrupted."""
-        return {order_id async for order_id in self._orders.query("saga_bin", "unfinished")}
+        """Return the IDs of reachable orders whose checkout is in progress or was interrupted."""
+        order_ids = self._orders.query("saga_bin", "unfinished", allow_partial=True)
+        return {order_id async for order_id in order_ids}
 
     async def list_for(self, customer: str, continuation: str | None = None) -> OrderPage:
         """Return a page of a customer's orders, or as many of them as can be reached."""
