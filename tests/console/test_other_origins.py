@@ -22,7 +22,8 @@ async def blank(_request):
 
 
 async def test_example_resolves_conflict_only_from_allowed_origin(browser, tmp_path):
-    blocks, printed = dict(re.findall(r"```(\w+)\n(.*?)```", MANUAL.read_text(), re.DOTALL)), []
+    section = MANUAL.read_text().split("## Resolve a conflict")[1].split("\n## ")[0]
+    blocks, printed = dict(re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL)), []
 
     def allow(config):
         return replace(config, http_origins=(f"http://localhost:{site.port}",))

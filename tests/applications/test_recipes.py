@@ -1,0 +1,146 @@
+"""The manual's own recipes, under the races and faults that break simpler versions of them."""
+
+import asyncio
+import json
+import re
+import subprocess
+
+import pytest
+from pydantic import BaseModel
+
+from dynamo import JSON
+from tests.applications.running import ROOT, passes
+
+
+def read_recipe(page, heading):
+    section = (ROOT / "docs/http" / page).read_text().split(f"## {heading}\n")[1]
+    return re.search(r"```\w+\n(.*?)```", section, re.S)[1]
+
+
+def load_recipe(heading):
+    functions = {}
+    exec(read_recipe("recipes.md", heading), functions)
+    return functions
+
+
+async def open_bucket(client, codec=JSON, *, consistent=True):
+    await client.ensure_bucket_type("app", {"consistent": consistent, "allow_mult": False})
+    return client.bucket("items", bucket_type="app", codec=codec)
+
+
+async def assert_index_and_ttl_are_kept(bucket, key):
+    assert key in [match async for match in bucket.query("owner_bin", "ann")]
+    assert 3000 < (await bucket.get(key)).ttl_s <= 3600
+
+
+def test_follower_publishes_a_write_that_arrives_while_it_publishes_or_fails():
+    recipe = load_recipe("Follow changes")
+    save, follow = recipe["save"], recipe["follow"]
+
+    async def test(simulation):
+        async with simulation.client("n1") as client:
+            bucket = await open_bucket(client)
+            await bucket.put("k", 2, indexes={"owner_bin": "ann"}, ttl_s=3600)
+            await save(bucket, "k", lambda _: 1)
+            published = []
+
+            async def fail(key, value):
+                raise ConnectionError
+
+            async def publish(key, value):
+                published.append(value)
+                if value == 1:
+                    await save(bucket, key, lambda _: 0)
+
+            with pytest.raises(ConnectionError):
+                await follow(bucket, fail)
+            for _ in range(3):
+                await follow(bucket, publish)
+                await asyncio.sleep(1)
+            assert published == [1, 0]
+            await assert_index_and_ttl_are_kept(bucket, "k")
+
+    passes(test)
+
+
+@pytest.mark.filterwarnings("ignore::dynamo.PartialResultWarning")
+def test_follower_continues_during_a_partition_and_catches_up_afterwards():
+    recipe = load_recipe("Follow changes")
+
+    async def test(simulation):
+        async with simulation.client("n3") as client:
+            bucket = await open_bucket(client)
+            expected, mirror = dict.fromkeys("abcdefgh", 1), {}
+            for key in expected:
+                await recipe["save"](bucket, key, lambda _: 1)
+
+            async def publish(key, value):
+                mirror[key] = value
+
+            async with simulation.split("n1,n2", "n3,n4,n5"):
+                await recipe["follow"](bucket, publish)
+            assert 0 < len(mirror) < len(expected)
+            await simulation.recover()
+            await recipe["follow"](bucket, publish)
+            assert mirror == expected
+
+    passes(test)
+
+
+class Item(BaseModel):
+    count: int
+    unit: str = "kg"
+
+
+@pytest.mark.parametrize("consistent", [False, True])
+def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
+    migrate = load_recipe("Migrate every key")["migrate"]
+
+    async def test(simulation):
+        async with simulation.client("n1") as client, simulation.client("n3") as other:
+            items = await open_bucket(client, Item, consistent=consistent)
+            stored = await open_bucket(other, consistent=consistent)
+            for key in "abc":
+                old = {"count": 1, "obsolete": True}
+                await stored.put(key, old, indexes={"owner_bin": "ann"}, ttl_s=3600)
+            await items.update("a", lambda item: item, keep_ttl=True)  # fills the client's caches
+            counts_seen = []
+
+            def upgrade(item):
+                counts_seen.append(item.count)
+                return item
+
+            async def write():
+                await asyncio.sleep(1)
+                await stored.update("a", lambda _: {"count": 2, "unit": "kg"}, keep_ttl=True)
+                await stored.delete("b")
+
+            await simulation.under_faults(migrate(items, upgrade), write())
+            assert [(await stored.get(key)).value for key in "abc"] == [
+                {"count": 2, "unit": "kg"},
+                None,
+                {"count": 1, "unit": "kg"},
+            ]
+            assert counts_seen == [1, 2, 1], "the write did not race with the migration"
+            for key in "ac":
+                await assert_index_and_ttl_are_kept(stored, key)
+
+    passes(test, "pause-caller at 3 for 2s")  # between the first key's read and its write
+
+
+@pytest.mark.parametrize(
+    ("faults", "clicks"),
+    [("lose-replies n1 at 3", 1), ("lose-request at 3", 1), ("kill n1 at 7 for 5s", 3)],
+)
+def test_fetch_counts_each_click_once(faults, clicks):
+    def test(simulation):
+        urls = [f"{simulation.url(node)}/types/app/buckets/clicks" for node in simulation.nodes]
+        calls = f"increment({json.dumps(urls)}, 'a/b')," * clicks
+        program = read_recipe("javascript.md", "Retry safely") + f"await Promise.all([{calls}]);"
+        command = ["node", "--input-type=module", "--eval", program]
+        with simulation.sync_client("n2") as client:
+            client.ensure_bucket_type("app", {"consistent": True})
+            simulation.under_faults(lambda: subprocess.run(command, check=True))
+            assert client.bucket("clicks", bucket_type="app", codec=JSON).get("a/b").value == clicks
+
+    passes(test, faults, real_ports=True)
