@@ -53,11 +53,20 @@ def test_fixed_shop_example_passes():
 
 @pytest.mark.timeout(1800)
 def test_complete_shop_passes_the_fault_search_and_recovers_from_crashes():
-    selection = sized("not (declined or one_owner or every_change)", thorough="")
+    selection = sized("not (declined or one_owner or every_change or tabs)", thorough="not tabs")
     arguments = ["docs/examples/fastapi_shop", "-k", selection, f"--dynamo-seeds={SEEDS}"]
     output = search_example(ROOT, *arguments, faults="lose-replies")
     assert re.search(rf"^{sized(12, thorough=15)} passed", output, re.M), output
-    assert output.count("every single fault") == sized(2, thorough=5), output
+    assert output.count("every single fault") == sized(1, thorough=4), output
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(3600)
+def test_complete_shop_passes_the_fault_search_with_simultaneous_checkouts():
+    options = ["-k", "tabs", f"--dynamo-seeds={SEEDS}", "-pno:cacheprovider", AMPLE]
+    output = pytest_in(ROOT, "docs/examples/fastapi_shop", *options)
+    assert re.search(r"^1 passed", output, re.M), output
+    assert "every single fault" in output, output
 
 
 def test_manual_example_fails_and_its_fix_passes(tmp_path):

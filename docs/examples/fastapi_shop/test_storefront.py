@@ -128,6 +128,17 @@ async def test_last_unit_is_sold_once(dynamo_simulation, east, west):
     assert {order.status for order in orders} == {"paid", "sold out"}
 
 
+async def test_one_of_two_simultaneous_checkouts_wins(dynamo_simulation, east, west):
+    """Both servers read the same cart."""
+    await east.carts.add("ann", "tea")
+    await east.carts.add("ann", "jam")
+    orders = await asyncio.gather(
+        east.checkout.place_order("o1", "ann", "visa"),
+        west.checkout.place_order("o2", "ann", "visa"),
+    )
+    assert {order.status for order in orders} == {"paid", "duplicate"}
+
+
 async def test_recovery_can_overtake_a_slow_checkout(dynamo_simulation, east, west):
     """The original request accepts the decision that recovery has made."""
     await east.carts.add("ann", "tea")
@@ -203,7 +214,7 @@ async def test_cart_keeps_every_change(dynamo_simulation, east, west):
         assert milk not in items
 
 
-async def test_simultaneous_checkouts_buy_an_item_once(dynamo_simulation, east, west):
+async def test_two_tabs_buy_an_item_once(dynamo_simulation, east, west):
     """Ann checks out in two tabs, which reach different servers. If both fail, she tries again."""
     await east.carts.add("ann", "tea")
     await dynamo_simulation.under_faults(
