@@ -103,7 +103,8 @@ def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
             for key in "abc":
                 old = {"count": 1, "obsolete": True}
                 await stored.put(key, old, indexes={"owner_bin": "ann"}, ttl_s=3600)
-            await items.update("a", lambda item: item, keep_ttl=True)  # fills the client's caches
+            first, second, third = keys = [key async for key in items.list_keys()]
+            await items.update(first, lambda item: item, keep_ttl=True)  # fills the client's caches
             counts_seen = []
 
             def upgrade(item):
@@ -112,17 +113,17 @@ def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
 
             async def write():
                 await asyncio.sleep(1)
-                await stored.update("a", lambda _: {"count": 2, "unit": "kg"}, keep_ttl=True)
-                await stored.delete("b")
+                await stored.update(first, lambda _: {"count": 2, "unit": "kg"}, keep_ttl=True)
+                await stored.delete(second)
 
             await simulation.under_faults(migrate(items, upgrade), write())
-            assert [(await stored.get(key)).value for key in "abc"] == [
+            assert [(await stored.get(key)).value for key in keys] == [
                 {"count": 2, "unit": "kg"},
                 None,
                 {"count": 1, "unit": "kg"},
             ]
             assert counts_seen == [1, 2, 1], "the write did not race with the migration"
-            for key in "ac":
+            for key in (first, third):
                 await assert_index_and_ttl_are_kept(stored, key)
 
     passes(test, "pause-caller at 3 for 2s")  # between the first key's read and its write
@@ -130,7 +131,7 @@ def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
 
 @pytest.mark.parametrize(
     ("faults", "clicks"),
-    [("lose-replies n1 at 3", 1), ("lose-request at 3", 1), ("kill n1 at 7 for 5s", 3)],
+    [("lose-replies n1 at 2", 1), ("lose-request at 2", 1), ("kill n1 at 4 for 5s", 3)],
 )
 def test_fetch_counts_each_click_once(faults, clicks):
     def test(simulation):
@@ -143,4 +144,4 @@ def test_fetch_counts_each_click_once(faults, clicks):
             simulation.under_faults(lambda: subprocess.run(command, check=True))
             assert client.bucket("clicks", bucket_type="app", codec=JSON).get("a/b").value == clicks
 
-    passes(test, faults, real_ports=True)
+    assert passes(test, faults, real_ports=True).has_begun_all_faults
