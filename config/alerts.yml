@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: Regions disagree about a replicated bucket, or its initial sync is incomplete. Run dynamo region status.
 
+      - alert: DynamoSaturated
+        expr: avg_over_time(dynamo_saturated[5m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Event loop lag stays high on {{ $labels.instance }}, which has little spare capacity. Add nodes or reduce the load.
+
       - alert: DynamoHiddenWrites
         expr: sum(increase(dynamo_hidden_writes_total[1h])) > 0
         labels: {severity: warning}

@@ -29,6 +29,7 @@ from dynamo.api.pubsub import PubSub
 from dynamo.api.queries import QueryService
 from dynamo.api.readiness import ReadinessCheck
 from dynamo.api.retries import RetryService
+from dynamo.api.saturation import SaturationMeter
 from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
@@ -104,6 +105,8 @@ class Api:
         self.admission = AdmissionControl(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
+        self._saturation = SaturationMeter()
+        node.statistics.add(self._saturation.metrics())
         self.freezes = FreezeGuard(node.stopwatch_s, cpu_s, node.cluster.stragglers_s_max)
         node.statistics.add(self.freezes.metrics())
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
@@ -165,7 +168,7 @@ class Api:
         return AnswerMemoryReservation(self.large_answers, self.memory_bytes_max)
 
     def start(self) -> None:
-        """Start measuring the lag of the event loop, which admission control uses."""
+        """Start measuring the lag of the event loop, for admission control and monitoring."""
         self._stop_ticks()
         loop = asyncio.get_running_loop()
         self._tick_timer = loop.call_later(BEAT_S, self._on_tick, loop.time())
@@ -184,16 +187,21 @@ class Api:
         now_s = asyncio.get_running_loop().time()
         self.start()
         self.admission.update_limit(now_s - since_s)
+        self._saturation.record_timer(since_s + BEAT_S, now_s)
         self._node.statistics.last_minute.take_sample(now_s)
         if self.admission.is_idle:
             self._stop_ticks()
-            self._on_idle_tick()
+            self._schedule_idle_tick()
 
-    def _on_idle_tick(self) -> None:
-        """Sample the statistics at a slow rate while the node is idle.
-
-        The next request starts the measuring of event loop lag again.
-        """
+    def _schedule_idle_tick(self) -> None:
+        """Take samples at a slow rate until the next client request."""
         loop, self.admission.on_request = asyncio.get_running_loop(), self.start
-        self._tick_timer = loop.call_later(time_to_next_tick_s(_IDLE_TICK_S), self._on_idle_tick)
-        self._node.statistics.last_minute.take_sample(loop.time())
+        delay_s = time_to_next_tick_s(_IDLE_TICK_S)
+        self._tick_timer = loop.call_later(delay_s, self._on_idle_tick, loop.time() + delay_s)
+
+    def _on_idle_tick(self, due_s: float) -> None:
+        now_s = asyncio.get_running_loop().time()
+        self._schedule_idle_tick()
+        # A node without clients of its own can still be saturated by requests from its peers.
+        self._saturation.record_timer(due_s, now_s)
+        self._node.statistics.last_minute.take_sample(now_s)

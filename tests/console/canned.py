@@ -20,6 +20,7 @@ def vitals(number):
     return {
         "uptime_s": 90_000,
         "requests_s": 400 + 7 * number,
+        "event_loop_lag_ms": 0.4 * (number % 7),
         "latencies": Latencies(get_p99_ms=4 + number % 3, put_p99_ms=9 + number % 5),
         "keys": 1_200_000 + 999 * number,
         "hints": [KeptHints(target="n17", hints=40 * number, size_bytes=10**6, oldest_age_s=240)]

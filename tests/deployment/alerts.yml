@@ -64,6 +64,8 @@ tests:
       - {series: 'dynamo_region_clock_difference_seconds{instance="e"}', values: 2x90}
       - {series: 'dynamo_region_clock_difference_seconds{instance="f"}', values: 0.5x90}
       - {series: 'dynamo_hidden_writes_total{instance="g"}', values: 0x60 1x30}
+      - {series: 'dynamo_saturated{instance="h"}', values: 1x87 0 1 1}
+      - {series: 'dynamo_saturated{instance="i"}', values: 0x87 1 1 1}
     promql_expr_test:
       - expr: *firing
         eval_time: 90m
@@ -74,6 +76,7 @@ tests:
           - {labels: '{alertname="DynamoClockInDoubt",instance="d"}', value: 1}
           - {labels: '{alertname="DynamoRegionClocksDiffer",instance="e"}', value: 1}
           - {labels: '{alertname="DynamoHiddenWrites"}', value: 1}
+          - {labels: '{alertname="DynamoSaturated",instance="h"}', value: 1}
 
   - name: a dump is overdue after two days, until the next one succeeds
     interval: 5m

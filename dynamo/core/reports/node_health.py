@@ -97,6 +97,9 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         requests_s: Requests per second over the last minute.
         cpu_cores: The process's CPU usage over the last minute, in cores. Null before version
             0.3.0.
+        event_loop_lag_ms: The median event loop lag over the last 30 seconds, which rises with
+            load. Null before version 0.9.0.
+        is_saturated: Whether that lag shows that the node has little spare capacity.
         memory_bytes: Resident memory, excluding cached data pages. Null before version 0.3.0.
         keys: The number of keys on the node, excluding tombstones. Null while the node is counting
             them, and in version 0.1.0.
@@ -144,6 +147,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
     cpu_cores: Amount | None = None
+    event_loop_lag_ms: Amount | None = None
+    is_saturated: bool = False
     memory_bytes: Whole | None = None
     keys: Whole | None = None
     held_bytes: Whole

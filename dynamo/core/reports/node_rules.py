@@ -385,6 +385,21 @@ def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
+def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report the nodes whose event loop lag has stayed high."""
+    if nodes := seen.nodes_where(lambda vitals: vitals.is_saturated):
+        lag_ms = max(seen.vitals[node].event_loop_lag_ms or 0 for node in nodes)
+        yield Finding(
+            Severity.WARN,
+            "Nodes are saturated",
+            f"node-saturated: CPU time is running short on {list_nodes(nodes)}, with a sustained"
+            f" event loop lag of up to {lag_ms:,.0f} ms.",
+            "Yes, but requests may be rejected if the load grows or a node fails.",
+            "Add nodes or reduce the load. If only some nodes are affected, check for unevenly"
+            " distributed clients, hot keys, and other processes that compete for the CPU.",
+        )
+
+
 def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report Redis commands refused as unsupported or forbidden, as clients may hide the errors."""
     if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):

@@ -97,8 +97,9 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
     ]
     findings.sort(key=lambda finding: list(Severity).index(finding.tone))
     first, *also = findings or [replica_rules.healthy_finding(seen)]
-    # Refused commands are a client's mistake, so they are listed but never worsen the verdict.
-    # Otherwise they would block a rolling restart, which waits for a good verdict.
+    # Saturation and refused commands are caused by clients, so they are listed but never worsen the
+    # verdict. Otherwise they would block a rolling restart, which waits for a good verdict.
+    also += node_rules.saturation_findings(seen)
     also += node_rules.refused_command_findings(seen)
     if not outlook.now:  # otherwise the next request would fail again
         also += node_rules.past_request_failure_findings(seen)

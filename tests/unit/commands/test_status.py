@@ -113,6 +113,16 @@ async def test_unprotected_port_is_reported_without_failing_check(node):
     assert (done.exit_code, "reach n2 without a password" in done.stdout) == (0, True)
 
 
+async def test_saturation_is_reported_without_failing_check(node):
+    saturated = {"event_loop_lag_ms": 23.0, "is_saturated": True}
+    is_in(node, situation(3, n1={"event_loop_lag_ms": 0.0}, n2=saturated))
+    done = await run("status --check", node.url)
+    _, _, n1, n2, older_release, *_ = words(done)
+    assert (n1[-2], n2[-2], older_release[-1]) == ("0.0", "23.0", "?")
+    assert "node-saturated" in done.stdout
+    assert (done.exit_code, "Add nodes" in done.stdout) == (0, True)
+
+
 async def test_duplicate_node_is_reported_with_both_addresses(node):
     is_in(node, situation(3, n2={"duplicates": {"n3": "twin:9098"}}))
     assert "example.org:9098 and twin:9098" in (await run("status", node.url)).stdout

@@ -11,6 +11,7 @@ const ROWS_FOLDED = 8;
 const FIGURES = [
   "Requests",
   "CPU",
+  "Loop lag",
   "Memory",
   "Partitions",
   "Data",
@@ -184,9 +185,12 @@ function figures(nodes, health) {
   // Versions before 0.3.0 do not report CPU or memory usage.
   const total = (field, show) =>
     all.some((vitals) => vitals[field] == null) ? "–" : show(sum(all, (vitals) => vitals[field]));
+  // Versions before 0.9.0 do not report event loop lag.
+  const lags = all.map((vitals) => vitals.event_loop_lag_ms);
   return [
     rate(sum(all, (vitals) => vitals.requests_s)),
     total("cpu_cores", (cores) => `${number(100 * cores)}%`),
+    lags.some((ms) => ms == null) ? "–" : latency(Math.max(...lags)),
     total("memory_bytes", size),
     number(sum(nodes, (one) => one.partitions)),
     [`${size(held)} of ${size(whole)}`, meter(held / (whole || 1))],

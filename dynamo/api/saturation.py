@@ -1,0 +1,66 @@
+"""The saturation signal: the event loop lag that a node has sustained recently. Pure.
+
+CPU usage does not show a node's headroom. A node uses a whole core well below its peak throughput,
+and from then on serves more requests by handling larger batches in each event loop iteration. The
+iterations get longer, so the lag keeps rising.
+
+The signal is the median of the mean lag in each second of a window. A burst or stall that affects
+less than half of the window therefore cannot raise it above the lag of the other seconds.
+
+The warning shares its threshold with admission control, which also requires a long queue before it
+rejects requests. As load grows gradually, the warning therefore comes first at any machine speed.
+"""
+
+from collections import deque
+from statistics import fmean, median_low
+from typing import Final
+
+from dynamo.api.admission import LATE_S
+from dynamo.core.support.metrics import Gauge, Metric
+
+WINDOW_S: Final = 30
+
+
+class SaturationMeter:
+    """Computes the sustained event loop lag from the delays of timers."""
+
+    def __init__(self) -> None:
+        self._means_s = deque([0.0] * WINDOW_S, maxlen=WINDOW_S)
+        self._second = 0
+        self._lags_s: list[float] = []  # the samples of `_second`
+
+    @property
+    def lag_s(self) -> float:
+        """The sustained lag."""
+        return round(median_low(self._means_s), 5)
+
+    @property
+    def is_saturated(self) -> bool:
+        """Whether the lag was high for more than half of the window."""
+        return self.lag_s > LATE_S
+
+    def record_timer(self, due_s: float, now_s: float) -> None:
+        """Record that a timer has fired.
+
+        Seconds without a sample are skipped, so a stall of any length counts as one second.
+        """
+        if int(now_s) != self._second and self._lags_s:
+            self._means_s.append(fmean(self._lags_s))
+            self._lags_s.clear()
+        self._second = int(now_s)
+        self._lags_s.append(max(now_s - due_s, 0.0))
+
+    def metrics(self) -> list[Metric]:
+        """The signal and its warning."""
+        return [
+            Gauge(
+                "event_loop_lag_seconds",
+                f"median event loop lag over the last {WINDOW_S} s, which rises with load",
+                lambda: self.lag_s,
+            ),
+            Gauge(
+                "saturated",
+                f"1 if the median event loop lag exceeds {1000 * LATE_S:g} ms",
+                lambda: int(self.is_saturated),
+            ),
+        ]
