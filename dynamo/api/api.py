@@ -105,7 +105,7 @@ class Api:
         self.admission = AdmissionControl(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
-        self._saturation = SaturationMeter()
+        self._saturation = SaturationMeter(cpu_s)
         node.statistics.add(self._saturation.metrics())
         self.freezes = FreezeGuard(node.stopwatch_s, cpu_s, node.cluster.stragglers_s_max)
         node.statistics.add(self.freezes.metrics())

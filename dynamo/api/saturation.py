@@ -12,6 +12,7 @@ rejects requests. As load grows gradually, the warning therefore comes first at 
 """
 
 from collections import deque
+from collections.abc import Callable
 from statistics import fmean, median_low
 from typing import Final
 
@@ -20,11 +21,17 @@ from dynamo.core.support.metrics import Gauge, Metric
 
 WINDOW_S: Final = 30
 
+_BUSY_CORES_MIN: Final = 0.1
+"""Below this CPU usage, lag is caused by imprecise timers or a crowded machine, and not by load."""
+
 
 class SaturationMeter:
     """Computes the sustained event loop lag from the delays of timers."""
 
-    def __init__(self) -> None:
+    def __init__(self, cpu_s: Callable[[], float]) -> None:
+        """`cpu_s` returns the CPU time of this process."""
+        self._cpu_s = cpu_s
+        self._cpu_times_s = deque([cpu_s()], maxlen=WINDOW_S + 1)
         self._means_s = deque([0.0] * WINDOW_S, maxlen=WINDOW_S)
         self._second = 0
         self._lags_s: list[float] = []  # the samples of `_second`
@@ -36,8 +43,9 @@ class SaturationMeter:
 
     @property
     def is_saturated(self) -> bool:
-        """Whether the lag was high for more than half of the window."""
-        return self.lag_s > LATE_S
+        """Whether the node was busy, and its lag was high for more than half of the window."""
+        cores = (self._cpu_times_s[-1] - self._cpu_times_s[0]) / WINDOW_S
+        return self.lag_s > LATE_S and cores >= _BUSY_CORES_MIN
 
     def record_timer(self, due_s: float, now_s: float) -> None:
         """Record that a timer has fired.
@@ -47,6 +55,7 @@ class SaturationMeter:
         if int(now_s) != self._second and self._lags_s:
             self._means_s.append(fmean(self._lags_s))
             self._lags_s.clear()
+            self._cpu_times_s.append(self._cpu_s())
         self._second = int(now_s)
         self._lags_s.append(max(now_s - due_s, 0.0))
 
@@ -60,7 +69,7 @@ class SaturationMeter:
             ),
             Gauge(
                 "saturated",
-                f"1 if the median event loop lag exceeds {1000 * LATE_S:g} ms",
+                f"1 if the node is busy and its median event loop lag exceeds {1000 * LATE_S:g} ms",
                 lambda: int(self.is_saturated),
             ),
         ]

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.simulation
 @pytest.mark.parametrize("requests", [1, 0], ids=["with clients", "without clients"])
 def test_saturated_node_is_reported_and_stays_ready(requests):
     async def start_api(node):
-        api = Api(node)
+        api = Api(node, cpu_s=node.stopwatch_s)
         api.admission.count_started(requests)
         api.start()
         return api

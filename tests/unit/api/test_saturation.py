@@ -8,9 +8,10 @@ from dynamo.api.saturation import WINDOW_S, SaturationMeter
 LIGHT = (WINDOW_S, 0.001)
 
 
-def run(*phases):
+def run(*phases, cores=1.0):
     """The meter after phases of a duration and a lag, and whether it ever reported saturation."""
-    meter, now_s, has_warned = SaturationMeter(), 1000.0, False
+    now_s, has_warned = 1000.0, False
+    meter = SaturationMeter(lambda: cores * now_s)
     for duration_s, lag_s in phases:
         end_s = now_s + duration_s
         while now_s < end_s:
@@ -38,6 +39,11 @@ def test_single_event_causes_no_warning(before, event):
 def test_warning_clears_after_load_drops():
     meter, has_warned = run((60, 0.2), (WINDOW_S / 2 + 2, 0.001))
     assert (has_warned, meter.is_saturated) == (True, False)
+
+
+def test_nearly_idle_node_reports_lag_without_warning():
+    meter, has_warned = run((5 * WINDOW_S, 0.02), cores=0.05)
+    assert (meter.lag_s, has_warned) == (0.02, False)
 
 
 def test_early_timers_count_as_no_lag():
