@@ -23,8 +23,7 @@ from pathlib import Path
 from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
-from dynamo.core.users.passwords import GENERATED_PREFIX
-from dynamo.core.users.registry import LOCAL_ADMIN
+from dynamo.core.users.passwords import GENERATED_PREFIX, LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
 from dynamo.files.private_files import write_atomically
 from dynamo.files.text_files import NotTextError, decode_text, read_text

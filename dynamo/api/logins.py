@@ -18,9 +18,10 @@ from typing import Final, NamedTuple
 from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
+from dynamo.core.users.passwords import LOCAL_ADMIN
 from dynamo.core.users.permissions import Permission, Scope, describe_scope
 from dynamo.core.users.rates import RateLimiter
-from dynamo.core.users.registry import LOCAL_ADMIN, User, UserRegistry
+from dynamo.core.users.registry import User, UserRegistry
 from dynamo.errors import (
     AccessRefused,
     InsecureConnection,

@@ -8,7 +8,7 @@ from typing import Any
 
 from dynamo.client.paths import Option
 from dynamo.core.ids import Bucket
-from dynamo.core.retries.attempts import ATTEMPTS_MAX
+from dynamo.core.retries.limits import ATTEMPTS_MAX
 from dynamo.errors import BadRequest, DynamoError
 
 SMALL_BYTES_MAX = 64 * 1024

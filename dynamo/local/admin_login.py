@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.ids import Address
-from dynamo.core.users.registry import LOCAL_ADMIN
+from dynamo.core.users.passwords import LOCAL_ADMIN
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import load
 

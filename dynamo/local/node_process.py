@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.client.client import Client
 from dynamo.core.ids import NodeId
-from dynamo.core.users.registry import LOCAL_ADMIN
+from dynamo.core.users.passwords import LOCAL_ADMIN
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.admin_login import local_url

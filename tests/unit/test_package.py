@@ -65,3 +65,19 @@ def test_unknown_name_raises_attribute_error():
 def test_import_does_not_load_aiohttp():
     script = "import dynamo, sys; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False, timeout=60).returncode == 0
+
+
+@pytest.mark.slow
+def test_importing_the_clients_does_not_load_heavy_modules():
+    libraries = {
+        *("aiohttp.web", "click", "cryptography", "httptools", "lmdb", "lupa", "msgpack"),
+        *("prometheus_client", "pydantic_core", "rich", "time_machine", "uvloop", "zstandard"),
+    }
+    server_code = {
+        *("chaos", "dynamo.node", "dynamo.settings", "dynamo.core.encoding.codec"),
+        *("dynamo.core.users.registry", "dynamo.core.versioning"),
+    }
+    script = "import sys; from dynamo import Client, SyncClient; print(*sys.modules)"
+    loaded = set(subprocess.check_output([sys.executable, "-c", script], text=True).split())
+    assert "dynamo.client.client" in loaded
+    assert not loaded & (libraries | server_code)

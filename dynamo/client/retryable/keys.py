@@ -7,7 +7,7 @@ idle lanes makes a ledger grow with the client's concurrency rather than with it
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from dynamo.core.retries.ledger import LANES_MAX
+from dynamo.core.retries.limits import LANES_MAX
 
 TIME_MS_MAX = 2**47
 """The latest plausible cluster time. A UUID has 48 bits for it."""

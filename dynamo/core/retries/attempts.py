@@ -9,11 +9,10 @@ from msgspec.structs import astuple
 
 from dynamo.core.encoding.codec.heads import pack_head
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
+from dynamo.core.retries.limits import ATTEMPTS_MAX
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import AttemptRejected
-
-ATTEMPTS_MAX: Final = 255
 
 _ALIAS_PREFIX: Final = b"\xca\x9c"  # lets reports recognize cancellations in a clock
 

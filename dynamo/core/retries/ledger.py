@@ -25,10 +25,10 @@ from typing import Final, NamedTuple
 
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.retries.attempts import Attempt
+from dynamo.core.retries.limits import LANES_MAX
 from dynamo.core.versioning.conditions import Mismatch
 from dynamo.errors import AttemptRejected, CodecError, IdempotencyKeyReused
 
-LANES_MAX: Final = 256
 NO_VERSION: Final = Dot(Actor(bytes(ACTOR_BYTES)), 0)
 
 _TIME_BYTES: Final = 6

@@ -10,6 +10,9 @@ import hashlib
 import re
 from typing import Final
 
+LOCAL_ADMIN: Final = "local-admin"
+"""The user whose password each node keeps in its data directory. This user is never gossiped."""
+
 GENERATED_PREFIX: Final = "dyn_"
 GENERATED_BYTES: Final = 32
 SALT_BYTES: Final = 16

@@ -8,6 +8,7 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.users.changes import UserChange, UserInfo
 from dynamo.core.users.channels import ChannelGrants
+from dynamo.core.users.passwords import LOCAL_ADMIN
 from dynamo.core.users.permissions import (
     ANY,
     OF_CHANNELS,
@@ -20,9 +21,6 @@ from dynamo.core.users.permissions import (
 )
 from dynamo.core.users.records import GRANT, Name, UserRecord, decode_user, user_fact
 from dynamo.errors import BadRequest, UnknownUser
-
-LOCAL_ADMIN: Final = "local-admin"
-"""The user whose password each node keeps in its data directory. This user is never gossiped."""
 
 NAMES_MAX: Final = 2048
 """The most user names. Removed users count too, since their records are kept."""

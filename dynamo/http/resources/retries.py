@@ -5,7 +5,8 @@ from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
-from dynamo.core.retries.attempts import ATTEMPTS_MAX, Attempt
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.retries.limits import ATTEMPTS_MAX
 from dynamo.errors import AttemptRejected, BadRequest
 from dynamo.http.paths import PathNames
 from dynamo.http.request import Headers, HttpRequest

@@ -7,7 +7,7 @@ this machine.
 from pathlib import Path
 from typing import Final
 
-from dynamo.core.users.registry import LOCAL_ADMIN
+from dynamo.core.users.passwords import LOCAL_ADMIN
 from dynamo.credentials import write_login_file
 
 LOCAL_ADMIN_FILE: Final = LOCAL_ADMIN

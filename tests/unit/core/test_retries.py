@@ -19,12 +19,12 @@ from dynamo.core.reports.dots import ActorNames, ActorOwners
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.cancellations import CLOCK_ENTRIES_MAX, context_of_attempt
 from dynamo.core.retries.ledger import (
-    LANES_MAX,
     RecordedResult,
     find_result,
     trim_ledger,
     with_result,
 )
+from dynamo.core.retries.limits import LANES_MAX
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.conditions import ALWAYS, Mismatch
 from dynamo.core.versioning.siblings import EMPTY, Siblings

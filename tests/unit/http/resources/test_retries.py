@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.retries.ledger import LANES_MAX
+from dynamo.core.retries.limits import LANES_MAX
 from dynamo.core.users.permissions import Permission
 from tests.support.http_client import PLAIN, serving_client
 from tests.unit.http.authenticated import ADMIN, front_end
