@@ -92,6 +92,13 @@ CORRECTIONS = [
         must_warn=True,
     ),
     Correction(
+        "update left the previous value under a field's other name, where other classes read it.",
+        releases=["0.7.0", "0.8.0"],
+        steps=["aliases: update an old name"],
+        before=r'{"visits":(\d+),"hits":(?!\1})',
+        after=r'{"visits":(\d+),"hits":\1}',
+    ),
+    Correction(
         "A value that the class's own serializer normalizes was rejected.",
         releases=["0.8.0"],
         steps=[
