@@ -64,9 +64,9 @@ REJECTED = {
 
 @pytest.fixture
 def project(tmp_path):
-    for name in ("orders.py", "test_orders.py"):
-        code = re.search(rf"as `{name}`.*?```python\n(.*?)```", MANUAL, re.S)[1]
-        (tmp_path / name).write_text(code)
+    shutil.copy(ROOT / "docs/examples/fastapi_orders/orders.py", tmp_path)
+    tests = re.search(r"as\s`test_orders.py`.*?```python\n(.*?)```", MANUAL, re.S)[1]
+    (tmp_path / "test_orders.py").write_text(tests)
     (tmp_path / "usage.py").write_text(USAGE)
     return tmp_path
 
