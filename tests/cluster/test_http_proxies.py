@@ -141,6 +141,10 @@ async def test_only_reads_are_retried_after_lost_response(cluster, tmp_path, pro
     relay = LossyRelay()
     async with relay.serving(cluster) as urls, client_through(proxy, tmp_path, urls) as client:
         bucket = client.bucket(proxy)
+        # The retry needs a second node, and nginx briefly avoids each node that loses a response.
+        relay.lose_response_to(b"/keys/lost")
+        assert not await bucket.get("lost")
+        assert relay.requests == 2
         for write in (
             partial(bucket.put, "lost", b"1", if_none_match=True),
             partial(bucket.put, "lost", b"2", if_match="*"),
@@ -151,10 +155,7 @@ async def test_only_reads_are_retried_after_lost_response(cluster, tmp_path, pro
             with pytest.raises(DynamoError) as failed:
                 await write()
             assert (failed.value.definite, relay.requests) == (False, 1)
-        await until_success(partial(bucket.get, "lost"))
-        relay.lose_response_to(b"/keys/lost")
-        assert not await bucket.get("lost")
-        assert relay.requests == 2
+        assert not await until_success(partial(bucket.get, "lost"))
 
 
 @in_shared_loop
