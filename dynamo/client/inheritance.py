@@ -8,6 +8,7 @@ from typing import Any, Generic
 
 from dynamo.client.codecs import NO_CODEC, ModelCodec, T, decode_with, encode_with, is_built_in
 from dynamo.client.errors import Undecodable
+from dynamo.client.models.parts import assign_defaults
 from dynamo.client.models.round_trips import differences, overridden
 from dynamo.client.models.updates import UnknownFields
 from dynamo.client.usage_warnings import warn_at_caller
@@ -54,6 +55,7 @@ class Inheritance(Generic[T]):
         if codec is NO_CODEC and isinstance(current, Value):
             self._resolved = current
         self._is_custom = not is_built_in(codec)
+        self._stores_defaults = rewrite and isinstance(codec, ModelCodec)
 
     def encode(self, changed: T | Value | bytes) -> Value:
         """Encode the result of the application's function. A `Value` inherits nothing.
@@ -61,6 +63,8 @@ class Inheritance(Generic[T]):
         Raises:
             BadRequest: the codec cannot encode it, or unknown fields cannot be preserved.
         """
+        if self._stores_defaults:
+            assign_defaults(changed)
         value = encode_with(changed, self._codec)
         if isinstance(changed, Value) or not self._siblings:
             return value

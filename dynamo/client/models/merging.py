@@ -31,6 +31,14 @@ class Unchanged(Enum):
     REENCODED = auto()  # for a class that migrates old documents when it reads them
 
 
+class Removal(Enum):
+    """Which stored names to remove so that the class reads the update, in order of preference."""
+
+    NOTHING = auto()
+    ALIASES = auto()  # for a class that rejects a second spelling of a field
+    OLD_NAME = auto()  # an undeclared name that holds nothing but a value that the update replaced
+
+
 @dataclass(slots=True)
 class Merge:
     """One merge with one stored document.
@@ -38,8 +46,7 @@ class Merge:
     Attributes:
         parts: The objects that were decoded from the document, by their original paths.
         resolved: Likewise, the objects that the application received after siblings were resolved.
-        obsolete: The old field names to remove, each with the class that reads it.
-        copied: Likewise, the names that the result keeps although their class does not write them.
+        removed: A path of each name that `removal` has removed, by class and name.
         undeclared: The undeclared fields that the result keeps.
         divergent: The unchanged fields whose stored JSON differs from the class's encoding.
         lost: The unchanged fields whose stored JSON the result may not keep.
@@ -52,8 +59,8 @@ class Merge:
     resolved: dict[JsonPath, object]
     unchanged: Unchanged = Unchanged.STORED_OR_DEFAULT
     drop_undeclared: bool = False
-    obsolete: frozenset[tuple[type, str]] = frozenset()
-    copied: list[tuple[type, str]] = field(default_factory=list)
+    removal: Removal = Removal.NOTHING
+    removed: dict[tuple[type, str], JsonPath] = field(default_factory=dict)
     undeclared: list[JsonPath] = field(default_factory=list)
     divergent: list[JsonPath] = field(default_factory=list)
     lost: list[JsonPath] = field(default_factory=list)
@@ -113,15 +120,20 @@ class Merge:
                 )
             elif self.unchanged is not Unchanged.STORED_ONLY or content != original[name]:
                 merged[name] = content
+        obsolete = set(aliases if self.removal is Removal.ALIASES else ())
+        if self.removal is Removal.OLD_NAME:
+            replaced = {serialize(old) for at, old in original.items() if old != modified.get(at)}
+            obsolete = {name for name in stored if serialize(stored[name]) in replaced}
         for name, content in stored.items():
-            if name in original or name in modified or (type(part), name) in self.obsolete:
+            if name in original or name in modified:
                 continue
             if layout and name in layout.computed:
                 merged[name] = with_computed_fields(part).get(name, content)
             elif name in inner:
                 merged[name] = content
+            elif name in obsolete:
+                self.removed[type(part), name] = (*path, name)
             elif not self.drop_undeclared:
-                self.copied.append((type(part), name))
                 if (main := aliases.get(name)) in merged:  # other readers may use either name
                     is_unchanged = _is_same(original.get(main), modified.get(main))
                     merged[name] = content if is_unchanged else merged[main]

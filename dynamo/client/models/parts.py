@@ -6,6 +6,7 @@ The result is incomplete if a class has a custom serializer that changes the doc
 from collections import deque
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
+from inspect import getattr_static
 
 import msgspec
 
@@ -65,3 +66,11 @@ def parts_by_path(instance: object) -> dict[JsonPath, object]:
                 if type(child) not in SCALARS:
                     pending.append(((*path, step), child))
     return parts
+
+
+def assign_defaults(instance: object) -> None:
+    """Assign the dataclass defaults that msgspec leaves on the class, and so would not encode."""
+    for part in parts_by_path(instance).values():
+        for field in fields(part) if is_dataclass(part) and not isinstance(part, type) else ():
+            if getattr_static(part, field.name, part) is field.default is getattr(part, field.name):
+                vars(part).setdefault(field.name, field.default)

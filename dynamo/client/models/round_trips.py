@@ -51,10 +51,12 @@ class Difference:
         """Classify the difference, given the JSON of both instances."""
         written, read = self.written, self.read
         content = content_at(written_document, self.path)
-        if self.known_cause is Cause.EXCLUDED:
-            return Cause.EXCLUDED
+        is_altered = content != content_at(read_document, self.path)
+        is_read_as_stored = not is_altered and content is not msgspec.UNSET
+        if self.known_cause and not (self.known_cause is Cause.LOST and is_read_as_stored):
+            return self.known_cause
         evidence = _revealed(read) if content is msgspec.UNSET else content
-        if cause := loss_in(written, evidence, read) or self.known_cause:
+        if cause := loss_in(written, evidence, read):
             return cause
         if isinstance(written, set | frozenset) and isinstance(read, set | frozenset):
             bases = {base for one in written if layout_of(one) for base in type(one).__mro__[1:]}
@@ -63,8 +65,10 @@ class Difference:
         if type(written) is type(read) or read is None or written is None:
             if content is msgspec.UNSET and written_document != read_document:
                 return Cause.VALIDATED  # a custom serializer has changed the document's structure
-            if content != content_at(read_document, self.path) or content == written:
+            if is_altered or content == written:
                 return Cause.VALIDATED
+            if _revealed(written) is not written:
+                return Cause.LOST
             return Cause.CONVERTED if isinstance(written, dict | set | frozenset) else Cause.INEXACT
         origin = pydantic_adapter.generic_origin(read)
         if layout_of(written) and layout_of(read) and not isinstance(written, origin):
@@ -77,11 +81,14 @@ def _revealed(part: Part) -> Part:
 
 
 def loss_in(part: Part, content: Json, read: Part = None) -> Cause | None:
-    """Look for a non-finite number, a secret or a subclass's field that the JSON lacks."""
+    """Look for a non-finite number, secret, dict entry or subclass field that the JSON lacks."""
     if isinstance(part, float) and not math.isfinite(part) and content is None:
         return Cause.NOT_FINITE
     if (secret := _revealed(part)) is not part and content != secret:
         return Cause.LOST if content in (str(part), "**********", b"**********") else None
+    is_smaller = isinstance(part, dict) and isinstance(content, dict) and len(content) < len(part)
+    if is_smaller and len({*map(type, part)}) > 1:  # keys such as 1 and "1" collide
+        return Cause.LOST
     layout, theirs = layout_of(part), children(read)
     is_subclass = type(read) in type(part).__mro__[1:] and not isinstance(part, msgspec.Struct)
     for step, child in children(part).items() if isinstance(content, dict | list) else ():
@@ -136,7 +143,7 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
     for step, child in ours.items():
         if layout and (step in layout.excluded or step in layout.unreadable):
             if not are_equal(child, theirs.get(step)):
-                cause = Cause.EXCLUDED if step in layout.excluded else Cause.CONVERTED
+                cause = Cause.EXCLUDED if step in layout.excluded else Cause.LOST
                 yield Difference((*path, step), child, theirs.get(step), cause)
         elif step in theirs:
             yield from differences(child, theirs[step], (*path, step))

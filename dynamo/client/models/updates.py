@@ -16,16 +16,13 @@ from dynamo.client.codecs import ModelCodec, T
 from dynamo.client.models import merging
 from dynamo.client.models.documents import JsonPath, content_at, field_path, parse, serialize
 from dynamo.client.models.formats import json_value
-from dynamo.client.models.merging import Merge, Unchanged, ValidationMerge, cannot_preserve
+from dynamo.client.models.merging import Merge, Removal, Unchanged, ValidationMerge, cannot_preserve
 from dynamo.client.models.parts import parts_by_path
 from dynamo.client.models.round_trips import Cause, Difference, differences, overridden
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
-
-_Names = frozenset[tuple[type, str]]
-_PROBES_MAX = 100  # each one merges and decodes the whole document
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +64,7 @@ class UnknownFields(Generic[T]):
         except (TypeError, ValueError, OverflowError) as error:
             self._failure = error  # matters only if the update writes an instance
             return instance
+        parts: dict[JsonPath, object]
         parts = {(): instance} if original == sibling.body else parts_by_path(instance)
         self._siblings.append(_Sibling(sibling.body, original, parts))
         return instance
@@ -84,41 +82,21 @@ class UnknownFields(Generic[T]):
             return self._format.encode(instance)
         modified = self._format.dump(instance)
         errors: list[Exception] = []
-        for may_remove, unchanged in product((False, True), Unchanged):
+        for removal, unchanged in product(Removal, Unchanged):
             try:
-                names = self._old_names(instance, modified, unchanged) if may_remove else _Names()
-                return self._merge_and_verify(instance, modified, unchanged, names)
+                return self._merge_and_verify(instance, modified, unchanged, removal)
             except msgspec.DecodeError as error:
                 if self._drop_undeclared:
                     return self._format.encode(instance)
                 raise cannot_preserve((), f"the JSON cannot be parsed ({error})") from error
-            except (BadRequest, ValueError) as error:
+            except Exception as error:  # a validator may fail on a part of an old format
                 errors.append(error)
         raise errors[0]
 
-    def _old_names(self, instance: T, body: bytes, mode: Unchanged) -> _Names:
-        """Find by bisection the stored names that the class reads in place of the updated ones."""
-
-        def is_correct_without(names: _Names) -> bool:
-            with suppress(Exception):  # a validator may fail on a part of an old format
-                value, _ = self._merge(instance, body, mode, names)
-                return not self._caused_by_merge(instance, self._format.decode(value), body)
-            return False
-
-        _, merge = self._merge(instance, body, mode, frozenset())
-        names, groups = frozenset(merge.copied), [list(dict.fromkeys(merge.copied))]
-        for _ in range(_PROBES_MAX if is_correct_without(names) else 0):
-            group = groups.pop()
-            if is_correct_without(names.difference(group)):
-                names = names.difference(group)
-            elif len(group) > 1:
-                groups += group[::2], group[1::2]
-            if not groups:
-                return names
-        raise ValueError("no old name explains the failure")
-
-    def _merge_and_verify(self, instance: T, body: bytes, mode: Unchanged, old: _Names) -> Value:
+    def _merge_and_verify(self, instance: T, body: bytes, mode: Unchanged, old: Removal) -> Value:
         value, merge = self._merge(instance, body, mode, old)
+        if old is Removal.OLD_NAME and len(merge.removed) != 1:
+            raise ValueError("no single old name explains the failure")
         read = self._format.decode(value)
         if found := self._format.compare(instance, read):
             _reject_changes_to_excluded_fields(found, value)
@@ -139,7 +117,7 @@ class UnknownFields(Generic[T]):
         elif [sibling.original for sibling in self._siblings] == [body]:
             _warn(merge.divergent, "changed nothing; pass rewrite=True to encode {} again")
         _warn(merge.lost, "cannot keep the stored JSON of {}, which the function did not change")
-        _warn([(name,) for _, name in old], "removes the old field {}, which would undo the change")
+        _warn([*merge.removed.values()], "removes the old field {}, which would undo the change")
         _warn(
             merge.shortened,
             "removes the stored items of {} that the codec's class discards on reading",
@@ -155,7 +133,9 @@ class UnknownFields(Generic[T]):
             return None
         return None if merge.orphans else self._format.if_read_as(read, serialize(document))
 
-    def _merge(self, instance: T, body: bytes, mode: Unchanged, old: _Names) -> tuple[Value, Merge]:
+    def _merge(
+        self, instance: T, body: bytes, mode: Unchanged, old: Removal
+    ) -> tuple[Value, Merge]:
         modified, merges, documents = parse(body), [], []
         total = Merge({}, self._resolved, mode, self._drop_undeclared, old)
         for sibling in self._siblings:

@@ -568,3 +568,53 @@ def test_subclass_in_a_set_is_stored_with_its_fields():
     with pytest.warns(UsageWarning):
         value = encode_with({TaxedLine(1, 5)}, codec_for(set[Line]))
     assert json.loads(value.body) == [{"price": 1, "tax": 5}]
+
+
+def test_rewrite_stores_the_defaults_of_dataclasses():
+    @dataclass(frozen=True)
+    class Item:
+        count: int
+        unit: str = "kg"
+
+    stored = Value(body=b'[{"count":1}]')
+    found = Found(siblings=(stored,), context=None, codec=codec_for(list[Item]))
+    inheritance = Inheritance(found, rewrite=True)
+    assert inheritance.encode(inheritance.current).body == b'[{"count":1,"unit":"kg"}]'
+
+
+def test_colliding_dict_keys_are_rejected():
+    with pytest.raises(BadRequest, match="lose"):
+        updated(dict[Any, int], lambda counts: counts.update({1: 1}), {"1": 5})
+
+
+def test_field_that_its_class_cannot_read_back_is_rejected():
+    class User(pydantic.BaseModel):
+        city: str = pydantic.Field("", validation_alias=pydantic.AliasPath("address", "city"))
+
+    for stored in {}, {"address": {"city": "Oslo", "zip": 1}}:
+        with pytest.raises(BadRequest, match="'city'"):
+            updated(User, lambda user: setattr(user, "city", "Rome"), stored)
+
+
+def test_secret_with_a_custom_mask_is_rejected():
+    class Login(pydantic.BaseModel):
+        token: Annotated[pydantic.SecretStr, pydantic.PlainSerializer(lambda _: "[hidden]")]
+
+    with pytest.raises(BadRequest, match="'token'"):
+        encode_with(Login(token="abc"), codec_for(Login))
+
+
+@pytest.mark.parametrize(
+    "stored", [{"profile": {"login": "a", "photo": "a.png"}}, {"login": "a", "nickname": "a"}]
+)
+def test_update_does_not_remove_other_data_with_an_old_name(stored):
+    class User(pydantic.BaseModel):
+        name: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def migrate(cls, data):
+            return {"name": data.get("profile", data).get("login") or data["name"]}
+
+    with pytest.raises(BadRequest, match="cannot preserve"):
+        updated(User, lambda user: setattr(user, "name", "b"), stored)
