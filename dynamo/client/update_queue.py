@@ -18,8 +18,9 @@ import os
 import threading
 import time
 from collections import OrderedDict
+from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, Self
 
@@ -34,6 +35,22 @@ _WAKEUPS_PER_S_MAX: Final = 500
 """In a long queue, each update checks less often, so that the total cost stays constant."""
 
 _WAIT_S_MIN: Final = 0.001
+
+_bypasses: Final[list[None]] = []
+
+
+@contextmanager
+def bypass_update_queues() -> Iterator[None]:
+    """Let the updates of every client in this process race, as those of separate processes do.
+
+    The fault search needs this because a test often shares one client between callers that are
+    separate processes in production. It also applies to threads and servers that started earlier.
+    """
+    _bypasses.append(None)
+    try:
+        yield
+    finally:
+        _bypasses.pop()
 
 
 @dataclass(slots=True)
@@ -122,6 +139,8 @@ class UpdateTurn:
 
     async def wait(self, deadline_s: float) -> None:
         """Wait until the next attempt may start, but not beyond `deadline_s`."""
+        if _bypasses:
+            return
         process, now_s = self._queues.of_this_process(), time.monotonic()
         with process.lock:
             queue = process.by_key.setdefault(self._key, _KeyQueue(self, now_s))

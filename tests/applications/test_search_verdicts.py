@@ -1,8 +1,10 @@
-"""A fault search does not hide a failed soft assertion or an exhausted time budget."""
+"""A fault search does not hide a race, a failed soft assertion or an exhausted time budget."""
 
+import asyncio
 import re
 
-from tests.applications.running import pytest_in
+from dynamo import JSON
+from tests.applications.running import passes, pytest_in
 
 PRELUDE = """
 import pytest
@@ -132,3 +134,17 @@ def test_exhausted_budget_warns_unless_a_complete_search_is_required(tmp_path):
     assert "test_short" in warning
     assert "test_complete" not in warning
     assert failed_tests(pytest_in(tmp_path, "--dynamo-require-complete")) == {"short", "required"}
+
+
+def test_callers_that_share_a_client_race_only_under_faults():
+    async def test(simulation):
+        async with simulation.client("n1") as client:
+            bucket = client.bucket("b", codec=JSON)
+
+            def increments(key):
+                return [bucket.update(key, lambda count: (count or 0) + 1) for _ in range(2)]
+
+            assert await simulation.under_faults(*increments("a")) == [1, 1]
+            assert await asyncio.gather(*increments("b")) == [1, 2]
+
+    passes(test)

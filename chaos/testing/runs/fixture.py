@@ -13,6 +13,7 @@ from chaos.faults.methods import FaultMethods
 from chaos.testing.runs.injector import FaultInjector, Wait
 from dynamo.client.client import Client
 from dynamo.client.sync_client import SyncClient
+from dynamo.client.update_queue import bypass_update_queues
 from dynamo.credentials import NO_LOGIN
 
 Order = Callable[..., Wait | None]
@@ -115,7 +116,8 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
         self.require_blocking("a synchronous function in under_faults")
         self.send_order(FaultInjector.begin_under_faults)
         try:
-            results = self._call_functions(functions)
+            with bypass_update_queues():
+                results = self._call_functions(functions)
         except BaseException:
             self.send_order(FaultInjector.abandon_under_faults)
             raise
@@ -135,7 +137,8 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
             _close_coroutines(work)
             raise
         try:
-            results = await self._await_coroutines(work)
+            with bypass_update_queues():
+                results = await self._await_coroutines(work)
         except BaseException:
             self.send_order(FaultInjector.abandon_under_faults)
             raise
