@@ -6,6 +6,7 @@ clock at the C level, which also covers `datetime.now`. The other functions are 
 modules, and in each module that has imported them by name.
 """
 
+import datetime
 import random
 import sys
 import time
@@ -52,6 +53,11 @@ def replace_attribute(owner: object, name: str, value: object) -> Iterator[None]
             delattr(owner, name)
 
 
+def is_freezegun_active() -> bool:
+    """Whether freezegun controls the clock. Only newer time-machine releases check this."""
+    return "freezegun" in sys.modules and datetime.datetime.__name__ == "FakeDatetime"
+
+
 @contextmanager
 def simulated_time_and_randomness(world: World) -> Iterator[None]:
     """Inside the block, this thread's clocks and randomness come from the simulation `world`."""
@@ -63,10 +69,9 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
         undo.enter_context(intercept_functions(sites, handlers))
         undo.callback(_SHARED_GENERATOR.setstate, _SHARED_GENERATOR.getstate())
         _SHARED_GENERATOR.seed(rng.getrandbits(64))
-        try:
-            wall = undo.enter_context(time_machine.travel(0, tick=False))
-        except RuntimeError:  # freezegun is active
-            raise world.loop.seal.record_violation("a frozen clock") from None
+        if is_freezegun_active():
+            raise world.loop.seal.record_violation("a frozen clock")
+        wall = undo.enter_context(time_machine.travel(0, tick=False))
         undo.enter_context(
             replace_attribute(
                 wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_time_s() * 1e9)

@@ -7,12 +7,12 @@ that clock could have passed already. Monotonic clocks stay real, so that no tim
 import mmap
 import struct
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 import time_machine
 
-from chaos.simulation.patched_stdlib import replace_attribute
+from chaos.simulation.patched_stdlib import is_freezegun_active, replace_attribute
 
 _NANOSECONDS: Final = struct.Struct("q")
 
@@ -35,7 +35,7 @@ class WallClockOffset:
             return time_machine.escape_hatch.time.time_ns() + self._read_ns()
 
         with ExitStack() as undo:
-            with suppress(RuntimeError):  # freezegun controls the clock
+            if not is_freezegun_active():
                 wall = undo.enter_context(time_machine.travel(0, tick=False))
                 undo.enter_context(replace_attribute(wall, "time_ns", read_date_ns))
             yield
