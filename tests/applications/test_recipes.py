@@ -4,11 +4,12 @@ import asyncio
 import json
 import re
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 from pydantic import BaseModel
 
-from dynamo import JSON
+from dynamo import JSON, QuorumError
 from tests.applications.running import ROOT, passes
 
 
@@ -127,6 +128,27 @@ def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
                 await assert_index_and_ttl_are_kept(stored, key)
 
     passes(test, "pause-caller at 3 for 2s")  # between the first key's read and its write
+
+
+def test_migration_does_not_overwrite_a_write_across_a_partition():
+    migrate = load_recipe("Migrate every key")["migrate"]
+
+    async def test(simulation):
+        async with simulation.client("n1") as client, simulation.client("n3") as other:
+            ours, theirs = client.bucket("m", codec=JSON), other.bucket("m", codec=JSON)
+            await ours.put("a", 1)
+
+            async def list_keys():
+                yield "a"
+                await simulation.split("n1,n2", "n3,n4,n5")
+                await theirs.put("a", 2)
+
+            with pytest.raises(QuorumError):
+                await migrate(SimpleNamespace(list_keys=list_keys, update=ours.update), int)
+            await simulation.recover()
+            assert (await ours.get("a")).value == 2
+
+    passes(test)
 
 
 @pytest.mark.parametrize(
