@@ -3,7 +3,7 @@
     python -m tests.benchmarks.scaling [--nodes 6 12 24]
 
 One machine cannot give each node a core. The benchmark therefore compares one cluster with the
-same number of nodes in separate clusters of three, which compete for the cores in the same way.
+same number of nodes in separate clusters of three, and loads the two groups in turn.
 Efficiency is the small clusters' CPU time per request divided by the large cluster's. Half of the
 requests are reads. Linux only, on an otherwise idle machine.
 
@@ -23,7 +23,6 @@ from statistics import median
 from dynamo.local.node_process import COMMAND
 from tests.benchmarks.figures import tell
 from tests.benchmarks.http_store import HttpStore, dynamo_cluster
-from tests.benchmarks.node_loss import WARM_UP_S
 from tests.benchmarks.socket_load import Clients
 from tests.benchmarks.store_loads import living_cpu_s
 from tests.benchmarks.tail_latency import uniform_mix
@@ -31,6 +30,7 @@ from tests.support.processes import free_base_port
 
 CLIENTS_PER_NODE = 32
 KEYS_PER_NODE = 300
+WARM_UP_S = 1.0
 
 
 class RoutedClients(Clients):
@@ -56,31 +56,41 @@ def keys_by_first_primary(base_port, keys):
     return found
 
 
-def cpu_us_per_request(stores, keys_by_port, options):
-    requests, costs_us, failed = uniform_mix(2**30), [], 0
-    with RoutedClients(keys_by_port) as clients:
-        clients.run(requests, duration_s=WARM_UP_S)
-        for _ in range(options.runs):
-            before_s = sum(map(living_cpu_s, stores))
-            outcome = clients.run(requests, duration_s=options.duration_s)
-            used_s = sum(map(living_cpu_s, stores)) - before_s
-            costs_us.append(round(1e6 * used_s / len(outcome.latencies_s)))
-            failed += len(outcome.failures)
-    tell(f"  {len(stores)} x {len(stores[0].nodes)} nodes: {costs_us} µs, {failed} failed")
-    return median(costs_us)
+class ClusterGroup:
+    """Clusters of one size, which run until `stack` is closed."""
 
-
-def measure(clusters, nodes, options):
-    """The CPU time per request for each kind of routing."""
-    stores, routings, keys = [], defaultdict(dict), range(KEYS_PER_NODE * nodes)
-    with ExitStack() as stack:
+    def __init__(self, stack, clusters, nodes):
+        self._stores, self.routings, keys = [], defaultdict(dict), range(KEYS_PER_NODE * nodes)
         for _ in range(clusters):
             home, port = stack.enter_context(tempfile.TemporaryDirectory()), free_base_port(nodes)
-            stores.append(stack.enter_context(dynamo_cluster(Path(home), port, COMMAND, nodes)))
-            stores[-1].load(len(keys))
-            routings["any node"] |= dict.fromkeys(range(port, port + nodes), keys)
-            routings["primary"] |= keys_by_first_primary(port, keys)
-        return {name: cpu_us_per_request(stores, one, options) for name, one in routings.items()}
+            store = stack.enter_context(dynamo_cluster(Path(home), port, COMMAND, nodes))
+            store.load(len(keys))
+            self._stores.append(store)
+            self.routings["any node"] |= dict.fromkeys(range(port, port + nodes), keys)
+            self.routings["primary"] |= keys_by_first_primary(port, keys)
+
+    def cpu_us_per_request(self, routing, requests, duration_s):
+        with RoutedClients(self.routings[routing]) as clients:
+            clients.run(requests, duration_s=WARM_UP_S)
+            before_s = sum(map(living_cpu_s, self._stores))
+            outcome = clients.run(requests, duration_s=duration_s)
+            used_s = sum(map(living_cpu_s, self._stores)) - before_s
+        if outcome.failures:
+            tell(f"{len(outcome.failures)} requests failed")
+        return round(1e6 * used_s / len(outcome.latencies_s))
+
+
+def measure_efficiency(nodes, options):
+    requests = uniform_mix(2**30)
+    with ExitStack() as stack:
+        groups = ClusterGroup(stack, nodes // 3, 3), ClusterGroup(stack, 1, nodes)
+        for routing in groups[0].routings:
+            pairs = [
+                [one.cpu_us_per_request(routing, requests, options.duration_s) for one in groups]
+                for _ in range(options.pairs)
+            ]
+            efficiency = median(small / large for small, large in pairs)
+            tell(f"{nodes} nodes, {routing}: {efficiency:.0%}; µs per request: {pairs}")
 
 
 def main():
@@ -92,13 +102,11 @@ def main():
         "--nodes", type=int, nargs="+", choices=range(6, 25, 3), default=[6, 12, 24]
     )
     parser.add_argument("--duration-s", type=float, default=4.0)
-    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--pairs", type=int, default=3)
     options = parser.parse_args()
     gc.disable()
     for nodes in options.nodes:
-        small_us, large_us = measure(nodes // 3, 3, options), measure(1, nodes, options)
-        shares = [f"{name} {small_us[name] / large_us[name]:.0%}" for name in small_us]
-        tell(f"{nodes} nodes: {', '.join(shares)}")
+        measure_efficiency(nodes, options)
 
 
 if __name__ == "__main__":

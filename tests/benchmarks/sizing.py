@@ -71,7 +71,7 @@ def main():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--loads", type=float, nargs="+", default=[30, 50, 70])
-    parser.add_argument("--efficiency", type=float, default=0.6, help="from the scaling curve")
+    parser.add_argument("--efficiency", type=float, default=0.47, help="from the scaling curve")
     parser.add_argument("--cores-per-node", type=float, default=0.3)
     parser.add_argument("--duration-s", type=float, default=30.0)
     options = parser.parse_args()
