@@ -145,7 +145,12 @@ class Heartbeats(Part):
     def unanswered_s(self, node: NodeId) -> float:
         """The age of the oldest heartbeat that a peer has yet to answer, or 0."""
         now_s = self._clock_s()
-        return now_s - min(self._sent_at_s[node], default=now_s)
+        return now_s - min(self._sent_at_s.get(node, ()), default=now_s)
+
+    def nodes_unanswered_for(self, age_s: float) -> set[NodeId]:
+        """The nodes that have yet to answer a heartbeat of at least this age."""
+        now_s = self._clock_s()
+        return {node for node, sent_s in self._sent_at_s.items() if now_s - min(sent_s) >= age_s}
 
     def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
@@ -154,6 +159,8 @@ class Heartbeats(Part):
 
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:
         self._round_trips_s[node] = self._clock_s() - self._sent_at_s[node].popleft()
+        if not self._sent_at_s[node]:
+            del self._sent_at_s[node]
         if self._is_too_slow_to_dial_back(node):
             self.on_too_slow_to_dial_back(node)
         if not isinstance(reply, DynamoError):

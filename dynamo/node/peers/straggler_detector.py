@@ -102,13 +102,15 @@ class StragglerDetector:
         config = self._ctx.config
         return min(config.primary_grace_s, config.replica_timeout_s) if self.is_hedging else 0.0
 
-    def may_be_past_grace(self, node: NodeId) -> bool:
-        """Whether a node's heartbeats suggest a stall as long as the grace period. Sends nothing.
+    def stalled_peers(self) -> Set[NodeId]:
+        """The peers whose heartbeats suggest a stall as long as the grace period. Sends nothing.
 
         The stall may have begun one heartbeat interval before the first unanswered heartbeat.
         """
+        if not self.is_hedging:
+            return set()
         limit_s = max(self.grace_s - self._ctx.config.heartbeat_interval_s, self.delay_s)
-        return self.is_hedging and self._heartbeats.unanswered_s(node) >= limit_s
+        return self._heartbeats.nodes_unanswered_for(limit_s) & self._view.peers()
 
     def is_past_grace(self, node: NodeId) -> bool:
         """Whether a node has been unresponsive for the grace period. May send a probe."""

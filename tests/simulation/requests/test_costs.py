@@ -10,6 +10,7 @@ import json
 import sys
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,8 @@ import pytest
 import dynamo
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import Key, encode_key
+from tests.benchmarks.simulated_scaling import count_work
 from tests.simulation.support import lasting_faults
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.scenario import in_world
@@ -169,6 +172,18 @@ def test_incr_after_idle_period_needs_no_extra_flushes():
         return (_totals(world) - before)["flushes"]
 
     assert in_world(0, OPTIONS, flushes) == 3
+
+
+def test_cost_of_delete_does_not_grow_with_cluster_size():
+    async def fewest_calls(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        primary = world.node("n1").view.primaries(encode_key(Key(b"default", b"b", b"k")))[0]
+        delete = partial(HttpSocket(world, primary).ask, "/DELETE", "k", "")
+        return min([(await count_work(world, delete))[0] for _ in range(5)])
+
+    small, large = (in_world(0, replace(OPTIONS, nodes=n), fewest_calls) for n in (3, 8))
+    assert large == small
 
 
 if __name__ == "__main__":

@@ -369,8 +369,8 @@ class DataTypeCoordinator(Coordinator):
 
     def _may_exist_elsewhere(self, key: Key, write: WriteQuorum) -> bool:
         """Whether the unreachable nodes can meet the write quorum of the delete or its bucket."""
-        view, is_stalled = self._view, self._stragglers.may_be_past_grace
-        absent = {node for node in view.peers() if node not in view.reachable or is_stalled(node)}
+        view = self._view
+        absent = (view.peers() - view.reachable) | self._stragglers.stalled_peers()
         if not absent:
             return False
         quorums = [write]
