@@ -76,8 +76,8 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
 
     The node that you connect to collects the status of all other nodes. "level" is the feature
     level, which `dynamo cluster upgrade` raises. "replicas" is the number of partition replicas on
-    a node, and "hints" is the number of writes that it is holding for other nodes. "loop lag" is
-    its median event loop lag over the last 30 seconds, which rises with load.
+    a node, and "hints" is the number of writes that it is holding for other nodes. Event loop lag
+    rises with load; --json shows it for each node.
     """
     seen = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
     if as_json:
@@ -190,7 +190,7 @@ def _print(seen: _StatusReports) -> None:
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
     name_columns = ["node", "machine"] if has_machines else ["node"]
-    table = new_table(*name_columns, *_COLUMNS, "HTTP", "peer address", "loop lag")
+    table = new_table(*name_columns, *_COLUMNS, "HTTP", "peer address")
     for member in group_by_machine(members.present_members):
         one = nodes.get(member.node)
         machine = [member.machine or member.node] if has_machines else []
@@ -200,14 +200,12 @@ def _print(seen: _StatusReports) -> None:
             _UNKNOWN if one is None else str(one.partitions),
             *_usage_cells(seen.vitals.get(member.node), seen.hint_usages.get(member.node)),
             (one and one.version) or _UNKNOWN,
-            member.zone,
-            member.http,
-            member.rpc,
-            _loop_lag_cell(seen.vitals.get(member.node)),
         )
-        table.add_row(*map(escape_unprintable, (member.node, *cells)))
+        table.add_row(
+            *map(escape_unprintable, (member.node, *cells, member.zone, member.http, member.rpc))
+        )
     console.print(table)
-    for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
+    for line in (*_notes(seen), "", *_verdict_lines(health, members.node), *_loop_lag_lines(seen)):
         console.print(escape_unprintable(with_connection_options(line)))
     if (hidden := seen.hidden_writes).sentence:
         console.print(escape_unprintable(hidden.sentence))
@@ -242,12 +240,6 @@ def _usage_cells(vitals: LocalHealthReport | None, usage: HintUsage | None) -> t
     if usage and usage.hints_refused_total:
         hints.append(f"{usage.hints_refused_total:,} rejected")
     return decimal(vitals.held_bytes), decimal(vitals.room_bytes), ", ".join(hints)
-
-
-def _loop_lag_cell(vitals: LocalHealthReport | None) -> str:
-    if vitals is None or vitals.event_loop_lag_ms is None:
-        return _UNKNOWN
-    return f"{vitals.event_loop_lag_ms:,.1f} ms"
 
 
 def _notes(seen: _StatusReports) -> Iterator[str]:
@@ -285,3 +277,10 @@ def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
         yield f"  Also: {finding.sentence}"
         if finding.tone is not Severity.OK:
             yield f"    What to do: {finding.to_do}"
+
+
+def _loop_lag_lines(seen: _StatusReports) -> Iterator[str]:
+    """The lag is not a column, because scripts count the table's fields from both ends."""
+    reported_ms = [one.event_loop_lag_ms for one in seen.vitals.values()]
+    if lags_ms := [lag_ms for lag_ms in reported_ms if lag_ms is not None]:
+        yield f"Event loop lag: lowest {min(lags_ms):,.1f} ms, highest {max(lags_ms):,.1f} ms."

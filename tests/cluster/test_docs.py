@@ -51,6 +51,9 @@ _TRY = re.compile(
     re.M | re.S,
 )
 
+# A busy test machine can add this warning to the output of any `dynamo status`.
+_SATURATION_WARNING = re.compile(r"^  Also: node-saturated: .*\n    What to do: .*\n", re.M)
+
 
 class Trial(NamedTuple):
     """A block to try.
@@ -80,7 +83,7 @@ class Trial(NamedTuple):
 
     def is_shown_by(self, printed: str) -> bool:
         """Whether `printed` is what the page says."""
-        printed = printed.replace("\r", "").rstrip("\n")
+        printed = _SATURATION_WARNING.sub("", printed.replace("\r", "")).rstrip("\n")
         lines = (self.shown or "").splitlines()
         if self.in_any_order:
             return all(re.search(rf"^{_pattern(line)}$", printed, re.M) for line in lines)
@@ -246,6 +249,12 @@ def test_output_matcher_detects_mismatches() -> None:
     parts = Trial("", "milk\nbread\n", in_any_order=True)
     assert parts.is_shown_by("a\nbread\nb\nmilk\n")
     assert not parts.is_shown_by("a\nbread\nb\nmilky\n")
+
+
+def test_output_matcher_ignores_only_the_saturation_warning() -> None:
+    printed = "Safe.\n  Also: node-saturated: n1.\n    What to do: Add nodes.\n"
+    assert Trial("", "Safe.\n").is_shown_by(printed)
+    assert not Trial("", "Safe.\n").is_shown_by(printed.replace("node-saturated", "down"))
 
 
 async def test_doc_directives_substitute_output_and_allow_expected_exit_status(

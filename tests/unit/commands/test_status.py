@@ -117,10 +117,15 @@ async def test_saturation_is_reported_without_failing_check(node):
     saturated = {"event_loop_lag_ms": 23.0, "is_saturated": True}
     is_in(node, situation(3, n1={"event_loop_lag_ms": 0.0}, n2=saturated))
     done = await run("status --check", node.url)
-    _, _, n1, n2, older_release, *_ = words(done)
-    assert (n1[-2], n2[-2], older_release[-1]) == ("0.0", "23.0", "?")
+    assert "lowest 0.0 ms, highest 23.0 ms" in done.stdout  # n3 runs an older release
     assert "node-saturated" in done.stdout
     assert (done.exit_code, "Add nodes" in done.stdout) == (0, True)
+
+
+async def test_rows_end_with_the_addresses_that_scripts_read(node):
+    is_in(node, situation(1, n1={"event_loop_lag_ms": 1.0}))
+    _, _, n1, *_ = words(await run("status", node.url))
+    assert n1[-2:] == [node.address, "n1.storage.eu-central.example.org:9098"]
 
 
 async def test_duplicate_node_is_reported_with_both_addresses(node):
