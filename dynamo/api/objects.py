@@ -364,9 +364,10 @@ class ObjectService:
             operation = make_replace_operation(
                 key, encoded, context, condition, properties, read, returns_state=return_object
             )
-            terms = asked, timeout_s, trace, session
             if not operation.is_ordered:
-                return self._put_if(key, value, context, operation, *terms, attempt)
+                return self._put_if(
+                    key, value, context, operation, asked, timeout_s, trace, session, attempt
+                )
             operation = with_attempt(operation, attempt, value, asked.ttl_s)
             return self._object_requests.update(
                 key, operation, read, quorum, timeout_s, trace, session, attempt
@@ -438,8 +439,9 @@ class ObjectService:
                 key, condition, asked, timeout_s, trace, session, attempt
             )
         if not is_at_one_node:
-            terms = asked, timeout_s, trace, session
-            stored = await self.put(key, value, context, *terms, return_object=returns)
+            stored = await self.put(
+                key, value, context, asked, timeout_s, trace, session, return_object=returns
+            )
             return stored._replace(is_from_stand_ins=stored.is_from_stand_ins or seems_absent)
         read, write = properties.read_quorum(asked), properties.write_quorum(asked)
         request = self._object_requests.update(
@@ -499,7 +501,7 @@ class ObjectService:
             LevelTooLow: the cluster is at feature level 1.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        terms = properties.read_quorum(asked), properties.write_quorum(asked), properties.conflicts
+        read, write = properties.read_quorum(asked), properties.write_quorum(asked)
         if asked.ttl_s is None and not properties.default_lifetime.ttl_s:
             raise BadRequest(
                 "a touch requires ttl_s, either in the request or as a bucket property"
@@ -510,13 +512,20 @@ class ObjectService:
             if attempt is not None:
                 attempt = attempt.with_fingerprint(make_touch_marker(None), ALWAYS, asked.ttl_s)
             result = await self._object_requests.update(
-                key, TouchObject(at_ms, attempt), *terms[:2], timeout_s, trace, session, attempt
+                key, TouchObject(at_ms, attempt), read, write, timeout_s, trace, session, attempt
             )
             if result.is_replay:
                 at_ms = result.expires_at_ms
             return TouchResult(result.existed, False, False, self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
-            key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
+            key,
+            at_ms,
+            read,
+            write,
+            properties.conflicts,
+            timeout_s=timeout_s,
+            trace=trace,
+            session=session,
         )
         return TouchResult(*touched, self._ttl_left_ms(at_ms))
 
@@ -543,7 +552,7 @@ class ObjectService:
                 not the current one.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        terms = *properties.delete_quorums(asked), properties.conflicts
+        read, write = properties.delete_quorums(asked)
         if attempt is not None and self._needs_record(attempt, properties):
             delete = partial(
                 self.delete, key, context, asked, trace=trace, session=session, condition=condition
@@ -564,9 +573,9 @@ class ObjectService:
                     attempt if is_decided else None,
                 )
         if is_decided:
-            now_ms, (read, write, conflicts) = self._node.wall_ms(), terms
+            now_ms = self._node.wall_ms()
             tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
-            encoded = encode_value(tombstone, policy=conflicts, alias=alias)
+            encoded = encode_value(tombstone, policy=properties.conflicts, alias=alias)
             operation = make_replace_operation(key, encoded, context, condition, properties, read)
             operation = with_attempt(operation, attempt, tombstone)
             request = self._object_requests.update(
@@ -583,7 +592,9 @@ class ObjectService:
         return await self._coordinator.delete(
             key,
             None if context is None else context_for_key(key, context),
-            *terms,
+            read,
+            write,
+            properties.conflicts,
             timeout_s=timeout_s,
             trace=trace,
             session=session,

@@ -11,7 +11,7 @@ from dynamo.node.requests.writes.hooks import WriteHooks
 
 
 class WriteRefusalHooks(WriteHooks):
-    """Handles replicas' refusals of a write. Here a write's `condition` is its ordering stamp."""
+    """Handles replicas' refusals of a write."""
 
     def __init__(
         self, space: QuorumDiskSpaceChecker, terms: TermRegistry, chunks: ChunkCopier
@@ -29,18 +29,18 @@ class WriteRefusalHooks(WriteHooks):
     def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
         return type(refusal) is ChunksMissing and bool(self._chunks.running_copy_age_s(node, key))
 
-    def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
+    def on_refused(self, key: bytes, stamp: bytes, refusal: DynamoError) -> RequestError | None:
         if type(refusal) is not BallotTooLow:
             return None
-        if not term_of(condition):
+        if not term_of(stamp):
             return OutcomeUnknown(
                 "the write was delayed by several seconds, or a clock jumped forward"
             )
-        self._terms.on_write_refused(key, condition)
+        self._terms.on_write_refused(key, stamp)
         return OutcomeUnknown("the key's coordinator changed during the write")
 
     def is_collection_root(self, state: bytes) -> bool:
         return bool(root_chunk_ids_in_encoded(state))
 
-    def paxos_term_of(self, condition: bytes) -> int | None:
-        return term_number(term_of(condition)) or None
+    def paxos_term_of(self, stamp: bytes) -> int | None:
+        return term_number(term_of(stamp)) or None

@@ -21,7 +21,7 @@ class WriteHooks(Protocol):
     def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
         """Whether a primary refused the write for lack of data that is now being copied to it."""
 
-    def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
+    def on_refused(self, key: bytes, stamp: bytes, refusal: DynamoError) -> RequestError | None:
         """Record a replica's refusal of a write.
 
         May return the error that the client gets if the quorum is then not met.
@@ -30,5 +30,5 @@ class WriteHooks(Protocol):
     def is_collection_root(self, state: bytes) -> bool:
         """Whether an encoded state is a large collection's root record, without its chunks."""
 
-    def paxos_term_of(self, condition: bytes) -> int | None:
-        """The Paxos term in a write's stamp (`condition`), for its receipt; None without one."""
+    def paxos_term_of(self, stamp: bytes) -> int | None:
+        """The Paxos term in a write's stamp, for its receipt; None without one."""

@@ -128,7 +128,7 @@ class SlowPathWrite:
         self._replied: set[NodeId] = set()
         self._trace_recorder = trace_recorder
         self._primary_wait = primary_wait
-        self._state = self._condition = b""
+        self._state = self._stamp = b""
         self._counts_own_copy = False
         self._has_placement_changed = False
         self._no_space_retries = 0
@@ -197,16 +197,16 @@ class SlowPathWrite:
                 refusal.reason = f"{me}: {error}"
                 raise self._failures.with_cause(refusal, {me: error}) from error
 
-    def start(self, state: bytes, *, stored_by: NodeId | None, condition: bytes = b"") -> None:
+    def start(self, state: bytes, *, stored_by: NodeId | None, stamp: bytes = b"") -> None:
         """Send the write to all its nodes except `stored_by`.
 
         That is this node if it commits the write itself, and reports the result to `on_reply`.
         """
-        self._state, self._condition = state, condition
+        self._state, self._stamp = state, stamp
         self._counts_own_copy = stored_by is not None
         if self._trace_recorder is not None:
             self._note_start(self._trace_recorder)
-        ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, condition)
+        ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, stamp)
         for node, stands_in_for in self._stands_in_for.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
@@ -220,12 +220,12 @@ class SlowPathWrite:
         state: bytes,
         began_s: float,
         stored: Replies,
-        condition: bytes,
+        stamp: bytes,
         *,
         hints_in_flight: int,
     ) -> None:
         """Instead of `start`: take over a write that a batch has sent, and its acks (`stored`)."""
-        self._state, self._condition, self.began_s = state, condition, began_s
+        self._state, self._stamp, self.began_s = state, stamp, began_s
         self._counts_own_copy = True
         self._hints.in_flight = hints_in_flight
         self._replies |= stored
@@ -238,15 +238,13 @@ class SlowPathWrite:
         self._conclude()
 
     def _note_start(self, trace_recorder: TraceRecorder) -> None:
-        trace_recorder.record_version(
-            clock_of(self._state), self._hooks.paxos_term_of(self._condition)
-        )
+        trace_recorder.record_version(clock_of(self._state), self._hooks.paxos_term_of(self._stamp))
         for node, stands_in_for in self._stands_in_for.items():
             trace_recorder.record_request(node, stands_in_for)
 
     def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
-        condition = b"" if stands_in_for else self._condition
-        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch, condition)
+        stamp = b"" if stands_in_for else self._stamp
+        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch, stamp)
         self._send(node, request, self._ctx.config.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
@@ -283,7 +281,7 @@ class SlowPathWrite:
             self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
         else:
             self._tally.record_failure(node)
-            self._failures.record(node, error, self._condition)
+            self._failures.record(node, error, self._stamp)
             if action is not Action.NONE:
                 self._replace(node, action)
             self._advance()
@@ -459,7 +457,7 @@ class SlowPathWrite:
     @property
     def _is_relayable(self) -> bool:
         # Paxos replaces a cut-off coordinator instead, and a relay lacks a collection's chunks.
-        is_self_contained = not (self._condition or self._hooks.is_collection_root(self._state))
+        is_self_contained = not (self._stamp or self._hooks.is_collection_root(self._state))
         return is_self_contained and self._is_small
 
     @property
@@ -511,7 +509,7 @@ class SlowPathWrite:
     def _keep_hint(self, primary: NodeId) -> None:
         # The hint of an unacknowledged write must respect this node's Paxos promises
         # (`extensions/space/settled_keys.py`).
-        stamp = b"" if self._tally.verdict is QuorumVerdict.MET else self._condition
+        stamp = b"" if self._tally.verdict is QuorumVerdict.MET else self._stamp
         self._hints.keep(primary, self._state, stamp, self._conclude)
 
     def reply_trace(self) -> QuorumTrace:

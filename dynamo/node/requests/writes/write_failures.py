@@ -36,15 +36,15 @@ class WriteFailures:
         self._bad_request: BadRequest | None = None
         self._error_from_hooks: RequestError | None = None
 
-    def record(self, node: NodeId, error: DynamoError, condition: bytes) -> None:
-        """Record a node's final error. `condition` is the write's ordering stamp, if any."""
+    def record(self, node: NodeId, error: DynamoError, stamp: bytes) -> None:
+        """Record a node's final error. `stamp` is the write's ordering stamp, if any."""
         self._errors[node] = error
         self.are_definite &= error.definite
         if type(error) is NoDiskSpace:
             self._hooks.on_full(node)
         if isinstance(error, BadRequest):
             self._bad_request = copy(error)  # a batch's writes may share one error
-        elif for_client := self._hooks.on_refused(self._key, condition, error):
+        elif for_client := self._hooks.on_refused(self._key, stamp, error):
             self._error_from_hooks = for_client
 
     def expects_more(self, *, is_stored_nowhere: bool) -> bool:

@@ -196,7 +196,7 @@ async def test_coordinator_stores_hint_if_no_stand_in_is_left() -> None:
 @pytest.mark.parametrize(("stored", "stamp"), [([N1], b"stamp"), ([N1, N3], b"")])
 async def test_hint_carries_the_paxos_stamp_until_the_quorum_is_met(stored, stamp) -> None:
     replicas = Replicas()
-    _write(replicas).start(b"state", stored_by=None, condition=b"stamp")
+    _write(replicas).start(b"state", stored_by=None, stamp=b"stamp")
     for node in stored:
         replicas.answer(node, Done())
     replicas.answer(N2, PeerLost("gone"))
