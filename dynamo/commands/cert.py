@@ -7,6 +7,7 @@ from typing import Final
 
 import click
 
+from dynamo.commands.key_options import help_examples
 from dynamo.commands.prepare.directory import dropped_nodes, update_install_script
 from dynamo.commands.prepare.texts import INSTALL
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
@@ -37,7 +38,9 @@ _ROTATION_STEPS: Final = {
 }
 
 
-@click.group()
+@click.group(
+    epilog=help_examples("dynamo cert create certs --cluster shop n1=10.0.0.1 n2=10.0.0.2")
+)
 def cert() -> None:
     """Create and renew TLS certificates."""
 

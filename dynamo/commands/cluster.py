@@ -9,6 +9,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
+from dynamo.commands.key_options import help_examples
 from dynamo.commands.moves_printing import print_move_status, print_plan_preview
 from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.upgrade import upgrade
@@ -72,7 +73,7 @@ def _parse_weights(
     }
 
 
-@click.group()
+@click.group(epilog=help_examples("dynamo cluster change --leave n4", "dynamo cluster upgrade"))
 def cluster() -> None:
     """Add, replace, remove and upgrade nodes without downtime."""
 

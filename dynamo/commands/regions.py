@@ -66,7 +66,7 @@ _yes = click.option("--yes", is_flag=True, help="Do not prompt for confirmation.
 _other = click.argument("name", callback=validate_region_name)
 
 
-@click.group()
+@click.group(epilog=help_examples("dynamo region status"))
 def region() -> None:
     """Manage active-active replication between clusters.
 

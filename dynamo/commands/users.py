@@ -43,7 +43,9 @@ _save = click.option(
 _PERMISSIONS = "\n\n\b\nPermissions:\n  " + "\n  ".join(Permission)
 
 
-@click.group()
+@click.group(
+    epilog=help_examples("dynamo user add shop --save shop.login", "dynamo user show shop")
+)
 def user() -> None:
     """Manage users.
 

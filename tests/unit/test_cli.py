@@ -18,29 +18,7 @@ from dynamo.cli import main
 from dynamo.commands.key_requests import KeyTarget
 from dynamo.commands.printing import ExitStatus
 
-COMMANDS = (
-    "backup",
-    "bench",
-    "bucket",
-    "bucket-type",
-    "buckets",
-    "counter",
-    "delete",
-    "divergence",
-    "get",
-    "hints",
-    "hll",
-    "keys",
-    "locate",
-    "map",
-    "put",
-    "serve",
-    "set",
-    "status",
-    "tombstones",
-    "touch",
-    "up",
-)
+COMMANDS = main.list_commands(None)
 
 
 def run(*arguments: str, stdin: bytes | None = None) -> Result:
