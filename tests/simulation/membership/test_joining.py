@@ -137,6 +137,7 @@ def test_returning_node_with_stale_ring_does_not_lose_writes(seed: int) -> None:
             *(put(world, late, key, "x", WriteQuorum(n=3, w=1)) for key in keys),
             return_exceptions=True,
         )
+        assert any(isinstance(outcome, WriteResult) for outcome in written)
         await world.heal_all()
         await until(lambda: not any(hints(world, key) for key in keys), within_s=10)
         for key, outcome in zip(keys, written, strict=True):

@@ -72,7 +72,18 @@ from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
-RETRIES, ACTORS, LATE = "retries", "actors", "late"
+RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
+
+SEEDS_BY_KIND = {
+    # kind: (first seed, modulus, remainders)
+    OUTAGES: (-math.inf, 4, {3}),
+    GUARDS: (NAMED_SEEDS, 8, {6}),
+    ONSET: (NAMED_SEEDS, 32, {8, 9}),
+    GRACE: (NAMED_SEEDS, 32, {12}),
+    RETRIES: (NAMED_SEEDS, 32, {2}),
+    ACTORS: (NAMED_SEEDS, 64, {50}),
+}
+"""The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
 
 def run(
@@ -101,34 +112,17 @@ def run(
     return replace(dots.add_to(result), replay=replay)
 
 
-def has_outages(seed: int, *, regions: bool = False) -> bool:
-    """Whether a seed stands for a world of long outages."""
-    return seed % 2 == 1 if regions else seed % 4 == 3
-
-
-def has_guards(seed: int, *, regions: bool = False) -> bool:
-    """Whether a seed stands for a world in which a guard fires on many nodes."""
-    return not regions and seed >= NAMED_SEEDS and seed % 8 == 6
-
-
-def has_onset(seed: int, *, regions: bool = False) -> bool:
-    """Whether a seed checks availability from the first moment of a fault."""
-    return not regions and seed >= NAMED_SEEDS and seed % 32 in (8, 9)
-
-
-def has_grace(seed: int, *, regions: bool = False) -> bool:
-    """Whether a seed checks the results of requests during brief stalls."""
-    return not regions and seed >= NAMED_SEEDS and seed % 32 == 12
-
-
-def has_retries(seed: int, *, regions: bool = False) -> bool:
-    """Whether a seed checks the guarantees of retried writes."""
-    return not regions and seed >= NAMED_SEEDS and seed % 32 == 2
-
-
-def has_actors(seed: int, *, regions: bool = False) -> bool:
-    """Whether a seed checks that nodes resume their actors safely."""
-    return not regions and seed >= NAMED_SEEDS and seed % 64 == 50
+def kind_of(seed: int, *, regions: bool = False) -> str | None:
+    """The special kind of world that a seed draws; None for an ordinary one."""
+    if regions:
+        return OUTAGES if seed % 2 else None
+    kinds = [
+        kind
+        for kind, (first, modulus, remainders) in SEEDS_BY_KIND.items()
+        if seed >= first and seed % modulus in remainders
+    ]
+    assert len(kinds) <= 1, f"seed {seed} matches several kinds: {kinds}"
+    return kinds[0] if kinds else None
 
 
 def _on_its_disks(seed: int, plan: Plan) -> Plan:
@@ -139,27 +133,28 @@ def _on_its_disks(seed: int, plan: Plan) -> Plan:
 def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Result:
     read_s = SLOW_READ_S if seed >= NAMED_SEEDS and seed % 7 == 2 else None
     how = {"keep_all": keep_all, "read_s": read_s}
-    if only == ORDER:
+    kind = only or kind_of(seed, regions=regions)
+    if kind == ORDER:
         return of_ordering.follow(seed, draw_ordering(seed), **how)
-    if only == CONDITIONS:
+    if kind == CONDITIONS:
         return of_conditions.follow(seed, of_conditions.draw(seed), **how)
-    if only == LATE:
+    if kind == LATE:
         return of_late.follow(seed, draw_late(seed), keep_all=keep_all)
-    if only == GUARDS or (not only and has_guards(seed, regions=regions)):
+    if kind == GUARDS:
         return of_guards.follow(seed, draw_guards(seed), **how)
-    if only == ONSET or (not only and has_onset(seed, regions=regions)):
+    if kind == ONSET:
         return of_onset.follow(seed, draw_onset(seed), keep_all=keep_all)
-    if only == GRACE or (not only and has_grace(seed, regions=regions)):
+    if kind == GRACE:
         return of_grace.follow(seed, draw_grace(seed), keep_all=keep_all)
-    if only == RETRIES or (not only and has_retries(seed, regions=regions)):
+    if kind == RETRIES:
         return of_retries.follow(seed, draw_retries(seed), keep_all=keep_all)
-    if only == ACTORS or (not only and has_actors(seed, regions=regions)):
+    if kind == ACTORS:
         return of_actors.follow(seed, of_actors.draw(seed), keep_all=keep_all)
     if only:
         return of_cluster.follow(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
         )
-    if has_outages(seed, regions=regions):
+    if kind == OUTAGES:
         return of_outages.follow(seed, draw_outages(seed, regions=regions), **how)
     if regions:
         return of_regions.follow(seed, **how)

@@ -26,12 +26,7 @@ from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.keys.plans import EVENTS
 from tests.simulation.swarm.runner import (
     Campaign,
-    has_actors,
-    has_grace,
-    has_guards,
-    has_onset,
-    has_outages,
-    has_retries,
+    kind_of,
     run,
 )
 
@@ -98,10 +93,7 @@ def next_with_a_chance(after: int, wanted: set[str]) -> int:
     kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
     kinds |= {"sliding"} if "sliding increments" in wanted else set()
     for seed in range(after + 1, after + 1000):
-        if any(
-            has(seed)
-            for has in (has_outages, has_guards, has_onset, has_grace, has_retries, has_actors)
-        ):
+        if kind_of(seed):
             continue
         plan = draw(seed)
         if not kinds or kinds.intersection((*plan.troubles.kinds, *plan.commands.styles)):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.swarm.guards.plans import TRIGGERS, VARIANTS, draw
-from tests.simulation.swarm.runner import has_guards, run
+from tests.simulation.swarm.runner import GUARDS, kind_of, run
 
 pytestmark = pytest.mark.simulation
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.simulation
     ],
 )
 def test_protective_mechanisms_cause_no_outage_or_data_loss(seed, promise):
-    assert has_guards(seed)
+    assert kind_of(seed) == GUARDS
     result = run(seed)
     assert not result.violations, str(result)
     assert result.seen[promise]

@@ -64,6 +64,7 @@ class History:
     name: str
     primaries: frozenset[str]
     requests: list[Request] = field(default_factory=list)
+    first_primary: str = ""
 
     @property
     def reads(self):

@@ -68,9 +68,12 @@ class Invariants:
         if not self._fault.only_delays_messages:
             return False
         if workload.needs_majority and workload.has_one_coordinator:
-            # Any primary may be the Paxos coordinator, or relay the request to it.
-            nodes = history.primaries | {request.node}
-            return any(not nodes <= self._fault.responsive_from(node) for node in nodes)
+            hops = [(request.node, history.first_primary), *self._hops(workload, history, request)]
+            return any(
+                coordinator not in self._fault.responsive_from(source)
+                or len(history.primaries & self._fault.responsive_from(coordinator)) < MAJORITY
+                for source, coordinator in hops
+            )
         reads = request.verb == "get" or request.is_blind_delete
         reads |= isinstance(workload, HttpSet | RedisString)
         return reads and not history.primaries & self._fault.responsive_from(request.node)

@@ -8,7 +8,7 @@ from tests.simulation.swarm.onset.history import History, Request
 from tests.simulation.swarm.onset.plans import FAULTS, OnsetPlan, draw
 from tests.simulation.swarm.onset.trial import follow
 from tests.simulation.swarm.onset.workloads import WORKLOADS
-from tests.simulation.swarm.runner import has_guards, has_onset, has_outages
+from tests.simulation.swarm.runner import ONSET, kind_of
 
 pytestmark = pytest.mark.simulation
 
@@ -55,8 +55,7 @@ def test_replacing_a_coordinator_with_slow_links_is_safe():
 
 
 def test_seeds_cover_every_fault_with_and_without_clock_skew():
-    seeds = [*filter(has_onset, range(6000))]
-    assert not any(has_guards(seed) or has_outages(seed) for seed in seeds)
+    seeds = [seed for seed in range(6000) if kind_of(seed) == ONSET]
     assert len({(plan.fault, plan.skew_ms > 0) for plan in map(draw, seeds)}) == 2 * len(FAULTS)
 
 

@@ -54,10 +54,10 @@ class Workload:
     def __init__(self, world, ports, name, n=3):
         self._world, self._ports, self._name, self._rng = world, ports, name, world.rng(name)
         node = next(world.running_nodes())
-        self.histories = [
-            History(key, frozenset(primaries(node, Key(*self.bucket, key.encode()), n)))
-            for key in (name + "+" * number for number in range(self.key_count))
-        ]
+        self.histories = []
+        for key in (name + "+" * number for number in range(self.key_count)):
+            nodes = primaries(node, Key(*self.bucket, key.encode()), n)
+            self.histories.append(History(key, frozenset(nodes), first_primary=nodes[0]))
 
     async def send(self, node, verb):
         """Send one request for all of the workload's keys."""
