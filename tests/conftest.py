@@ -6,14 +6,20 @@ import random
 import sys
 import time
 from collections import defaultdict
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
-from tests.support.selection import parse_shard, read_deferred, sample_combinations
+from tests.support.selection import (
+    CORE_FOLDERS,
+    QUICK_FOLDERS,
+    TESTS,
+    is_in_folders,
+    parse_shard,
+    sample_combinations,
+)
 
 pytest_plugins = [
     "tests.isolation.plugin",
@@ -21,18 +27,7 @@ pytest_plugins = [
     "tests.chaos.support.summary",
 ]
 
-TESTS = Path(__file__).parent
-
-QUICK_FOLDERS = ("chaos", "unit", "paper", "simulation")
-"""Their tests are quick unless marked `slow`. Tests elsewhere are quick only if marked `quick`."""
-
-LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"
-"""All of its tests count as `slow`, since the quick tests are about the store."""
-
-DEFERRED = read_deferred(TESTS / "deferred.txt")
-
-DEFAULT_SELECTION = "quick and not deferred"
-"""What pytest runs if the command line selects nothing, as in the README."""
+IS_DEFAULT_RUN = pytest.StashKey[bool]()
 
 USUAL_FRACTION_OF_SEEDS = 1 / 4
 """How much of `parametrize("seed", range(n))` a quick simulation runs without `--thorough`.
@@ -81,7 +76,9 @@ def pytest_configure(config):
     if not asked.thorough:
         _draw_no_constants_from_modules(config)
     if not (asked.thorough or asked.file_or_dir or asked.markexpr or asked.keyword):
-        asked.markexpr = DEFAULT_SELECTION
+        config.stash[IS_DEFAULT_RUN] = True
+        config.args = [str(TESTS / folder) for folder in CORE_FOLDERS]
+        asked.markexpr = "quick"
 
 
 def _draw_no_constants_from_modules(config):
@@ -106,24 +103,6 @@ def pytest_collection():
         gc.enable()
 
 
-def pytest_ignore_collect(collection_path, config):
-    """A run of the quick tests does not import the files that have none."""
-    selection = config.option.markexpr
-    if selection == DEFAULT_SELECTION and (collection_path, "") in DEFERRED:
-        return True
-    if selection == "quick and deferred" and collection_path.match("test_*.py"):
-        return None if any(path == collection_path for path, _ in DEFERRED) else True
-    if selection in ("quick", DEFAULT_SELECTION) and collection_path.match("test_*.py"):
-        is_wanted = _is_in_quick_folder(collection_path)
-        return None if is_wanted or b"mark.quick" in collection_path.read_bytes() else True
-    return None
-
-
-def _is_in_quick_folder(path):
-    folder = path.relative_to(TESTS).parts[0]
-    return folder in QUICK_FOLDERS and not path.is_relative_to(LAB_UNIT_FOLDER)
-
-
 @pytest.hookimpl(tryfirst=True)  # before `-m` looks at the markers
 def pytest_collection_modifyitems(config, items):
     kept, left_out = [], []
@@ -133,12 +112,15 @@ def pytest_collection_modifyitems(config, items):
         markers = {marker.name for marker in item.iter_markers()}
         folder = item.path.relative_to(TESTS).parts[0]
         is_thorough = "thorough" in markers or (folder == "simulation" and _is_further_seed(item))
+        is_slow = "slow" in markers or is_in_folders(item.path, "unit/chaos")
         if is_thorough:
             item.add_marker("thorough")
-        elif _is_in_quick_folder(item.path) and "slow" not in markers:
+        elif folder in QUICK_FOLDERS and not is_slow:
             item.add_marker("quick")
-        if (item.path, "") in DEFERRED or (item.path, item.originalname) in DEFERRED:
-            item.add_marker("deferred")
+        if is_in_folders(item.path, *CORE_FOLDERS):
+            item.add_marker("core")
+        if folder == "chaos":
+            item.add_marker("chaos")
         if "linux" in markers and sys.platform != "linux":
             item.add_marker(pytest.mark.skip(reason="needs Linux"))
         is_wanted = item in shard and (SEARCH.is_thorough or not is_thorough)
@@ -182,14 +164,10 @@ def pytest_runtest_setup(item):
 def pytest_terminal_summary(terminalreporter, config):
     if SEARCH.is_thorough:
         return
-    if config.option.markexpr == DEFAULT_SELECTION:
+    if IS_DEFAULT_RUN in config.stash:
         terminalreporter.write_line(
-            "Left out: the tests in tests/deferred.txt. Include them with pytest -m quick"
-        )
-    if config.option.markexpr in ("quick", DEFAULT_SELECTION):
-        terminalreporter.write_line(
-            "Left out: slow tests, most tests of real processes, the console, the fuzzers"
-            " and the chaos lab. Run them with .ci/run, or name a folder: pytest tests/cluster"
+            "Left out: slow tests, and most tests of features beyond the Dynamo paper."
+            " Run them with .ci/run, or name a folder: pytest tests/unit/client"
         )
     terminalreporter.write_line(
         "Left out: further seeds and long searches. Run them with pytest --thorough"

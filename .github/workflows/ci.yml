@@ -51,7 +51,7 @@ jobs:
           python-version: "3.11" # lacks os.waitid, which macOS has only from Python 3.13
       - run: python3 -m venv .venv && .venv/bin/pip install -q -c .ci/constraints.txt -e '.[test]'
       - name: Quick tests
-        run: .venv/bin/pytest -q -n 2 -m quick
+        run: .venv/bin/pytest -q -n 2 -m quick --ignore=tests/unit/chaos tests/{chaos,paper,simulation,unit}
       - name: Demo, fixtures and fault search
         if: ${{ !cancelled() }}
         run: .venv/bin/pytest -q tests/platforms tests/applications/test_real_ports.py tests/applications/test_callers.py

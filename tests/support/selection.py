@@ -1,14 +1,33 @@
-"""Chooses subsets of the collected tests: shards, parameter samples and deferred tests."""
+"""Chooses subsets of the collected tests: tiers, shards and parameter samples."""
 
 import re
 from argparse import ArgumentTypeError
+from functools import cache
+from pathlib import Path
+
+TESTS = Path(__file__).parents[1]
+
+QUICK_FOLDERS = ("chaos", "paper", "simulation", "unit")
+"""Their tests are quick unless marked `slow` or `thorough`. The lab's unit tests are all slow."""
+
+CORE_FOLDERS = (
+    "chaos",
+    "paper",
+    "simulation/membership",
+    "simulation/rebalancing",
+    "simulation/repair",
+    "unit/core/cluster",
+    "unit/core/quorums",
+    "unit/core/versioning",
+    "unit/node",
+    "unit/storage",
+)
+"""The folders that test the paper's techniques. A plain `pytest` runs their quick tests."""
 
 
-def read_deferred(table):
-    """The (path, function name) pairs in `table`. The name is empty for a whole file."""
-    lines = [line for line in table.read_text().splitlines() if line and not line.startswith("#")]
-    entries = [line.partition("::") for line in lines]
-    return {(table.parent / file, function) for file, _, function in entries}
+@cache
+def is_in_folders(path, *folders):
+    return any(path.is_relative_to(TESTS / folder) for folder in folders)
 
 
 def parse_shard(text):

@@ -1,24 +1,26 @@
-"""Shards, parameter samples and deferral must not silently drop tests."""
+"""Tiers, shards and parameter samples must not silently drop tests."""
 
+import re
 from argparse import ArgumentTypeError
 from itertools import product
-from pathlib import Path
 
 import pytest
 
-from tests.support.selection import parse_shard, read_deferred, sample_combinations
+from tests.support.selection import (
+    CORE_FOLDERS,
+    TESTS,
+    is_in_folders,
+    parse_shard,
+    sample_combinations,
+)
 
-TESTS = Path(__file__).parents[1]
 
-
-def test_every_deferred_entry_names_an_existing_test():
-    for path, function in read_deferred(TESTS / "deferred.txt"):
-        assert (f"def {function}(" if function else "") in path.read_text(), path
-
-
-def test_paper_and_chaos_tests_are_never_deferred():
-    paths = [path for path, _ in read_deferred(TESTS / "deferred.txt")]
-    assert not {path.relative_to(TESTS).parts[0] for path in paths} & {"paper", "chaos"}
+def test_core_folders_contain_the_test_of_each_technique_in_the_paper():
+    architecture = (TESTS.parent / "ARCHITECTURE.md").read_text()
+    table = architecture.partition("## The paper's techniques")[2].partition("\n## ")[0]
+    cited = re.findall(r"`tests/(\S+\.py)`", table)
+    assert cited
+    assert [name for name in cited if not is_in_folders(TESTS / name, *CORE_FOLDERS)] == []
 
 
 @pytest.mark.parametrize("count", [1, 9, 30])

@@ -3,13 +3,11 @@
 import json
 import sys
 
-import pytest
 from click.testing import CliRunner
 
 from chaos.cli import main
 
 
-@pytest.mark.quick
 def test_correct_store_passes_simulated_network_partition(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)  # the charts would take half of the time
     monkeypatch.setattr("platform.platform", lambda: "Linux")  # it would run `uname`

@@ -10,8 +10,6 @@ import dynamo
 from tests.manual.python_source import Docstring, parse_docstring
 from tests.manual.references import DOCS, PAGES, command_contexts, commands_page
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.mark.parametrize("name", PAGES)
 def test_generated_reference_is_up_to_date(name):
