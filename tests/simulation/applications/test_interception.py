@@ -127,10 +127,9 @@ def test_a_module_imported_in_a_simulation_works_after_it(monkeypatch):
 
 
 def test_frozen_clock_is_reported_and_patches_are_undone():
-    refusal = RuntimeError("time-machine cannot start when freezegun is active.")
     real = time.monotonic
     with (
-        mock.patch("time_machine.travel", side_effect=refusal),
+        mock.patch("chaos.simulation.patched_stdlib.is_freezegun_active", return_value=True),
         pytest.raises(RealIoError, match="a frozen clock"),
     ):
         in_application(print)
