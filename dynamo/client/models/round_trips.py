@@ -55,7 +55,7 @@ class Difference:
         is_read_as_stored = not is_altered and content is not msgspec.UNSET
         if self.known_cause and not (self.known_cause is Cause.LOST and is_read_as_stored):
             return self.known_cause
-        evidence = _revealed(read) if content is msgspec.UNSET else content
+        evidence = _unwrap_secret(read) if content is msgspec.UNSET else content
         if cause := loss_in(written, evidence, read):
             return cause
         if isinstance(written, set | frozenset) and isinstance(read, set | frozenset):
@@ -67,7 +67,7 @@ class Difference:
                 return Cause.VALIDATED  # a custom serializer has changed the document's structure
             if is_altered or content == written:
                 return Cause.VALIDATED
-            if _revealed(written) is not written:
+            if _unwrap_secret(written) is not written:
                 return Cause.LOST
             return Cause.CONVERTED if isinstance(written, dict | set | frozenset) else Cause.INEXACT
         origin = pydantic_adapter.generic_origin(read)
@@ -76,7 +76,7 @@ class Difference:
         return Cause.RETYPED
 
 
-def _revealed(part: Part) -> Part:
+def _unwrap_secret(part: Part) -> Part:
     return part.get_secret_value() if hasattr(part, "get_secret_value") else part
 
 
@@ -84,7 +84,7 @@ def loss_in(part: Part, content: Json, read: Part = None) -> Cause | None:
     """Look for a non-finite number, secret, dict entry or subclass field that the JSON lacks."""
     if isinstance(part, float) and not math.isfinite(part) and content is None:
         return Cause.NOT_FINITE
-    if (secret := _revealed(part)) is not part and content != secret:
+    if (secret := _unwrap_secret(part)) is not part and content != secret:
         return Cause.LOST if content in (str(part), "**********", b"**********") else None
     is_smaller = isinstance(part, dict) and isinstance(content, dict) and len(content) < len(part)
     if is_smaller and len({*map(type, part)}) > 1:  # keys such as 1 and "1" collide

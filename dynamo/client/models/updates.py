@@ -111,7 +111,7 @@ class UnknownFields(Generic[T]):
                     if self._format.if_read_as(instance, sparse.body):
                         value, found = sparse, []
             if validated := self._format.review(found, body, read):
-                value = self._validated(value, body, validated, read) or value
+                value = self._apply_validation(value, body, validated, read) or value
         if mode is Unchanged.REENCODED:
             merge.lost += merge.divergent
         elif [sibling.original for sibling in self._siblings] == [body]:
@@ -124,7 +124,9 @@ class UnknownFields(Generic[T]):
         )
         return value
 
-    def _validated(self, value: Value, modified: bytes, validated: bytes, read: T) -> Value | None:
+    def _apply_validation(
+        self, value: Value, modified: bytes, validated: bytes, read: T
+    ) -> Value | None:
         """Apply the validators' changes to `value`, unless that could lose an undeclared field."""
         merge = ValidationMerge({}, {})
         try:
