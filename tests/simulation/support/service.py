@@ -56,6 +56,12 @@ class Service:
         self._short_until_s = -math.inf
 
     @property
+    def disks_keep_up(self):
+        """Whether a write that queues behind one commit always finishes before it times out."""
+        options = self._world.options
+        return 2 * options.commit_s[1] < options.settings.replica_timeout_s
+
+    @property
     def counts(self):
         """How many were promised, by the state of the cluster."""
         return Counter(f"promised in {state}" for _, state in self._promised.elements())

@@ -180,11 +180,13 @@ class Judge:
     ) -> Callable[[object], None]:
         """What tells the world's `Service` how a request has ended. A refusal is an answer."""
         began_s, spare = self._world.loop.time(), min(one.n - one.required_acks for one in quorums)
+        needs_every_disk = kind != "get" and quorums[-1].required_acks == quorums[-1].n
 
         def served(answer: object) -> None:
             has_failed = isinstance(answer, Failure) and not isinstance(answer, BadRequest)
             failure, service = has_failed and repr(answer), self._world.service
-            service.note(kind, node, began_s, failure, spare=spare, needs_space=kind != "get")
+            if service.disks_keep_up or not needs_every_disk:
+                service.note(kind, node, began_s, failure, spare=spare, needs_space=kind != "get")
 
         return served
 

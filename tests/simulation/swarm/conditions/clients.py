@@ -80,14 +80,12 @@ class ConsistentClients(FeatureClients):
         self.counts["consistent n_val changed"] += refused == {}
 
     def _note_reply(self, one, began_s, failure):
-        options = self.plan.options
         n_vals = [
             node.properties.properties_of(self._bucket).n_val for node in self.world.running_nodes()
         ]
         if min(n_vals, default=3) < 3:  # all primaries make the majority
             self._spare = 0
-        disks_keep_up = 2 * options.commit_s[1] < options.settings.replica_timeout_s
-        if disks_keep_up and one.verb not in ("flush", "restore"):
+        if self.world.service.disks_keep_up and one.verb not in ("flush", "restore"):
             kind = f"consistent {'read' if one.verb == 'get' else 'write'}"
             self.world.service.note(kind, one.node, began_s, failure, spare=self._spare)
 

@@ -145,9 +145,8 @@ class KeyClients(FeatureClients):
         """Apply the rules for errors. The rest of a long pipeline may be refused."""
         if one.pipeline and one.outcome is not Outcome.UNKNOWN:
             return
-        options, needs_space = self.plan.options, not (one.is_read or one.kind in REMOVALS)
-        disks_keep_up = 2 * options.commit_s[1] < options.settings.replica_timeout_s
-        if disks_keep_up or one.is_plain_read:
+        needs_space = not (one.is_read or one.kind in REMOVALS)
+        if self.world.service.disks_keep_up or one.is_plain_read:
             self.world.service.note(one.family, one.node, began_s, error, needs_space=needs_space)
         if not error or error.endswith(_RESTORE_MET_A_FLUSH):
             return

@@ -54,6 +54,14 @@ def test_replacing_a_coordinator_with_slow_links_is_safe():
     assert not result.violations, str(result)
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize(("delay_s", "may_fail"), [(0.2, False), (0.5, True)])
+def test_session_read_waits_for_slow_primaries_up_to_its_time_limit(delay_s, may_fail):
+    result = follow(920104, OnsetPlan(fault="delay_nodes", victims=("n2", "n4"), delay_s=delay_s))
+    assert not result.violations, str(result)
+    assert bool(result.seen["exempt: session's version is unreachable"]) == may_fail
+
+
 def test_seeds_cover_every_fault_with_and_without_clock_skew():
     seeds = [seed for seed in range(6000) if kind_of(seed) == ONSET]
     assert len({(plan.fault, plan.skew_ms > 0) for plan in map(draw, seeds)}) == 2 * len(FAULTS)
