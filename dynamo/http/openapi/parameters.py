@@ -257,7 +257,7 @@ _HEADERS: Final = (
     ),
     _header_parameter(
         IDEMPOTENCY_KEY,
-        "A version 7 UUID that identifies this write, so that it can be retried safely.",
+        "A version 7 UUID that identifies this write, so that it can be retried.",
         TEXT,
     ),
     _header_parameter(
