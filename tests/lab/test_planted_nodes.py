@@ -309,25 +309,21 @@ async def denies_what_it_does_not_know(nodes: Nodes) -> bool:
 
 
 async def takes_a_removed_node_back(nodes: Nodes) -> bool:
-    """Nodes that missed the removal come back in turn: who gossips first is chance each time."""
-    at, absent = ["n1"], ("n2", "n4", "n5", "n6")
-    for name in absent:
-        await nodes.kill(name, seen_by="n1")
+    """n2 misses a removal. The bug shows only if n2 then starts the first gossip exchange."""
+    await nodes.kill("n2", seen_by="n1")
+    await nodes.kill("n3", seen_by="n1")
     async with nodes.client("n1") as client:
         await client.remove("n3", even_if_up=True)
+    # A node contacts a returning peer only if it saw that peer fail, so restart n1 and stop n4.
+    await nodes.kill("n1")
+    await nodes["n1"].restart()
+    await nodes.kill("n4", seen_by="n1")
+    await nodes["n2"].restart()
 
     async def is_back() -> bool:
-        return "member" in {(await nodes.member(one, "n3"))[0] for one in at}
+        return (await nodes.member("n1", "n3"))[0] == "member"
 
-    if await comes_about(is_back):  # n3 itself may still say that it is one
-        return True
-    await nodes.kill("n3")
-    for name in absent:
-        await nodes[name].restart()
-        at.append(name)
-        if await comes_about(is_back):
-            return True
-    return False
+    return await comes_about(is_back)
 
 
 async def deletes_by_less_than_a_write(nodes: Nodes) -> bool:
@@ -429,7 +425,9 @@ CHECKS: Final = {
         nodes=2, shows=brings_back_what_a_replica_missed, settings={"hinted_handoff": False}
     ),
     "calls_timeouts_definite": Check(nodes=2, shows=denies_what_it_does_not_know),
-    "gossip_revives_the_removed": Check(nodes=6, shows=takes_a_removed_node_back),
+    "gossip_revives_the_removed": Check(
+        nodes=4, shows=takes_a_removed_node_back, settings={"gossip_interval_s": 60.0}
+    ),
     "deletes_by_a_majority": Check(nodes=3, shows=deletes_by_less_than_a_write),
     "last_write_ignores_contexts": Check(
         nodes=2,
