@@ -265,6 +265,12 @@ class VirtualLoop(ProcessLoop):
             process.resume()
         self.limit_s = self._now_s + BURIAL_S_MAX
         self._callbacks_at_jump = self._callbacks
+        if self._cancel_until_no_task_remains():
+            self.run_until_complete(self.shutdown_asyncgens())
+            self._cancel_until_no_task_remains()  # pending callbacks may have created more
+
+    def _cancel_until_no_task_remains(self) -> bool:
+        """Return false if some tasks had to be abandoned."""
         while tasks := self._tasks():
             for task in tasks:
                 task.cancel()
@@ -273,8 +279,8 @@ class VirtualLoop(ProcessLoop):
             except SimulationStuck:
                 for task in self._tasks():
                     task._log_destroy_pending = False  # type: ignore[attr-defined]
-                return
-        self.run_until_complete(self.shutdown_asyncgens())
+                return False
+        return True
 
     def raise_unhandled_error(self) -> None:
         """Raise if an error has reached the loop's exception handler.

@@ -1,6 +1,7 @@
 import asyncio
 import contextlib
 import gc
+import inspect
 import logging
 import random
 import secrets
@@ -29,6 +30,25 @@ def test_sleep_advances_virtual_time() -> None:
         return loop.time()
 
     assert simulate(main, limit_s=4000) == 3600
+
+
+def test_task_created_during_shutdown_does_not_leave_an_unawaited_coroutine():
+    coroutines = []
+
+    def start_after(loop, iterations):
+        if iterations:
+            loop.call_soon(start_after, loop, iterations - 1)
+        else:
+            coroutines.append(asyncio.sleep(1))
+            loop.create_task(coroutines[-1])
+
+    for iterations in range(8):
+
+        async def main(loop, iterations=iterations):
+            start_after(loop, iterations)
+
+        simulate(main)
+    assert {*map(inspect.getcoroutinestate, coroutines)} == {inspect.CORO_CLOSED}
 
 
 def test_timers_run_in_deadline_then_creation_order() -> None:
