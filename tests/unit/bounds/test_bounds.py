@@ -8,7 +8,7 @@ tried at full size, where one may take a minute.
 
 import pytest
 
-from dynamo.api import work_budget
+from dynamo.api import freezes, work_budget
 from dynamo.core.datatypes import updates
 from dynamo.resp import connection, output, plans
 from dynamo.resp.commands.table import COMMANDS
@@ -51,6 +51,7 @@ def no_hurry(monkeypatch):
     """A deadline would spare a slow machine some of the work."""
     monkeypatch.setattr(connection, "STALL_S_MAX", 1800.0)
     monkeypatch.setattr(plans, "TIMEOUT_S", 1800.0)
+    monkeypatch.setattr(freezes, "FREEZE_S_MIN", 1800.0)  # a profiled iteration can take seconds
 
 
 def scaled_settings(monkeypatch, size_bytes):
