@@ -108,21 +108,7 @@ def conclude(results: Results) -> SectionReport:
         ).require(buffering),
     ]
     panels = [
-        [
-            Panel(
-                title=f"{kind.capitalize()} latency, {statistic} (ms)",
-                x_label="requests per second (share of peak throughput)",
-                groups=[f"{results.peak_hz * load / 100:,.0f} ({load}%)" for load in loads],
-                series={
-                    name: [
-                        estimate_latency(by_load[load], statistic, kind).overall for load in loads
-                    ]
-                    for name, by_load in results.samples.items()
-                },
-            )
-            for statistic in ("mean", "p99.9")
-        ]
-        for kind in KINDS
+        [_make_panel(results, kind, statistic) for statistic in ("mean", "p99.9")] for kind in KINDS
     ]
     return SectionReport(
         method="Two clusters of three nodes take turns serving equal numbers of reads and writes"
@@ -135,4 +121,19 @@ def conclude(results: Results) -> SectionReport:
         checks=[buffering, check_load([one for rounds in variants.values() for one in rounds])],
         panels=panels,
         tables=[tabulate_latencies(variants)],
+    )
+
+
+def _make_panel(results: Results, kind: str, statistic: str) -> Panel:
+    loads = sorted(results.samples[DURABLE])
+    estimates = {
+        name: [estimate_latency(by_load[load], statistic, kind) for load in loads]
+        for name, by_load in results.samples.items()
+    }
+    return Panel(
+        title=f"{kind.capitalize()} latency, {statistic} (ms)",
+        x_label="requests per second (share of peak throughput)",
+        groups=[f"{results.peak_hz * load / 100:,.0f} ({load}%)" for load in loads],
+        series={name: [one.overall for one in row] for name, row in estimates.items()},
+        ranges={name: [one.range_of_rounds for one in row] for name, row in estimates.items()},
     )

@@ -59,6 +59,14 @@ class Estimate:
     unit: str = "ms"
     is_biased: bool = False
 
+    @property
+    def range_of_rounds(self) -> tuple[float, float] | None:
+        """The lowest and highest value of a round, or None if any round has too few samples."""
+        values = [value for value in self.rounds if value is not None]
+        if self.overall is None or len(values) < len(self.rounds):
+            return None
+        return min(values), max(values)
+
 
 def estimate_latency(rounds: Sequence[Sample], statistic: str, kind: str = "") -> Estimate:
     """Compute a statistic of `SAMPLES_MIN` for one kind of request, or by default for all."""
@@ -74,7 +82,7 @@ def estimate_latency(rounds: Sequence[Sample], statistic: str, kind: str = "") -
     pooled, needed = pool_samples(rounds), SAMPLES_MIN[statistic]
     return Estimate(
         compute_ms(pooled, needed),
-        # Single rounds are not shown. They only test whether the overall result is consistent.
+        # A round needs fewer samples, because it only shows how consistent the overall result is.
         [compute_ms(sample, needed // 10) for sample in rounds],
         is_biased=not check_load(rounds).passed,
     )

@@ -47,12 +47,18 @@ class Comparison:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Panel:
-    """A grouped bar chart. Each series has one value per group, or None for too few samples."""
+    """A grouped chart. Each series has one value per group, or None for too few samples.
+
+    Attributes:
+        ranges: for each value, the lowest and highest result of a single round. With ranges,
+            values are drawn as points on a logarithmic scale. Otherwise they are drawn as bars.
+    """
 
     title: str
     x_label: str
     groups: Sequence[str]
     series: Mapping[str, Sequence[float | None]]
+    ranges: Mapping[str, Sequence[tuple[float, float] | None]] | None = None
     source: str = REAL
 
 

@@ -1,11 +1,13 @@
 """Draws one chart per section, and writes the HTML page."""
 
 from collections.abc import Mapping, Sequence
+from math import nan
 from pathlib import Path
 from typing import Final
 
 from markupsafe import Markup
 from matplotlib.axes import Axes
+from matplotlib.ticker import LogLocator
 
 from chaos.checkers.recordings.recording import write_file
 from chaos.report import style
@@ -77,36 +79,32 @@ def _draw_chart(name: str, heading: str, rows: Sequence[Sequence[Panel]]) -> sty
 
 def _draw_panel(axes: Axes, panel: Panel) -> None:
     width = 0.84 / len(panel.series)
-    for index, (label, values) in enumerate(panel.series.items()):
-        offset = (index - (len(panel.series) - 1) / 2) * width
-        positions = [group + offset for group in range(len(values))]
-        heights = [value or 0 for value in values]
-        axes.bar(positions, heights, 0.92 * width, color=_COLOURS[index], label=label)
-        for x, value in zip(positions, values, strict=True):
-            if value is None:
-                style.write_text(
-                    axes,
-                    "too few samples",
-                    (x, 0),
-                    (0, 4),
-                    ha="center",
-                    va="bottom",
-                    size=8,
-                    rotation=90,
-                    color=style.MUTED,
-                )
-            else:
-                style.write_text(
-                    axes, format_number(value), (x, value), (0, 3), ha="center", size=7.6
-                )
     highest = max((value or 0 for values in panel.series.values() for value in values), default=0)
-    axes.set_ylim(0, 1.12 * highest or 1)
+    ranges = panel.ranges if highest else None  # a logarithmic scale needs a positive value
+    for index, (label, values) in enumerate(panel.series.items()):
+        offset, colour = (index - (len(panel.series) - 1) / 2) * width, _COLOURS[index]
+        positions = [group + offset for group in range(len(values))]
+        if ranges:
+            axes.plot(positions, [value or nan for value in values], "o", color=colour, label=label)
+            for x, extremes in zip(positions, ranges[label], strict=True):
+                if extremes:
+                    axes.plot((x, x), extremes, marker="_", color=colour)
+        else:
+            heights = [value or 0 for value in values]
+            axes.bar(positions, heights, 0.92 * width, color=colour, label=label)
+        for x, value in zip(positions, values, strict=True):
+            _label_value(axes, x, value, is_point=bool(ranges))
+    caption = panel.source.capitalize()
+    if ranges:
+        caption += ". Lines span the rounds; the scale is logarithmic."
+        _use_logarithmic_scale(axes)
+        axes.set_xlim(-0.5, len(panel.groups) - 0.5)
+    else:
+        axes.set_ylim(0, 1.12 * highest or 1)
     axes.set_xticks(range(len(panel.groups)), panel.groups)
     axes.set_xlabel(panel.x_label)
     axes.set_title(panel.title, pad=34)
-    style.write_text(
-        axes, panel.source.capitalize(), (0, 1), (0, 21), "xy", size=8.6, color=style.MUTED
-    )
+    style.write_text(axes, caption, (0, 1), (0, 21), "xy", size=8.6, color=style.MUTED)
     if len(panel.series) > 1:
         axes.legend(
             loc=(0, 1.03),
@@ -118,3 +116,20 @@ def _draw_panel(axes: Axes, panel: Panel) -> None:
             handletextpad=0.4,
             columnspacing=1.1,
         )
+
+
+def _label_value(axes: Axes, x: float, value: float | None, *, is_point: bool) -> None:
+    if value is None:
+        looks = {"ha": "center", "va": "bottom", "size": 8, "rotation": 90, "color": style.MUTED}
+        style.write_text(axes, "too few samples", (x, 0), (0, 4), "y", **looks)
+    elif is_point:
+        style.write_text(axes, format_number(value), (x, value), (6, 0), va="center", size=7.6)
+    else:
+        style.write_text(axes, format_number(value), (x, value), (0, 3), ha="center", size=7.6)
+
+
+def _use_logarithmic_scale(axes: Axes) -> None:
+    axes.set_yscale("log")
+    axes.minorticks_off()
+    axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
+    axes.yaxis.set_major_formatter("{x:g}")

@@ -82,6 +82,20 @@ def test_buffering_must_take_effect(buffered_ms, serial, expected):
     assert conclusions_of(durability.conclude(results)) == [YES, YES, NO, expected]
 
 
+def test_latency_chart_shows_a_range_only_if_it_covers_every_round():
+    short_round = Sample({"read": {9000: 1}, "write": {}})
+    by_load = {
+        15: make_rounds(2),
+        30: make_rounds(3) + make_rounds(5),
+        60: [*make_rounds(6), short_round],
+    }
+    samples = {"durable": by_load, "buffered": by_load}
+    results = durability.Results(1000, samples, {"durable": [100], "buffered": [200]})
+    panel = durability._make_panel(results, "read", "mean")
+    assert panel.series["durable"][:2] == [2, 4]
+    assert panel.ranges["durable"] == [(2, 2), (3, 5), None]
+
+
 @pytest.mark.parametrize(("acknowledged", "expected"), [(10, YES), (20, UNKNOWN)])
 def test_stored_bytes_must_account_for_the_writes(acknowledged, expected):
     efficiency = {
