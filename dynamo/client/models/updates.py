@@ -19,7 +19,7 @@ from dynamo.client.models.formats import json_value
 from dynamo.client.models.merging import Merge, Removal, Unchanged, ValidationMerge, cannot_preserve
 from dynamo.client.models.parts import parts_by_path
 from dynamo.client.models.round_trips import Cause, Difference, differences, overridden
-from dynamo.client.usage_warnings import warn_at_caller
+from dynamo.client.usage_warnings import UsageWarning, warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -89,6 +89,8 @@ class UnknownFields(Generic[T]):
                 if self._drop_undeclared:
                     return self._format.encode(instance)
                 raise cannot_preserve((), f"the JSON cannot be parsed ({error})") from error
+            except UsageWarning:  # the application treats warnings as errors
+                raise
             except Exception as error:  # a validator may fail on a part of an old format
                 errors.append(error)
         raise errors[0]

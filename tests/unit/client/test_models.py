@@ -383,6 +383,8 @@ def test_update_does_not_mix_the_formats_of_a_migrating_class():
     with pytest.warns(UsageWarning, match="'unit'"):
         written = updated(Price, lambda price: setattr(price, "amount", 501), stored)
     assert written == {"unit": "cents", "amount": 501, "x": 1}
+    with pytest.raises(UsageWarning, match="'unit'"):  # warnings are errors in this suite
+        updated(Price, lambda price: setattr(price, "amount", 501), stored)
 
 
 def test_update_stores_the_validated_form():
