@@ -120,8 +120,8 @@ def _draw_panel(axes: Axes, panel: Panel) -> None:
 
 def _label_value(axes: Axes, x: float, value: float | None, *, is_point: bool) -> None:
     if value is None:
-        looks = {"ha": "center", "va": "bottom", "size": 8, "rotation": 90, "color": style.MUTED}
-        style.write_text(axes, "too few samples", (x, 0), (0, 4), "y", **looks)
+        options = {"ha": "center", "va": "bottom", "size": 8, "rotation": 90, "color": style.MUTED}
+        style.write_text(axes, "too few samples", (x, 0), (0, 4), "y", **options)
     elif is_point:
         style.write_text(axes, format_number(value), (x, value), (6, 0), va="center", size=7.6)
     else:
