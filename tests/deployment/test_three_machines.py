@@ -77,7 +77,7 @@ def test_documented_operating_procedures_work(machines):
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
     printed = do("operate/deployment.md", "Three machines")
-    assert "cluster shop, 3 nodes, 3 answer, level 9" in printed, printed
+    assert "cluster shop, 3 nodes, 3 answer, level 10" in printed, printed
     assert "dump verified: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 3)
     master = (

@@ -36,6 +36,7 @@ RELEASES = {
         Release("d603bca", "0.6.0"),
         Release("93a1d79", "0.7.0"),
         Release("6185c1c", "0.8.0"),
+        Release("7d60e12", "0.9.0"),
     )
 }
 
