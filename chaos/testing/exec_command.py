@@ -155,7 +155,8 @@ class CommandRun:
 
     async def _is_recovery_requested_within(self, wait_s: float) -> bool:
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._recovery_requested.wait(), wait_s)
+            async with asyncio.timeout(wait_s):
+                await self._recovery_requested.wait()
         return self._recovery_requested.is_set()
 
     def _tell(self, line: str) -> None:

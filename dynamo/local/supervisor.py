@@ -135,7 +135,8 @@ class Supervisor:
                 log_fields = {"member": node, "status": status, "pause_s": pause_s}
                 log.error("node process exited; restarting it", extra=log_fields)
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._stopping.wait(), pause_s)
+                    async with asyncio.timeout(pause_s):
+                        await self._stopping.wait()
 
     @property
     def _all_failed_to_start(self) -> bool:

@@ -47,7 +47,8 @@ class _ForkClient:
             raise OSError(_FORK_SERVER_EXITED)
         self._asked.append(child := _Child())
         self._requests.write(f"{json.dumps(words)}\n".encode())
-        await asyncio.wait_for(child.started.wait(), READY_S_MAX)
+        async with asyncio.timeout(READY_S_MAX):
+            await child.started.wait()
         if not child.pid:
             raise OSError(_FORK_SERVER_EXITED)
         return child
@@ -109,4 +110,5 @@ async def run_fork_server(data_dir: Path) -> AsyncIterator[Callable[..., NodePro
     finally:
         server.stdin.close()
         with suppress(TimeoutError):
-            await asyncio.wait_for(asyncio.gather(following, server.wait()), STOP_S_MAX)
+            async with asyncio.timeout(STOP_S_MAX):
+                await asyncio.gather(following, server.wait())

@@ -199,7 +199,8 @@ class Nemesis:
     async def _wait_for(self, trigger: KillTrigger, node: str) -> bool:
         if trigger is KillTrigger.ACKNOWLEDGEMENT:
             with suppress(TimeoutError):
-                return await asyncio.wait_for(self.history.acknowledged.wait(), _TRIGGER_S_MAX)
+                async with asyncio.timeout(_TRIGGER_S_MAX):
+                    return await self.history.acknowledged.wait()
         if trigger is KillTrigger.CHECKPOINT and await self.deployment.wait_for_checkpoint(
             node, _TRIGGER_S_MAX
         ):

@@ -41,7 +41,8 @@ class _ControlServer:
             loop.add_reader(requests, self._accept, requests)
             while os.getppid() == parent_pid and not self._stopping.is_set():
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._stopping.wait(), _PARENT_POLL_S)
+                    async with asyncio.timeout(_PARENT_POLL_S):
+                        await self._stopping.wait()
             loop.remove_reader(requests)
             cancelled = [task for task in self._tasks if task.cancel()]
             await asyncio.gather(*cancelled, return_exceptions=True)

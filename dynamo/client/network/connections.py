@@ -92,7 +92,15 @@ class LoopConnections:
         return self._loop_transport().transport.stream(request, timeout_s)
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
-        return await asyncio.wait_for(asyncio.wrap_future(future), timeout_s)
+        # Before Python 3.11.3, `asyncio.timeout` misfires during the cleanup of a cancelled task.
+        wrapped = asyncio.wrap_future(future)
+        try:
+            await asyncio.wait([wrapped], timeout=timeout_s)
+            if not wrapped.done():
+                raise TimeoutError
+            return wrapped.result()
+        finally:
+            wrapped.cancel()
 
     async def sleep(self, pause_s: float) -> None:
         await asyncio.sleep(pause_s)

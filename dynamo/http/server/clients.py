@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import math
-from contextlib import suppress
 from typing import Final, Protocol
 
 from dynamo.http.server.heads import LargeHeadBudget
@@ -93,5 +92,8 @@ class ClientConnections:
 
     async def _until_none_open(self, timeout_s: float) -> None:
         if self.open:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._none_open.wait(), timeout_s)
+            closing = asyncio.create_task(self._none_open.wait())
+            try:
+                await asyncio.wait([closing], timeout=timeout_s)
+            finally:
+                closing.cancel()

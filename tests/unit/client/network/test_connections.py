@@ -2,10 +2,12 @@
 
 import asyncio
 import os
+from concurrent.futures import Future
 
 import pytest
 
 from dynamo import Client
+from dynamo.client.network.connections import LoopConnections
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import HELLO, node, shows
 
@@ -41,3 +43,28 @@ async def test_forked_process_does_not_use_or_close_connections(monkeypatch):
             await client.__aexit__(None, None, None)
         assert one.requests == []
         assert (await client.bucket("b").get("k")).value == HELLO
+
+
+@pytest.mark.parametrize("iterations", range(5))
+async def test_wait_keeps_a_cancellation_that_arrives_with_the_result(iterations):
+    future = Future()
+    task = asyncio.create_task(LoopConnections(pytest.fail).wait(future, 60))
+    await asyncio.sleep(0)
+    future.set_result(None)
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    was_running = task.cancel()
+    await asyncio.wait([task])
+    assert task.cancelled() == was_running
+
+
+async def test_wait_times_out_during_the_cleanup_of_a_cancelled_task():
+    async def clean_up():
+        asyncio.current_task().cancel()
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await LoopConnections(pytest.fail).wait(Future(), 0.001)
+
+    with pytest.raises(TimeoutError):
+        await asyncio.create_task(clean_up())
