@@ -48,6 +48,7 @@ class Tally:
             requirements_of, quorum, sets=sets, machines=machines or {}
         )
         self._requirements = self._requirements_for(self._slots)
+        self._awaits_optional = True
         self._waiting = set(self._stands_in_for)
         self.good: set[NodeId] = set()
 
@@ -67,9 +68,12 @@ class Tally:
             if (stands_in_for or node) != primary
         ]
         self._requirements = self._requirements_for(self._slots)
+        if not self._awaits_optional:
+            self.drop_optional_requirements()
 
     def drop_optional_requirements(self) -> None:
         """Stop waiting for the replies that the request can do without, as its time is up."""
+        self._awaits_optional = False
         self._requirements = [one for one in self._requirements if not one.is_optional]
 
     def record_success(self, node: NodeId) -> None:

@@ -90,6 +90,25 @@ def test_write_succeeds_at_its_deadline():
     run(scenario)
 
 
+@pytest.mark.parametrize("timeout_ms", [400, 1500])
+def test_isolated_node_stands_in_for_a_primary_before_a_short_deadline(timeout_ms):
+    async def scenario(world, nodes):
+        isolate(world, [nodes[3]], Cut.DROP)
+        assert await ask(world, nodes[3], f"{path_of(KEY)}?w=1&timeout={timeout_ms}") == (204, True)
+
+    run(scenario)
+
+
+def test_forwarded_write_succeeds_before_a_short_deadline():
+    async def scenario(world, nodes):
+        for name in nodes[1:3]:
+            world.pause(name)
+        path = f"{path_of(KEY)}?w=1&sloppy_quorum=false&timeout=700"
+        assert await ask(world, nodes[3], path) == (204, True)
+
+    run(scenario)
+
+
 def test_forwarded_write_succeeds_if_the_other_primaries_fail_in_flight():
     async def scenario(world, nodes):
         for name in nodes[1:3]:

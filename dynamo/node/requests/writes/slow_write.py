@@ -404,7 +404,7 @@ class SlowPathWrite:
             not detector.is_hedging or self._may_bypass_disks()
         )
         stragglers, responsive = detector.find(
-            awaited, self._quorum.awaited_acks, self._preference, is_write=probes_disks
+            awaited, self._next_goal_acks, self._preference, is_write=probes_disks
         )
         for node in [node for node in self._stands_in_for if node in stragglers]:
             action = self._choose_action(node, Failure.STRAGGLING, stragglers)
@@ -419,6 +419,12 @@ class SlowPathWrite:
                 self._trace_recorder.record_straggler(node)
         self._advance()
         return not self.done.done()
+
+    @property
+    def _next_goal_acks(self) -> int:
+        """The required acks come first, so that too few nodes for the rest cannot fail a write."""
+        quorum = self._quorum
+        return quorum.required_acks if self.acks < quorum.required_acks else quorum.awaited_acks
 
     def _poll_primaries(self) -> Set[NodeId]:
         """Return the primaries that the majority rule still requires, and probe them."""
@@ -517,10 +523,14 @@ class SlowPathWrite:
         slots = self._stands_in_for.items()
         return trace_of_replies(self._ctx.me, self.began_s, slots, self._asked_s, self._replies)
 
+    def waive_preferred_acks(self) -> None:
+        """Stop waiting for more disks than the quorum requires."""
+        self._tally.drop_optional_requirements()
+        self._conclude()
+
     def expire(self) -> None:
         """Report a timeout to the client. The write still goes on to the remaining replicas."""
-        self._tally.drop_optional_requirements()
-        self._conclude()  # it may have been waiting only for those, or for the majority rule
+        self.waive_preferred_acks()  # it may have been waiting only for those, or for a majority
         if not self.done.done():
             self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(acks=self.acks))
