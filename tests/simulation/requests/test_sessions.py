@@ -136,3 +136,19 @@ def test_only_clients_without_token_miss_own_writes_under_faults():
         return sum(visit(seed, 30.0, with_token=with_token)["violations"] for seed in range(3))
 
     assert violations(with_token=True) == 0 < violations(with_token=False)
+
+
+def test_session_read_uses_the_late_replies_of_slow_primaries():
+    async def scenario(world):
+        await world.start_all()
+        owners = primaries(world.node("n1"), KEY)
+        others = sorted(set(world.names) - set(owners))
+        token = await put(world, others[0], b"mine")
+        await asyncio.sleep(1)
+        for other in others:
+            for owner in owners:
+                world.network.link(other, owner).base_s = 0.7
+                world.network.link(owner, other).base_s = 0.7
+        assert await shown(world, others[0], token) == [b"mine"]
+
+    in_world(1, WorldOptions(nodes=5, partitions=8), scenario)

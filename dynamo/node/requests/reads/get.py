@@ -55,21 +55,30 @@ class Reader:
     async def get(self, request: AnyKeyRequest) -> None:
         """Finish a read. With a session token, the result has all that the session has seen."""
         if request.read_semaphore is None or request.phase not in (QUEUED, ROUTED):
-            await self.read(request, request.deadline_s)
+            rerouted = await self.read(request, request.deadline_s)
         else:
             try:
                 async with asyncio.timeout_at(request.deadline_s), request.read_semaphore:
-                    await self.read(request, request.deadline_s)
+                    rerouted = await self.read(request, request.deadline_s)
             except TimeoutError:
                 raise DeadlineExceeded(definite=True) from None
         if request.session is not None:
             request.state = await self._session_search.add_session_writes(
-                request.encoded, request.session, request.state, request.holders, request.deadline_s
+                request.encoded,
+                request.session,
+                request.state,
+                request.holders,
+                request.deadline_s,
+                rerouted,
             )
         await self.answerer.answer(request)
 
-    async def read(self, request: AnyKeyRequest, until_s: float) -> None:
-        """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
+    async def read(self, request: AnyKeyRequest, until_s: float) -> list[SlowPathRead]:
+        """Set `request.state` to the merge of the replicas' answers, unless a batch has done so.
+
+        Returns the attempts that were given up because of stragglers, which may still reply.
+        """
+        rerouted: list[SlowPathRead] = []
         ctx, key, quorum = self._ctx, request.encoded, request.read
         stragglers = self._senders.stragglers
         router = ReadRouter(self._view, stragglers, request)
@@ -110,7 +119,9 @@ class Reader:
                 request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0
             except (CopyRemoved, Rerouted) as reason:
-                ctx.counters.reads_rerouted += isinstance(reason, Rerouted)
+                if isinstance(reason, Rerouted):
+                    ctx.counters.reads_rerouted += 1
+                    rerouted.append(read)
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
             except QuorumError:
@@ -123,3 +134,4 @@ class Reader:
                 stragglers.unwatch(check)
                 if request.phase is not HAS_READ:
                     request.phase = ROUTED
+        return rerouted

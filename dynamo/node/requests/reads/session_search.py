@@ -1,7 +1,8 @@
 """Searches the cluster for writes that a session has seen, but that its read did not find.
 
 The primaries are asked first, then all nodes, for the clocks of their copies and hints. Copies with
-unseen writes are fetched. The search ends when the merge has seen the session's dots.
+unseen writes are fetched. The search ends when the merge has seen the session's dots. If the read
+gave up on slow nodes, their late replies are merged too, which saves two slow round trips.
 
 A key whose tombstone was collected never shows its dots again. So the search also ends when they
 cannot be anywhere: if k of N primaries have stored them, any N - k + 1 primaries include one of
@@ -29,6 +30,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.peers.senders import Senders
 from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ClocksReply, FindCopies, ReplicaGet
 
@@ -109,7 +111,13 @@ class SessionSearch(Part):
         return found
 
     async def add_session_writes(
-        self, key: bytes, session: SessionState, state: Siblings, holders: int, until_s: float
+        self,
+        key: bytes,
+        session: SessionState,
+        state: Siblings,
+        holders: int,
+        until_s: float,
+        rerouted: Sequence[SlowPathRead] = (),
     ) -> Siblings:
         """Add the writes that the session has seen to a read's result, and update the session.
 
@@ -119,6 +127,7 @@ class SessionSearch(Part):
             state: what the read has found.
             holders: how many primaries surely hold all of `state`.
             until_s: the deadline of the read.
+            rerouted: the read's earlier attempts, whose nodes may still reply.
 
         Raises:
             DeadlineExceeded: nodes that may have the missing writes do not answer. The request had
@@ -127,7 +136,8 @@ class SessionSearch(Part):
         entry, home = session.entry(key), home_region_id(self._view, key)
         if entry is not None and not state.clock().has_seen(entry.context):
             abroad = {} if home and entry.home == home else self._regions_to_search(key, entry)
-            state, holders = await self._search(key, entry, state, until_s, abroad), 0
+            state = await self._search(key, entry, state, until_s, abroad, rerouted)
+            holders = 0
         session.record_read(key, state.clock(), holders, home if holders else b"")
         return state
 
@@ -139,7 +149,13 @@ class SessionSearch(Part):
         return await self._search(key, entry, EMPTY, until_s, {})
 
     async def _search(
-        self, key: bytes, entry: SessionEntry, known: Siblings, until_s: float, abroad: Abroad
+        self,
+        key: bytes,
+        entry: SessionEntry,
+        known: Siblings,
+        until_s: float,
+        abroad: Abroad,
+        rerouted: Sequence[SlowPathRead] = (),
     ) -> Siblings:
         self._searches += 1
         search = _Search(self._senders, key, entry, known)
@@ -149,7 +165,10 @@ class SessionSearch(Part):
                 # Wait for each node at most half of the time, so that a slow primary leaves time
                 # to ask the other nodes.
                 at_home = search.run(self._view, min(within_s / 2, self._replica_timeout_s))
-                await (search.search_regions_in_parallel(at_home, abroad) if abroad else at_home)
+                if abroad or rerouted:
+                    await search.run_in_parallel(at_home, abroad, rerouted)
+                else:
+                    await at_home
         except TimeoutError:
             self._failed_count += 1
             silent = ", ".join(sorted({*search.silent, *search.regions})) or "some"
@@ -192,8 +211,10 @@ class _Search:
             all_answered, self._waits_for_stragglers = not self.silent, True
             await asyncio.sleep(PAUSE_S if self.silent else 0)
 
-    async def search_regions_in_parallel(self, at_home: Awaitable[None], abroad: Abroad) -> None:
-        """Search the other regions in parallel with the local search `at_home`.
+    async def run_in_parallel(
+        self, at_home: Awaitable[None], abroad: Abroad, rerouted: Sequence[SlowPathRead]
+    ) -> None:
+        """Run the local search `at_home`, search the other regions, and merge late replies.
 
         Returns when all writes of the session are found, or all searches have ended.
         """
@@ -208,15 +229,28 @@ class _Search:
                     self.known = self.known.merge(found)
                     self.regions.remove(region)
 
+        def merge_late_reply(state: Siblings) -> None:
+            self.known = self.known.merge(state)
+            if self._has_all() and not found_late.done():
+                found_late.set_result(None)
+
+        found_late: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.regions = {*abroad}
         searches = [asyncio.ensure_future(one) for one in (at_home, *map(search, abroad))]
         try:
+            for read in rerouted:
+                read.report_late_replies(merge_late_reply)
             running = {*searches}
             while running and not self._has_all():
-                ended, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                ended, _ = await asyncio.wait(
+                    [*running, found_late], return_when=asyncio.FIRST_COMPLETED
+                )
+                running -= ended
                 for one in ended:
                     one.result()
         finally:
+            for read in rerouted:
+                read.report_late_replies(None)
             for one in searches:
                 one.cancel()
 

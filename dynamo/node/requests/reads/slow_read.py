@@ -15,7 +15,7 @@ causes no read repair.
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
@@ -130,6 +130,7 @@ class SlowPathRead:
         self._awaits_object = True
         self._fetch_is_late = False
         self._object_timer: asyncio.TimerHandle | None = None
+        self._on_late_state: Callable[[Siblings], None] | None = None
         self._repairs = ctx.repairs.read_repair
         self._repair_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
         self.done: asyncio.Future[Siblings] = ctx.loop.create_future()
@@ -251,8 +252,15 @@ class SlowPathRead:
                     self.done.set_result(known)
             elif verdict is QuorumVerdict.LOST:
                 self._give_up()
+        elif self._on_late_state is not None and (known := self._merged_state()) is not None:
+            self._on_late_state(known)
         if self._repairs and self._copies.differ and self._tally.all_replied:
             self._repair_primaries()
+
+    def report_late_replies(self, on_state: Callable[[Siblings], None] | None) -> None:
+        """Pass the merged state of a finished read to `on_state`, now and after each reply."""
+        self._on_late_state = on_state
+        self._advance()
 
     def _finish_traced(self, recorder: TraceRecorder) -> None:
         recorder.record_quorum_met()  # the value may arrive after the replies that meet the quorum

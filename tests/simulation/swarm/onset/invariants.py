@@ -15,9 +15,6 @@ CLOCK_RESOLUTION_MS = 2
 UNPROBED_FORWARDING_S = 0.005
 """As the manual states, a write forwarded this soon after a failure counts as in flight."""
 
-SEARCH_S_MAX, SEARCH_MESSAGES = 2.0, 4
-"""The manual allows 2 s to find a session's write, which takes two round trips."""
-
 
 class Invariants:
     """Collects the violations of one simulation, and counts what was checked."""
@@ -107,7 +104,7 @@ class Invariants:
             return "write in flight"
         if responsive or not (request.verb == "get" or request.is_blind_delete):
             return None
-        if fault.only_delays_messages and SEARCH_MESSAGES * self._plan.delay_s < SEARCH_S_MAX:
+        if fault.only_delays_messages:
             return None
         if isinstance(workload, Session) and history.requests[0].began_s <= fault.began_s:
             return "session's version is unreachable"

@@ -55,11 +55,11 @@ def test_replacing_a_coordinator_with_slow_links_is_safe():
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("delay_s", "may_fail"), [(0.2, False), (0.5, True)])
-def test_session_read_waits_for_slow_primaries_up_to_its_time_limit(delay_s, may_fail):
+@pytest.mark.parametrize("delay_s", [0.2, 0.5])
+def test_session_read_waits_for_slow_primaries(delay_s):
     result = follow(920104, OnsetPlan(fault="delay_nodes", victims=("n2", "n4"), delay_s=delay_s))
     assert not result.violations, str(result)
-    assert bool(result.seen["exempt: session's version is unreachable"]) == may_fail
+    assert not result.seen["exempt: session's version is unreachable"]
 
 
 def test_seeds_cover_every_fault_with_and_without_clock_skew():
