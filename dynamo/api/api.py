@@ -107,7 +107,9 @@ class Api:
         )
         self._saturation = SaturationMeter(cpu_s)
         node.statistics.add(self._saturation.metrics())
-        self.freezes = FreezeGuard(node.stopwatch_s, cpu_s, node.cluster.stragglers_s_max)
+        self.freezes = FreezeGuard(
+            node.stopwatch_s, cpu_s, node.cluster.stragglers_s_max, node.ctx.freezes
+        )
         node.statistics.add(self.freezes.metrics())
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
         self.keys = keys = MultiKeyRunner(self.admission, node.stopwatch_s, grace_s)

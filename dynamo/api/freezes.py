@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import NotReady
+from dynamo.node.freezes import FreezeFence
 from dynamo.process.ticks import FREEZE_S_MIN, time_to_next_tick_s
 from dynamo.system.sockets import is_readable
 
@@ -66,7 +67,11 @@ class FreezeGuard:
     """
 
     def __init__(
-        self, clock_s: Callable[[], float], cpu_s: Callable[[], float], limit_s: float
+        self,
+        clock_s: Callable[[], float],
+        cpu_s: Callable[[], float],
+        limit_s: float,
+        fence: FreezeFence | None = None,
     ) -> None:
         """Watch nothing yet.
 
@@ -75,11 +80,13 @@ class FreezeGuard:
             cpu_s: the CPU time of this process.
             limit_s: a longer gap is a freeze regardless of CPU time, because the pause of a virtual
                 machine can be charged to the process that was running.
+            fence: is told of each freeze, so that the node drops forwarded writes too.
         """
         self.stale: dict[WatchedConnection, None] = {}
         self._clock_s = clock_s
         self._cpu_s = cpu_s
         self._limit_s = max(limit_s, FREEZE_S_MIN)
+        self._fence = fence or FreezeFence()
         self._ports: dict[AcceptQueue, None] = {}
         self._transports: dict[WatchedConnection, asyncio.BaseTransport] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -101,6 +108,7 @@ class FreezeGuard:
         self._ports[port] = None
         if self._timer is None:
             self._active_at_s, self._used_cpu_s = self._clock_s(), self._cpu_s()
+            self._fence.detect = self.check
             self._tick()
 
     def remove_port(self, port: AcceptQueue) -> None:
@@ -143,6 +151,7 @@ class FreezeGuard:
         if stopped_s <= FREEZE_S_MIN and gap_s <= self._limit_s:
             return
         self._frozen_s, self._resumed_at_s = gap_s, now_s
+        self._fence.record_freeze()
         for port in self._ports:
             port.mark_waiting()
         for connection in tuple(self._transports):

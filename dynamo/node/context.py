@@ -12,6 +12,7 @@ from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.node.deadlines import Deadlines
+from dynamo.node.freezes import FreezeFence
 from dynamo.node.pacing import Pacer
 from dynamo.node.stats import Counters, Stats
 from dynamo.node.tasks import Tasks
@@ -51,6 +52,7 @@ class NodeContext:
     loop: asyncio.AbstractEventLoop
     tasks: Tasks
     deadlines: Deadlines
+    freezes: FreezeFence
     pacer: Pacer
 
     stats: Stats
@@ -87,6 +89,7 @@ def new_context(
         loop=loop,
         tasks=Tasks(tasks_max=TASKS_MAX),
         deadlines=Deadlines(),
+        freezes=FreezeFence(),
         pacer=Pacer(
             loop.time,
             p99_s_min=config.foreground_p99_ms_min / 1000,

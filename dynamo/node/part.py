@@ -5,6 +5,7 @@ declares its own messages, jobs and metrics in its own file, and only needs to b
 of parts.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -23,11 +24,13 @@ class IncomingCall(Struct, frozen=True):
         node: a peer, or this node itself.
         deadline_s: time on the loop's clock after which the sender does not wait any more.
         respond: to be called with the answer, once, immediately or later.
+        sent_s: when a peer sent the request, on the loop's clock.
     """
 
     node: NodeId
     deadline_s: float
     respond: Respond
+    sent_s: float = math.inf
 
 
 Handler = Callable[[Any, IncomingCall], None]

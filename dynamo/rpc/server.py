@@ -68,6 +68,8 @@ class RpcServer(PeerConnections):
         requests_in: requests passed to the handler.
         requests_expired: requests whose deadline had passed before they were handled. They get no
             reply, because the peer no longer waits.
+        request_sent_s: when the request that the handler is being called for was sent, by the
+            event loop's clock (`transit.py`).
         refused: refused handshakes.
         on_hello: called after each accepted handshake, with the peer and the id of its process's
             start.
@@ -90,6 +92,7 @@ class RpcServer(PeerConnections):
         self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_in = 0
         self.requests_expired = 0
+        self.request_sent_s = 0.0
         self.refused = 0
         self.on_hello: Callable[[NodeId, bytes], None] = lambda _node, _start: None
         self._wire = wire
@@ -259,7 +262,8 @@ class _PeerConnection(PeerConnection):
         call_id, timeout_ms, sent_ms, request = parse_request(body)
         if call_id in self._in_flight:
             raise ProtocolError(f"call ID {call_id} is already in use")
-        deadline_s = self._send_times.sent_s(came_s, sent_ms) + timeout_ms / 1000
+        sent_s = self._send_times.sent_s(came_s, sent_ms)
+        deadline_s = sent_s + timeout_ms / 1000
         if deadline_s <= self._loop.time():
             self._server.requests_expired += 1
             return
@@ -276,6 +280,7 @@ class _PeerConnection(PeerConnection):
                 call_id, NotReady(f"{me} runs an older release that does not support this request")
             )
             return
+        self._server.request_sent_s = sent_s
         try:
             self._server.handle(node, request, deadline_s, partial(self._respond, call_id))
         except Exception as error:

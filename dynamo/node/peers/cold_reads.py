@@ -66,7 +66,7 @@ def handle_when_fetched(
         steps.may_restart = False
         asked.respond(answer)
 
-    call = IncomingCall(asked.node, asked.deadline_s, respond)
+    call = IncomingCall(asked.node, asked.deadline_s, respond, asked.sent_s)
     step = partial(_fetch_and_handle, fetcher, handle if request.is_step else handle_once, is_own)
     steps.start(partial(_resume, request, call, step, True), asked.deadline_s)
 

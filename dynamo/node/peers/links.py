@@ -251,7 +251,8 @@ class PeerLinks(Part):
     def _handle(
         self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
     ) -> None:
-        self.served[type(request)](request, IncomingCall(peer, deadline_s, respond))
+        asked = IncomingCall(peer, deadline_s, respond, self.server.request_sent_s)
+        self.served[type(request)](request, asked)
 
     def _on_connected(self, node: NodeId) -> None:
         self.heartbeats.on_connected(node)

@@ -4,6 +4,7 @@ from dataclasses import fields
 from types import SimpleNamespace
 
 from dynamo.node.context import NodeContext
+from dynamo.node.freezes import FreezeFence
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.settings.repair_switches import RepairSwitches
@@ -17,6 +18,7 @@ def node_context(**given):
         for settings in (NodeConfig, ClusterConfig)
     )
     usual = {"config": config, "cluster": cluster, "counters": Counters(), "wall_ms": lambda: 0}
+    usual["freezes"] = FreezeFence()
     usual["repairs"] = RepairSwitches(
         config.hinted_handoff, config.read_repair, config.anti_entropy
     )

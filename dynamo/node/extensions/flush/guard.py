@@ -84,7 +84,8 @@ class FlushAgreementGuard(Part):
         # forwarded write, a flush may become known while it is being coordinated here.
         if request.awaits is not Precondition.NOTHING and not self._may_differ(request):
             return asked
-        return IncomingCall(asked.node, asked.deadline_s, partial(self._respond, request, asked))
+        respond = partial(self._respond, request, asked)
+        return IncomingCall(asked.node, asked.deadline_s, respond, asked.sent_s)
 
     def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  `fence` says which fields it has
         generations, fence = self._generations, request.fence

@@ -214,6 +214,7 @@ class UpdateGrouper:
         operations = [one for member in members for one in member.change.operations]
         update = GroupUpdate(tuple(operations))
         read, write = quorums_for_update(update, first.read, first.write)
+        senders = filter(None, map(attrgetter("forwarded"), members))
         return UpdateRequest(
             first.start_function,
             _ignore,
@@ -223,7 +224,8 @@ class UpdateGrouper:
             read=read,
             write=write,
             # If any member was forwarded, the group must leave time for the reply to travel back.
-            forwarded=next(filter(None, map(attrgetter("forwarded"), members)), None),
+            # The earliest one decides whether the group has waited during a freeze.
+            forwarded=min(senders, key=attrgetter("sent_s"), default=None),
             is_counted=False,
             on_done=_ignore,
             began_s=self._ctx.stopwatch_s(),

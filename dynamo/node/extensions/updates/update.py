@@ -147,22 +147,25 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if sender is not None and sender.is_relay:
             await forwarder.relay(request, self._writer.route_of(request), sender.node)
             return
-        may_forward = sender is None or request.needs_first_primary
         while True:
             try:
-                # 1. Find the coordinator.
-                if not (may_forward and await forwarder.forward(request)):
-                    await self._coordinate(request)
-                return
-            except CannotCoordinate:
-                if sender or not await forwarder.offer_to_other_primaries(
-                    request, self._writer.route_of(request)
-                ):
-                    raise
+                await self._attempt(request)
                 return
             except BallotTooLow as error:  # the update has had no effect yet
                 await paxos_steps.reset_for_retry(self._view, self._terms, request, error, pause_s)
             pause_s = next_backoff_s(pause_s, paxos_steps.PAUSE_S_MIN, paxos_steps.PAUSE_S_MAX)
+
+    async def _attempt(self, request: AnyUpdateRequest) -> None:
+        may_forward = request.forwarded is None or request.needs_first_primary
+        try:
+            # 1. Find the coordinator.
+            if not (may_forward and await self._forwarder.forward(request)):
+                await self._coordinate(request)
+        except CannotCoordinate:
+            if request.forwarded or not await self._forwarder.offer_to_other_primaries(
+                request, self._writer.route_of(request)
+            ):
+                raise
 
     async def _coordinate(self, request: AnyUpdateRequest) -> None:
         attempt = request.attempt
@@ -221,7 +224,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request = UpdateRequest(
             self._begin, _reply, key, message.key, asked.deadline_s, steps=self, change=update
         )
-        request.forwarded = ForwardingPeer(asked.node, message, message.is_relay)
+        request.forwarded = ForwardingPeer(asked.node, message, asked.sent_s, message.is_relay)
         request.known = decode_context(message.known) if message.known else None
         read = _read_quorum(quorum.n, message.r, message.pr, quorum.sloppy)
         request.read, request.write = quorums_for_update(update, read, quorum)

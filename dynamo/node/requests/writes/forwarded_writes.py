@@ -7,15 +7,23 @@ from typing import Final
 from dynamo.core.ids import decode_key
 from dynamo.core.quorums.quorum import N_MAX, WriteQuorum
 from dynamo.core.receipts import encode_receipt
-from dynamo.errors import DynamoError, NotReady, OutcomeUnknown, Overloaded, ProtocolError
+from dynamo.errors import (
+    BallotTooLow,
+    DynamoError,
+    NotReady,
+    OutcomeUnknown,
+    Overloaded,
+    ProtocolError,
+)
 from dynamo.node.context import NodeContext
+from dynamo.node.freezes import DroppedAfterFreeze
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.steps import AnyWriteSteps
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
+from dynamo.rpc.messages.replicas import ForwardUpdate, ForwardWrite, WriteDone
 
 AT_WORK_MAX: Final = 10_000
 
@@ -50,6 +58,10 @@ class ForwardedWriteHandler(Part):
             raise NotReady(f"{self._ctx.me} has not joined the cluster yet")
         if self.at_work >= AT_WORK_MAX:
             raise Overloaded(f"too many forwarded writes are in progress (limit: {self.at_work})")
+        try:
+            self._ctx.freezes.require_fresh(asked.sent_s)
+        except DroppedAfterFreeze as error:
+            raise _error_for_sender(steps, error) from None
         numbers = message.quorum
         if len(numbers) not in (6, 7) or not 0 < numbers[0] <= N_MAX:
             raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
@@ -61,10 +73,10 @@ class ForwardedWriteHandler(Part):
         request.is_counted = False
         if message.waited_ms > 0:
             request.first_step_began_s = self._ctx.stopwatch_s() - message.waited_ms / 1000
-        request.begin(partial(self._respond, asked))
+        request.begin(partial(self._respond, steps, asked))
         self.at_work += 1
 
-    def _respond(self, asked: IncomingCall, request: AnyKeyRequest) -> None:
+    def _respond(self, steps: AnyWriteSteps, asked: IncomingCall, request: AnyKeyRequest) -> None:
         self.at_work -= 1
         try:
             reply: WriteDone = request.result()
@@ -72,12 +84,24 @@ class ForwardedWriteHandler(Part):
                 reply.receipt = encode_receipt(request.trace.receipt())
             asked.respond(reply)
         except DynamoError as error:
+            failure = _error_for_sender(steps, error)
             if request.trace is not None:
-                request.trace.attach_to(error)
-            asked.respond(error.with_traceback(None))  # the traceback would keep the value alive
+                request.trace.attach_to(failure)
+            asked.respond(failure.with_traceback(None))  # the traceback would keep the value alive
         except Exception:
             asked.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))
             raise
+
+
+def _error_for_sender(steps: AnyWriteSteps, error: DynamoError) -> DynamoError:
+    """The reply to a failed write. A sender that still waits for a dropped write repeats it.
+
+    After `NotReady` it tries the next primary, which suits a put. An update should keep its
+    coordinator, so it gets `BallotTooLow`, after which the sender starts from the beginning.
+    """
+    if isinstance(error, DroppedAfterFreeze) and steps.message_type is ForwardUpdate:
+        return BallotTooLow(str(error))
+    return error
 
 
 @lru_cache(maxsize=64)

@@ -283,6 +283,8 @@ class WriteForwarder:
         to_message: BuildForwardMessage | None = None,
     ) -> ForwardWrite:
         """Build the message that forwards a write to `node`, and count it in the metrics."""
+        if request.forwarded is not None:
+            self._ctx.freezes.require_fresh(request.forwarded.sent_s)
         me, w = self._ctx.me, request.write
         self._ctx.counters.coord_redirs += 1
         request.reply_trace = partial(QuorumTrace, coordinator=node, forwarded_by=me)

@@ -157,7 +157,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         )
         request.write, request.return_state = quorum, message.return_state
         request.conflicts = put.conflicts
-        request.forwarded = ForwardingPeer(asked.node, message)
+        request.forwarded = ForwardingPeer(asked.node, message, asked.sent_s)
         return request
 
     # -- 2. the new version, and what it replaces --------------------------------------------------

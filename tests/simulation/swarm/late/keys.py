@@ -9,8 +9,13 @@ from tests.simulation.support.checks import Violation
 from tests.support.http_client import HttpClient
 
 CONSISTENT = "exact"
-BUCKET_TYPES = {CONSISTENT: {"consistent": True}, "siblings": {"allow_mult": True}}
-KINDS = ("default", *BUCKET_TYPES)
+SETS = "sets"
+BUCKET_TYPES = {
+    CONSISTENT: {"consistent": True},
+    "siblings": {"allow_mult": True},
+    SETS: {"datatype": "set"},
+}
+KINDS = ("default", CONSISTENT, "siblings")
 HEADERS = {"Content-Type": "text/plain", "Accept": "multipart/mixed, */*;q=0.5"}
 
 

@@ -12,12 +12,14 @@ class LatePlan:
 
     Attributes:
         outages: the kind and duration in seconds of each outage in which clients abandon writes.
+        coordinator_freezes_s: the duration of each freeze that interrupts forwarded writes.
         resent_writes: the number of writes that are delivered twice.
         sends_keys: false makes the clients resend writes without the retry headers.
     """
 
     nodes: int = 3
     outages: tuple[tuple[str, float], ...] = tuple((kind, 2.5) for kind in OUTAGES)
+    coordinator_freezes_s: tuple[float, ...] = ()
     resent_writes: int = 40
     sends_keys: bool = True
 
@@ -28,4 +30,5 @@ def draw(seed):
     return LatePlan(
         nodes=rng.choice((3, 3, 4, 5)),
         outages=tuple((kind, rng.choice((2.1, 2.5, 7.0))) for kind in rng.sample(OUTAGES, 2)),
+        coordinator_freezes_s=(rng.choice((2.1, 2.9, 2.9, 7.0)),),
     )

@@ -32,6 +32,13 @@ def test_abandoned_write_that_starts_is_detected(monkeypatch, outage, name, valu
     assert broken_rules(LatePlan(outages=((outage, 2.1),), resent_writes=0)) == {"abandoned write"}
 
 
+def test_forwarded_write_that_is_applied_after_a_freeze_is_detected(monkeypatch):
+    plan = LatePlan(nodes=5, outages=(), coordinator_freezes_s=(2.9, 2.9), resent_writes=0)
+    assert not broken_rules(plan)
+    monkeypatch.setattr("dynamo.node.freezes.FreezeFence.record_freeze", lambda _: None)
+    assert broken_rules(plan) == {"frozen coordinator"}
+
+
 def test_resending_without_idempotency_keys_is_detected():
     rules = broken_rules(LatePlan(outages=(), resent_writes=100, sends_keys=False))
     assert rules >= {"definite response", "at most once", "own sibling", "discarded record"}

@@ -1,6 +1,6 @@
 """Tests the path from the client to the node, by delivering requests late and twice.
 
-`abandoned.py` and `resent.py` list the invariants.
+`abandoned.py`, `forwarded.py` and `resent.py` list the invariants.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.late.abandoned import HttpWrite, PythonWrite, RedisWrite
+from tests.simulation.swarm.late.forwarded import freeze_coordinator
 from tests.simulation.swarm.late.keys import BUCKET_TYPES
 from tests.simulation.swarm.late.resent import ResentWrite
 
@@ -49,6 +50,8 @@ async def _run(world, plan):
     with application(world):
         for number, outage in enumerate(plan.outages):
             abandoned += await _abandon_writes(world, f"outage{number}", *outage)
+        for number, duration_s in enumerate(plan.coordinator_freezes_s):
+            abandoned += await freeze_coordinator(world, f"forwarded{number}", duration_s)
         await asyncio.gather(*(write.run() for write in resent))
         await asyncio.gather(*(write.check() for write in abandoned))
     seen = Counter(f"resent across {write.event}" for write in resent)
@@ -58,7 +61,7 @@ async def _run(world, plan):
         digest=world.trace.digest(),
         trace=str(world.trace),
         seen=seen + world.sum_counters(),
-        troubles=len(plan.outages),
+        troubles=len(plan.outages) + len(plan.coordinator_freezes_s),
         callbacks=world.loop.callbacks_run,
         virtual_s=world.loop.time(),
     )

@@ -1,0 +1,89 @@
+"""A coordinator drops the forwarded writes that waited during a freeze, and senders repeat them."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.front_ends import REDIS_PORT
+from dynamo.core.ids import Key, encode_key
+from dynamo.node.extensions.updates.update import UpdateSteps
+from dynamo.node.requests.writes.put import PutSteps
+from tests.simulation.support.ports import run_with_ports
+
+pytestmark = [pytest.mark.simulation]
+
+CLIENTS = 30
+FROZEN_S = 0.7
+"""So short that senders keep waiting. The tests lower the freeze guard's threshold accordingly."""
+
+
+@pytest.fixture
+def applied(monkeypatch):
+    """The times at which each forwarded write was sent and applied."""
+    times = []
+
+    def observe(steps_type):
+        original = steps_type.make_state_function
+
+        def make_state_function(steps, request):
+            now_s = asyncio.get_running_loop().time()
+            members = getattr(request, "members", ()) or [request]
+            times.extend((member.forwarded.sent_s, now_s) for member in members if member.forwarded)
+            return original(steps, request)
+
+        monkeypatch.setattr(steps_type, "make_state_function", make_state_function)
+
+    observe(PutSteps)
+    observe(UpdateSteps)
+    monkeypatch.setattr("dynamo.api.freezes.FREEZE_S_MIN", 0.6)
+    return times
+
+
+def coordinator_and_sender(world, key):
+    primaries = world.node("n1").view.primaries(encode_key(key))
+    return primaries[0], next(node for node in world.names if node not in primaries)
+
+
+async def interrupt(world, coordinator, requests, applied):
+    """Freeze the coordinator while the requests are at different steps. Returns their results."""
+    tasks = []
+    for request in requests:
+        tasks.append(asyncio.create_task(request))
+        await asyncio.sleep(0.0003)
+    world.pause(coordinator)
+    await asyncio.sleep(FROZEN_S)
+    world.resume(coordinator)
+    results = await asyncio.gather(*tasks)
+    assert all(0 <= applied_s - sent_s < FROZEN_S / 2 for sent_s, applied_s in applied)
+    return results
+
+
+@pytest.mark.parametrize("headers", [{}, {"If-Match": "*"}], ids=["plain", "conditional"])
+def test_dropped_put_succeeds_if_its_sender_still_waits(applied, headers):
+    path = "/buckets/b/keys/k"
+
+    async def story(world, connect):
+        coordinator, sender = coordinator_and_sender(world, Key(b"default", b"b", b"k"))
+        clients = [await connect(sender) for _ in range(CLIENTS)]
+        await clients[0].put(path)
+        sent = headers | {"Content-Type": "text/plain"}
+        requests = [client.ask("PUT", path, sent, b"v") for client in clients]
+        responses = await interrupt(world, coordinator, requests, applied)
+        assert {response.status for response in responses} == {204}
+
+    run_with_ports(story)
+
+
+def test_dropped_increment_counts_once_if_its_sender_still_waits(applied):
+    async def increment(client):
+        client.writer.write(b"INCR k\r\n")
+        return (await client.reader.readline()).decode().strip()
+
+    async def story(world, connect):
+        coordinator, sender = coordinator_and_sender(world, Key(b"redis", b"0", b"k"))
+        clients = [await connect(sender, REDIS_PORT) for _ in range(CLIENTS)]
+        await increment(clients[0])
+        replies = await interrupt(world, coordinator, map(increment, clients), applied)
+        assert set(replies) == {f":{count + 2}" for count in range(CLIENTS)}
+
+    run_with_ports(story)
