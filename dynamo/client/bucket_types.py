@@ -16,7 +16,8 @@ from dynamo.client.answers import Json, JsonObject
 from dynamo.client.errors import BadAnswer, BucketTypeConflict, Denied, Refused, Unreachable
 from dynamo.client.network.connections import Connections
 from dynamo.client.requests import checked_timeout_s
-from dynamo.core.buckets.property_rules import coerce_properties
+from dynamo.client.usage_warnings import warn_at_caller
+from dynamo.core.buckets.property_rules import DEFAULTS, DW_REQUIRED, coerce_properties
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError
 
@@ -38,6 +39,8 @@ class _BucketTypeAdmin(Protocol):
 
     async def activate_bucket_type(self, name: str) -> object: ...
 
+    async def update_bucket_type(self, name: str, properties: Mapping[str, Json]) -> None: ...
+
 
 class BucketTypeSetup:
     """One call of `Client.ensure_bucket_type`."""
@@ -47,6 +50,7 @@ class BucketTypeSetup:
         self._name = name
         self._properties = properties
         self._is_rejected = False
+        self._existing: JsonObject = {}
 
     async def run(self, connections: Connections, retry_s: float) -> None:
         """Repeat the setup until it succeeds, fails permanently, or `retry_s` has passed."""
@@ -55,6 +59,7 @@ class BucketTypeSetup:
         while True:
             try:
                 if await self._attempt():
+                    await self._require_dw()
                     return
                 raise Refused(404, f"bucket type {self._name!r} is not active on every node yet")
             except (Denied, Unreachable, BadAnswer):
@@ -76,6 +81,22 @@ class BucketTypeSetup:
             if not was_active:
                 raise
         return bool(was_active or await self._check())
+
+    async def _require_dw(self) -> None:
+        """Set a requested `dw` that may have matched only the built-in one, which is optional."""
+        dw = self._properties.get("dw")
+        if dw != DEFAULTS["dw"] or self._properties.get(DW_REQUIRED) is False:
+            return
+        if self._existing.get(DW_REQUIRED) or self._existing.get("consistent"):
+            return
+        try:
+            await self._client.update_bucket_type(self._name, {"dw": dw})
+        except DynamoError as error:
+            warn_at_caller(
+                f"bucket type {self._name!r} may acknowledge a write with a low w before it meets"
+                f" dw={dw!r}, because dw could not be set: {error}. Have an administrator set it"
+                " with `dynamo bucket-type update`"
+            )
 
     async def _create(self) -> None:
         try:
@@ -100,13 +121,14 @@ class BucketTypeSetup:
             raise
         if not isinstance(existing := status.get("props"), dict):
             raise BadAnswer("bucket type status response is missing 'props'", definite=True)
+        self._existing = existing
         coerced, _ = coerce_properties(self._properties)
         requested = {**_FIXED_DEFAULTS, **self._properties, **coerced}
         actual: dict[str, Json] = _FIXED_DEFAULTS | existing
         differences = {
             name: (actual.get(name), wanted)
             for name, wanted in requested.items()
-            if actual.get(name) != wanted
+            if actual.get(name) != wanted and name != DW_REQUIRED
         }
         is_active = status.get("active") is True
         if differences:

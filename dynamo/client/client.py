@@ -343,8 +343,9 @@ class Client:
         """Create and activate a bucket type, unless it already exists with these properties.
 
         Call this at application startup. Any number of processes can call it at the same time,
-        through any nodes. It does not change an active type. All nodes must be up to activate a new
-        type, but not to check an active one.
+        through any nodes. All nodes must be up to activate a new type, but not to check an active
+        one. Its only change to an active type is to make a requested `dw` required; it warns if
+        it cannot, for example without the grant.
 
         Args:
             name: The name of the bucket type.

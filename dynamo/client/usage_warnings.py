@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from dynamo.core.buckets.property_rules import known_property_names
+from dynamo.core.buckets.property_rules import DW_REQUIRED, known_property_names
 from dynamo.core.support.typos import probably_meant_name
 
 UNDELETED: Final = "an older value may survive the delete"
@@ -40,7 +40,7 @@ class PartialResultWarning(UserWarning):
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
     """Map each unknown property name to the known name that was probably meant, or to None."""
-    known = known_property_names() | {"name"}  # reads include "name", and a user may write it back
+    known = known_property_names() | {"name", DW_REQUIRED}  # a user may write back a read
     return {name: probably_meant_name(str(name), known) for name in names if name not in known}
 
 

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.buckets.ignored_properties import why_property_is_ignored
 from dynamo.core.buckets.property_rules import (
+    DW_REQUIRED,
     coerce_properties,
     intended_property_changes,
     known_property_names,
@@ -41,6 +42,8 @@ class PropertyChanges(NamedTuple):
     def _ignored(self, bucket: Bucket, before: Mapping[str, object]) -> Iterator[tuple[str, str]]:
         for name in self.misplaced:
             yield name, "it must be inside props"
+        if DW_REQUIRED in self.given and self.given[DW_REQUIRED] != before.get(DW_REQUIRED):
+            yield DW_REQUIRED, "it is read-only, so set dw instead"
         changes = intended_property_changes(coerce_properties(self.given)[0], before)
         after, typed = {**before, **changes}, bucket.bucket_type != DEFAULT_BUCKET_TYPE
         for name, value in changes.items():
@@ -63,7 +66,7 @@ def parse_property_changes(body: bytes) -> PropertyChanges | None:
         return None
     if not isinstance(document, dict):
         return None
-    if document and document.keys() <= known_property_names():
+    if document and document.keys() <= known_property_names() | {DW_REQUIRED}:
         return PropertyChanges(document)
     given = document.pop("props", None)
     if not isinstance(given, dict):

@@ -12,6 +12,7 @@ from typing import TypeVar, cast
 import msgspec
 
 from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
+from dynamo.core.buckets.property_rules import DEFAULTS, DW_REQUIRED
 from dynamo.core.expiry.ttl import Lifetime, lifetime_of
 from dynamo.core.quorums.quorum import (
     Conflicts,
@@ -156,6 +157,18 @@ class Properties:
     def datatype(self) -> str:
         """The data type of all keys; "" if the bucket has none."""
         return str(self.everything.get("datatype") or "")
+
+    @property
+    def reported(self) -> Mapping[str, object]:
+        """The properties that clients see, which tell an explicit `dw` from the built-in one.
+
+        A built-in `dw` is marked only if `w` is lower, so that the defaults remain Riak's.
+        """
+        if self.consistent or self.dw != DEFAULTS["dw"]:
+            return self.everything
+        if self.dw_is_set or quorum_to_replica_count(self.w, self.n_val) < majority(self.n_val):
+            return {**self.everything, DW_REQUIRED: self.dw_is_set}
+        return self.everything
 
     def read_quorum(self, asked: RequestOptions = NO_OPTIONS) -> ReadQuorum:
         """The quorum of a read.

@@ -61,6 +61,9 @@ TYPE_DEFAULTS: Mapping[str, object] = {
 }
 """The defaults of buckets with a type."""
 
+DW_REQUIRED = "dw_required"
+"""A read-only property that `Properties.reported` derives. It is never stored."""
+
 DEPTH_MAX = 32
 """The deepest nesting of lists and objects in a property's value; Riak's own have 3 levels."""
 
@@ -103,6 +106,8 @@ def coerce_properties(properties: Mapping[str, object]) -> tuple[dict[str, objec
     good: dict[str, object] = {}
     reasons: dict[str, str] = {}
     for name, value in properties.items():
+        if name == DW_REQUIRED:  # a client may write back what it has read
+            continue
         check = _CHECKS.get(name)
         try:
             good[name] = _coerce_opaque(value) if check is None else check(value)

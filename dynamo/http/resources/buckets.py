@@ -115,7 +115,7 @@ class BucketHandlers:
             return None
         properties = self._buckets.properties(target.bucket_type, target.bucket)
         name = {"name": name_as_text(target.bucket)} if target.bucket else {}
-        return {"props": {**name, **properties.everything}}
+        return {"props": {**name, **properties.reported}}
 
     async def change_properties(
         self, request: HttpRequest, target: PathNames, query: str
@@ -134,7 +134,7 @@ class BucketHandlers:
         if not self._buckets.is_type_active(bucket):
             reply = json_reply("no_type" if target.bucket else "not_active", 400)
             return reply._replace(code=ErrorCode.UNKNOWN_BUCKET_TYPE)
-        before = self._buckets.properties(*bucket).everything
+        before = self._buckets.properties(*bucket).reported
         warnings: list[str] = []
         if reasons := await self._buckets.change_properties(bucket, changes.given, warnings):
             return json_reply(reasons, 400)

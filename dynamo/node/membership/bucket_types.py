@@ -197,7 +197,7 @@ class BucketTypeManager(Part):
             active=self._is_active(name),
             created=registry.is_type_created_at_run_time(name),
             unaware=unconfirmed,
-            props=properties.everything,
+            props=properties.reported,
         )
 
     def _is_active(self, name: bytes) -> bool:

@@ -9,7 +9,7 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo import BucketTypeConflict, Client, Refused, UsageWarning
+from dynamo import BucketTypeConflict, Client, Denied, QuorumError, Refused, UsageWarning
 from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.simulation.support.scenario import in_world
 
@@ -140,5 +140,55 @@ def test_properties_are_compared_as_json():
     async def program(world):
         await ensure("n1", {"owners": ("ann", "bob"), "limits": {1: 2}}, allow_unknown=True)
         assert n_vals(world) == {3}
+
+    run(program)
+
+
+@pytest.mark.filterwarnings("error::dynamo.UsageWarning")
+@pytest.mark.parametrize(("given", "shown"), [({"w": 1}, False), ({}, None)])
+def test_ensure_bucket_type_makes_a_requested_dw_required(given, shown):
+    async def program(world):
+        async with Client(url("n1")) as client:
+            bucket = client.bucket("b", bucket_type="t")
+            await client.ensure_bucket_type("t", given)
+            assert (await bucket.properties()).get("dw_required") is shown
+            world.crash("n2")
+            world.crash("n3")
+            await asyncio.sleep(10)
+            with pytest.warns(UsageWarning, match="unconfirmed-change"):
+                await client.ensure_bucket_type("t", {**given, "dw": "quorum"})
+            assert (await client.bucket_type("t"))["props"]["dw_required"] is True
+            with pytest.raises(QuorumError):
+                await bucket.put("k", b"v", w=1)
+
+    run(program)
+
+
+@pytest.mark.filterwarnings("error::dynamo.UsageWarning")
+def test_ensure_bucket_type_warns_only_if_it_needs_to_set_dw_and_cannot(monkeypatch):
+    async def deny(*_arguments):
+        raise Denied(403, "no grant")
+
+    async def program(_world):
+        async with Client(url("n1")) as client:
+            await client.ensure_bucket_type("durable", {"dw": "quorum"})
+            await client.ensure_bucket_type("t", {"w": 1})
+            with pytest.warns(UsageWarning, match="no grant"):
+                await client.ensure_bucket_type("t", {"dw": "quorum"})
+
+    monkeypatch.setattr(Client, "update_bucket_type", deny)
+    run(program)
+
+
+@pytest.mark.filterwarnings("error::dynamo.UsageWarning")
+def test_dw_required_can_be_written_back_but_not_changed():
+    async def program(_world):
+        async with Client(url("n1")) as client:
+            bucket = client.bucket("b")
+            await bucket.set_properties({"w": 1})
+            await bucket.set_properties({**await bucket.properties(), "w": 2})
+            with pytest.warns(UsageWarning, match="read-only"):
+                await bucket.set_properties({"dw_required": True})
+            assert "dw_required" not in await bucket.properties()
 
     run(program)

@@ -11,6 +11,7 @@ from dynamo.core.buckets.property_rules import (
     BOOLEANS,
     COUNT_MAX,
     DEFAULTS,
+    DW_REQUIRED,
     POSITIVES,
     QUORUM_WORDS,
     QUORUMS,
@@ -130,7 +131,12 @@ _USES: Final = {
 
 def _properties_schema() -> Json:
     shown: dict[str, object] = {
-        "name": described_schema("The name of the bucket. Omitted for bucket types.", TEXT)
+        "name": described_schema("The name of the bucket. Omitted for bucket types.", TEXT),
+        DW_REQUIRED: described_schema(
+            "Read-only. True if `dw` was set to `quorum`, and false if `dw` is built in and exceeds"
+            " `w`. Otherwise omitted.",
+            FLAG,
+        ),
     }
     for name in sorted(known_property_names()):
         default = {"default": DEFAULTS[name]} if name in DEFAULTS else {}
