@@ -39,7 +39,7 @@ def _nginx(text, home, port):
 
 def _haproxy(_home, port, *, is_http):
     text = re.sub(r"    (user|group) haproxy\n| port 8098", "", read_sample("haproxy.cfg"))
-    text = re.sub(r"listen redis\n.*?\n\n", "", text, flags=re.DOTALL)
+    text = re.sub(r"(?m)^(frontend|backend) redis\n.*?\n\n", "", text, flags=re.DOTALL)
     text = text.replace("bind :8098", f"bind 127.0.0.1:{port}")
     text = text.replace("global\n", "global\n    maxconn 200\n    nbthread 1\n")
     # A busy machine must not fail the health checks.
@@ -47,7 +47,7 @@ def _haproxy(_home, port, *, is_http):
     if is_http:
         tuning = "\n    ".join(re.findall(r"`(tune\.\S+ \d+)`", MANUAL.read_text()))
         text = text.replace("global\n", f"global\n    {tuning}\n")
-        text = text.replace("listen http\n", "listen http\n    mode http\n")
+        text = re.sub(r"(?m)^(frontend|backend) http\n", r"\g<0>    mode http\n", text)
     return text, ("haproxy", "-db", "-f")
 
 

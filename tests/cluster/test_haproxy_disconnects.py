@@ -1,0 +1,113 @@
+"""What the sample HAProxy does when one side of a connection closes. A socket plays the node."""
+
+import ctypes
+import re
+import shutil
+import socket
+import struct
+import subprocess
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from threading import Thread
+
+import pytest
+
+from dynamo.commands.samples import read_sample
+from tests.support.processes import START_S_MAX, free_base_port
+
+pytestmark = [pytest.mark.cluster, pytest.mark.linux]
+
+SO_ATTACH_FILTER = 26
+SO_DETACH_FILTER = 27
+BPF_RETURN = 6
+REQUEST = b"DELETE /buckets/b/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n"
+RESPONSE = b"HTTP/1.1 204 No Content\r\n\r\n"
+
+
+def connect(port):
+    deadline_s = time.monotonic() + START_S_MAX
+    while time.monotonic() < deadline_s:
+        with suppress(ConnectionRefusedError):
+            return socket.create_connection(("127.0.0.1", port), START_S_MAX)
+        time.sleep(0.05)
+    pytest.fail("HAProxy did not start")
+
+
+@contextmanager
+def proxied_connection(home, sample_port, mode="tcp"):
+    """Yield the client's and the node's socket, after the node has received one request."""
+    with ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.settimeout(START_S_MAX)
+        port = free_base_port(1)
+        text = re.sub(r"(?m)^ +(user|group) .*| check$| track .*", "", read_sample("haproxy.cfg"))
+        text = text.replace("global\n", "global\n    maxconn 20\n    nbthread 1\n")
+        text = text.replace("mode tcp", f"mode {mode}")
+        text = text.replace(f"bind :{sample_port}", f"bind 127.0.0.1:{port}")
+        text = re.sub(r"bind :\d+", "disabled", text)
+        text = re.sub(r"10\.0\.0\.\d:\d+", f"127.0.0.1:{listener.getsockname()[1]}", text)
+        config = home / "haproxy.cfg"
+        config.write_text(text)
+        program = shutil.which("haproxy") or "/usr/sbin/haproxy"
+        process = stack.enter_context(subprocess.Popen([program, "-db", "-f", config]))
+        stack.callback(process.kill)
+        client = stack.enter_context(connect(port))
+        client.sendall(REQUEST)
+        node = stack.enter_context(listener.accept()[0])
+        node.settimeout(START_S_MAX)
+        assert node.recv(1000).startswith(b"DELETE")
+        yield client, node
+
+
+@contextmanager
+def dropping_packets(receiver):
+    program = ctypes.create_string_buffer(struct.pack("HBBI", BPF_RETURN, 0, 0, 0))
+    pointer = struct.pack("HP", 1, ctypes.addressof(program))
+    receiver.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, pointer)
+    yield
+    receiver.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+
+
+@pytest.mark.parametrize("sample_port", [8098, 6379])
+def test_abandoned_write_is_not_delivered_after_an_outage(tmp_path, sample_port):
+    with proxied_connection(tmp_path, sample_port) as (client, node):
+        with dropping_packets(node):
+            client.sendall(REQUEST)
+            time.sleep(0.1)
+            client.close()
+            time.sleep(1)
+        node.settimeout(1.5)  # longer than the pause before the next retransmission
+        with pytest.raises((TimeoutError, ConnectionResetError)):
+            node.recv(1000)
+
+
+def test_slow_client_receives_the_whole_response_after_the_node_closes(tmp_path):
+    response = bytes(2**20)
+    with proxied_connection(tmp_path, 8098) as (client, node):
+
+        def respond():
+            node.sendall(response)
+            node.close()
+
+        responder = Thread(target=respond)
+        responder.start()
+        time.sleep(0.3)
+        with client.makefile("rb") as stream:
+            assert len(stream.read()) == len(response)
+        responder.join()
+
+
+def test_half_closed_client_gets_its_response_in_http_mode(tmp_path):
+    with proxied_connection(tmp_path, 8098, "http") as (client, node):
+        client.shutdown(socket.SHUT_WR)
+        time.sleep(0.1)
+        node.sendall(RESPONSE)
+        assert client.recv(1000).startswith(b"HTTP/1.1 204")
+
+
+def test_half_close_resets_the_node_connection_in_tcp_mode(tmp_path):
+    with proxied_connection(tmp_path, 8098) as (client, node):
+        client.shutdown(socket.SHUT_WR)
+        with pytest.raises(ConnectionResetError):
+            node.recv(1000)
+        assert client.recv(1000) == b""
