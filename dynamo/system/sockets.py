@@ -31,11 +31,21 @@ def has_hung_up(descriptor: int) -> bool:
 
 
 def is_reset(descriptor: int) -> bool:
-    """Whether a connection was reset. Linux still delivers the input that arrived before that."""
+    """Whether a connection was reset. Linux still delivers the input that arrived before that.
+
+    This clears the socket's error, so a reset is reported only once. The caller must remember it.
+    """
     poll = select.poll()
-    poll.register(descriptor, select.POLLERR)
+    poll.register(descriptor, select.POLLHUP)
     events = poll.poll(0)
-    return bool(events and events[0][1] & select.POLLERR)
+    if not (events and events[0][1] & (select.POLLHUP | select.POLLERR)):
+        return False
+    # macOS reports a reset and a normal close alike, as POLLHUP.
+    borrowed = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 0, descriptor)
+    try:
+        return borrowed.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+    finally:
+        borrowed.detach()
 
 
 def is_readable(descriptor: int) -> bool:
