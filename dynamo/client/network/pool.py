@@ -18,6 +18,7 @@ from typing import Any
 import aiohttp
 from aiohttp.connector import Connection
 
+from dynamo.client.network.forks import new_uninherited_socket
 from dynamo.credentials import CaFile
 from dynamo.system.sockets import LINGER_RESET
 
@@ -63,7 +64,11 @@ class ReportingConnector(aiohttp.TCPConnector):
     """
 
     def __init__(self, ca_file: CaFile | None, **options: Any) -> None:  # noqa: ANN401 - passed through
-        super().__init__(ssl=True if ca_file is None else ca_file.context, **options)
+        super().__init__(
+            ssl=True if ca_file is None else ca_file.context,
+            socket_factory=new_uninherited_socket,
+            **options,
+        )
         self._ca_file = ca_file
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:  # noqa: ANN401 - passed through
