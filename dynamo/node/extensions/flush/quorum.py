@@ -91,6 +91,25 @@ class FlushQuorum:
         raise NotReady(
             f"not enough nodes for the flush: {list_nodes(missing)} did not confirm it and could"
             " continue to serve the old keys (see `dynamo status`)"
+            + self._quorum_advice(buckets, missing)
+        )
+
+    def _quorum_advice(self, buckets: Sequence[bytes], missing: Set[NodeId]) -> str:
+        """The properties that would let a flush do without the `missing` nodes, if any."""
+        too_low = set()
+        for bucket in buckets:
+            properties = self._view.properties.properties_of(decode_bucket(bucket))
+            if properties is None or 2 * len(missing) >= properties.n_val:
+                return ""
+            if properties.write_quorum().required_acks <= len(missing):
+                too_low.add('dw = "quorum"')
+            if properties.read_quorum().required_acks <= len(missing):
+                too_low.add('r = "quorum"')
+        if not too_low:
+            return ""
+        return (
+            f"; to allow flushes during an outage, set {' and '.join(sorted(too_low))} on the"
+            " bucket while all nodes are up"
         )
 
     def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:
