@@ -11,15 +11,25 @@ find "$dumps" -name '*.dump.partial' -mmin +60 -delete
 
 # A failure never deletes a verified dump. Only the latest dump that failed verification is kept.
 dump="$dumps/$(date +%F-%H%M%S).dump"
-/opt/dynamo/bin/dynamo dump --verify "$dump" || {
-  status=$?
+status=0
+/opt/dynamo/bin/dynamo dump --verify "$dump" --detailed-exit-code || status=$?
+case "$status" in
+0)
+  find "$dumps" -name '*.dump' -mtime +14 -delete
+  ;;
+3)
+  # A node was absent. The dump may lack writes, so it never replaces a complete one.
+  mv -v "$dump" "${dump%.dump}.incomplete.dump"
+  find "$dumps" -name '*.incomplete.dump' -mtime +14 -delete
+  ;;
+*)
   rm -fv "$dump.partial"
   if [ -e "$dump" ]; then
     mv -v "$dump" "$dumps/failed-verification.dump"
   fi
   exit "$status"
-}
-find "$dumps" -name '*.dump' -mtime +14 -delete
+  ;;
+esac
 
 # The node exporter's textfile collector publishes this for the DynamoDumpOverdue alert.
 umask 022

@@ -24,6 +24,7 @@ from dynamo.core.dumps.contents import (
 )
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import iter_validated_states
+from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
@@ -102,6 +103,8 @@ class DumpService:
         """
         node, header = self._node, asked.header
         self._view.require_level(header.level, "this dump")
+        for bucket in asked.buckets or ():
+            encode_bucket(bucket)  # validates the names
         plan = partial(
             plan_restore,
             header,
@@ -110,15 +113,18 @@ class DumpService:
             n_val=self._n_val,
             keep_properties=asked.keep_properties,
             is_own=header.origin == self._origin,
+            keep_resets=not asked.apply_properties,
+            with_keys=asked.buckets,
         )
-        missing, notes, conflicts = plan()
+        missing, notes, conflicts, per_bucket = plan()
         existing = set(filter(node.properties.properties_even_if_inactive, missing))
         if existing and not (conflicts or asked.apply_properties):
+            names = existing.union(asked.buckets or (), (entry.name for entry in header.buckets))
+            inheritors = {name for name in names if Bucket(name.bucket_type, b"") in existing}
             with self._limit_concurrency():
-                empty = await node.dump_reader.find_empty(existing)
+                empty = await node.dump_reader.find_empty(existing | inheritors)
             # Properties may have changed meanwhile, so protect everything that was not checked.
-            names = existing.union(entry.name for entry in header.buckets)
-            missing, notes, conflicts = plan(occupied=names - empty)
+            missing, notes, conflicts, per_bucket = plan(occupied=names - empty)
         if conflicts:
             return RestoreNotes([], conflicts)
         for entry in header.buckets:
@@ -129,7 +135,7 @@ class DumpService:
                 await node.bucket_types.activate(entry.bucket_type)
         for bucket, given in missing.items():
             await node.bucket_properties.change(bucket, given)
-        return RestoreNotes(notes, [])
+        return RestoreNotes(notes, [], sorted(per_bucket))
 
     async def restore_page(self, given: RestorePageRequest) -> list[Outcome]:
         """Restore the keys of a dump's page, and return the outcome for each.

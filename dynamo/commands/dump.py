@@ -11,11 +11,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 import click
+from msgspec.structs import replace
 
-from dynamo.commands.dump_checks import ConsistentKeyChecker, print_omitted_keys
+from dynamo.commands.dump_checks import ConsistentKeyChecker, print_gaps, print_omitted_keys
 from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
@@ -34,6 +35,7 @@ from dynamo.commands.output_files import (
 )
 from dynamo.core.dumps.contents import (
     DumpCursor,
+    DumpGaps,
     DumpHeader,
     DumpPage,
     DumpPageRequest,
@@ -45,6 +47,8 @@ from dynamo.core.dumps.verifying import DumpVerifier
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, with_node_options
+
+_INCOMPLETE_STATUS: Final = 3
 
 
 @dataclass(slots=True)
@@ -59,6 +63,7 @@ class _DumpProgress:
     keys: int = 0
     omitted_keys: int = 0
     may_lack: bool = False
+    gaps: DumpGaps = field(default_factory=DumpGaps)
     has_stale_end: bool = False  # truncate first: an earlier run may have left trailing bytes
 
     def count(self, page: DumpPage) -> None:
@@ -66,6 +71,7 @@ class _DumpProgress:
         self.keys += len(page.keys)
         self.omitted_keys += len(page.omitted or ())
         self.may_lack |= page.may_lack and not page.omitted
+        self.gaps = self.gaps.union(page.gaps)
         if self.verifier and self.header:
             self.consistent_keys = self.consistent_keys or ConsistentKeyChecker(self.header)
             self.consistent_keys.check_page(page)
@@ -106,6 +112,16 @@ class _DumpProgress:
     " that every acknowledged write is included.",
 )
 @click.option(
+    "--strict",
+    is_flag=True,
+    help="Fail instead of warning when a node is down and a bucket has w=1.",
+)
+@click.option(
+    "--detailed-exit-code",
+    is_flag=True,
+    help="Exit with status 3 instead of 0 if the dump was written but may lack writes.",
+)
+@click.option(
     "--verify/--no-verify",
     default=True,
     help="Check that `dynamo restore` accepts every key, and fail otherwise. Enabled by default.",
@@ -119,20 +135,25 @@ def dump(
     retry_s: float,
     resume: bool,
     best_effort: bool,
+    strict: bool,
+    detailed_exit_code: bool,
     verify: bool,
     file: Path,
 ) -> None:
     """Back up a running cluster to a single file.
 
     The dump contains every write that was acknowledged before it started, as well as bucket types
-    and properties. It does not contain users. If FILE is `-`, the dump is written to standard
-    output. Use `dynamo restore` to load it into any cluster.
+    and properties. If a node is down, the command warns that writes with w=1 may be missing. The
+    dump does not contain users. If FILE is `-`, it is written to standard output. Use `dynamo
+    restore` to load it into any cluster.
     """
+    if strict and best_effort:
+        raise click.UsageError("--strict and --best-effort cannot be combined")
     selection = key_selection_of(bucket_type, bucket, prefix)
     written = _DumpProgress(DumpVerifier() if verify else None)
 
     def write(out: BinaryIO) -> None:
-        asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort))
+        asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort, strict))
 
     if not is_stream(file):
         size_bytes = _to_file(file, write, written, resume=resume)
@@ -147,6 +168,7 @@ def dump(
                 )
             write(out)
         to = ""
+    print_gaps(written.gaps)
     if written.may_lack:
         ProgressLine.print_message(
             "warning: too few nodes responded, so acknowledged writes may be missing"
@@ -174,6 +196,8 @@ def dump(
         raise click.ClickException(
             "\n".join(f"dump verification failed: {problem}" for problem in problems)
         )
+    if detailed_exit_code and (written.may_lack or written.gaps.nodes):
+        raise click.exceptions.Exit(_INCOMPLETE_STATUS)
 
 
 def _to_file(
@@ -225,6 +249,7 @@ async def _dump(
     written: _DumpProgress,
     retry_s: float,
     best_effort: bool,
+    strict: bool,
 ) -> None:
     """Fetch and write the remaining pages of a dump."""
 
@@ -239,8 +264,12 @@ async def _dump(
             cursor=cursor,
             best_effort=best_effort,
             format=header.format,
+            strict=strict,
         )
-        return await client.post("/admin/dump/pages", wanted, DumpPage)
+        page = await client.post("/admin/dump/pages", wanted, DumpPage)
+        if behind:  # nodes up to release 0.9.0 do not report gaps
+            return replace(page, gaps=DumpGaps(tuple(behind)).union(page.gaps))
+        return page
 
     async with DumpClient(await urls_supporting_route(urls, "/admin/dump")) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
@@ -249,6 +278,10 @@ async def _dump(
             raise BadRequest(
                 "the partial dump is from a different cluster, or was started with a different"
                 " --type, --bucket or --prefix; use the same options, or omit --resume"
+            )
+        if strict and written.may_lack:
+            raise BadRequest(
+                "the partial dump may lack acknowledged writes; omit --resume or --strict"
             )
         if written.has_stale_end:
             out.truncate()

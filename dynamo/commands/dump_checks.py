@@ -1,12 +1,13 @@
-"""Reports the keys of a dump that cannot be restored."""
+"""Reports the keys of a dump that cannot be restored, and the writes that it may lack."""
 
 from collections.abc import Mapping
 
 from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import as_one_line
+from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.dumps.buckets import consistent_types_of
-from dynamo.core.dumps.contents import DumpHeader, DumpPage
+from dynamo.core.dumps.contents import DumpGaps, DumpHeader, DumpPage
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import decode_key, type_prefix
 from dynamo.errors import BadRequest, CodecError
@@ -21,6 +22,20 @@ def print_omitted_keys(page: DumpPage, errors: Mapping[bytes, str]) -> None:
             name = repr(key)
         reason = errors.get(key, "it failed verification")
         ProgressLine.print_message(as_one_line(f"warning: the dump omits {name}: {reason}"))
+
+
+def print_gaps(gaps: DumpGaps) -> None:
+    """Name the nodes that a dump was taken without, and the buckets that may lack writes."""
+    if gaps.nodes:
+        warning = (
+            f"warning: the dump was taken without {', '.join(gaps.nodes)} (down, damaged or out of"
+            " date), so it may lack writes and deletes that used a low quorum, such as w=1; keep"
+            " the last complete dump"
+        )
+        ProgressLine.print_message(as_one_line(warning))
+    for name in gaps.buckets:
+        warning = f"warning: {describe_bucket(name)} may lack acknowledged writes in this dump"
+        ProgressLine.print_message(as_one_line(warning))
 
 
 class ConsistentKeyChecker:

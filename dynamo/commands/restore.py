@@ -11,7 +11,7 @@ from typing import BinaryIO, Final
 import click
 from msgspec.structs import replace
 
-from dynamo.commands.dump_checks import print_omitted_keys
+from dynamo.commands.dump_checks import print_gaps, print_omitted_keys
 from dynamo.commands.dump_requests import (
     DumpClient,
     KeysInConflict,
@@ -23,20 +23,22 @@ from dynamo.commands.dump_requests import (
 )
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line, escape_unprintable
+from dynamo.commands.restore_properties import PropertyRestorer, buckets_of
 from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.dumps.contents import (
+    BUCKETS_MAX,
+    DumpGaps,
     KeySelection,
-    RestoreNotes,
     RestorePageRequest,
     RestorePreparation,
 )
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.verifying import DumpVerifier
-from dynamo.core.ids import decode_key
+from dynamo.core.ids import Bucket, decode_key
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import CodecError, DynamoError
-from dynamo.terminal.options import RepeatableCommand, suggested_command_line, with_node_options
+from dynamo.terminal.options import RepeatableCommand, with_node_options
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
     "kept": (
@@ -51,8 +53,8 @@ _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
 }
 
 _MAY_LACK: Final = (
-    "warning: the dump was taken with --best-effort or omits invalid keys, and may be missing"
-    " acknowledged writes"
+    "warning: the dump may be missing acknowledged writes, because of an absent node, --best-effort"
+    " or invalid keys"
 )
 _NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix"
 
@@ -80,8 +82,8 @@ _NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix
 @click.option(
     "--apply-properties",
     is_flag=True,
-    help="Also restore the properties of buckets and types that already contain keys. A restored"
-    " TTL or eviction policy can then remove those keys.",
+    help="Also restore properties that were reset, and those that could remove or hide existing"
+    " keys, such as a TTL or an eviction policy.",
 )
 @click.option(
     "--check",
@@ -116,10 +118,11 @@ def restore(
         raise click.UsageError("--keep-properties and --apply-properties cannot be combined")
     if file.isatty():
         raise click.UsageError("cannot read a dump from a terminal; use a pipe or specify a file")
+    buckets: set[Bucket] = set()
     if check or file.seekable():
         start = 0 if check else file.tell()
         with _name_file_in_errors(file, "Nothing was restored."):
-            dump_summary, omitted = _verify_dump(_open_reader(file), selection)
+            dump_summary, omitted, buckets = _verify_dump(_open_reader(file), selection)
         ProgressLine.print_message(dump_summary, err=not check)
         if check and omitted:
             raise click.ClickException(
@@ -133,7 +136,7 @@ def restore(
     try:
         with _name_file_in_errors(file, ""):
             reader = _open_reader(file)
-            may_lack = asyncio.run(
+            may_lack, gaps = asyncio.run(
                 _restore(
                     urls,
                     reader,
@@ -144,6 +147,7 @@ def restore(
                     replaces,
                     keep_properties,
                     apply_properties,
+                    buckets,
                 )
             )
     except (DynamoError, click.ClickException):
@@ -153,8 +157,10 @@ def restore(
                 " command again"
             )
         raise
-    if may_lack and not file.seekable():  # for a seekable file, the check has already warned
-        ProgressLine.print_message(_MAY_LACK)
+    if not file.seekable():  # for a seekable file, the check has already warned
+        print_gaps(gaps)
+        if may_lack:
+            ProgressLine.print_message(_MAY_LACK)
     ProgressLine.print_message(f"restored {pluralize(outcomes['restored'], 'key')}", err=False)
     for outcome, words in _OTHER_OUTCOMES.items():
         if outcomes[outcome]:
@@ -191,8 +197,8 @@ def _open_reader(file: BinaryIO) -> FrameReader:
     return FrameReader(read)
 
 
-def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int]:
-    """Read a whole dump. Returns its description, and how many selected keys it omits.
+def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int, set[Bucket]]:
+    """Read a whole dump. Returns its description, how many selected keys it omits, and its buckets.
 
     Raises:
         CodecError: it is truncated or altered, or has a key whose state a node would refuse.
@@ -200,13 +206,20 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded_key_prefix(), False
     progress, verifier = ProgressLine("checking", header.partitions), DumpVerifier()
     omitted = 0
+    gaps = DumpGaps()
+    buckets: set[Bucket] = set()
     for page in reader.read_pages():
         verifier.verify_page(page)
         print_omitted_keys(page, {})
         omitted += sum(key.startswith(prefix) for key in page.omitted or ())
-        keys += sum(key.startswith(prefix) for key in page.keys)
+        selected = [key for key in page.keys if key.startswith(prefix)]
+        keys += len(selected)
+        if len(buckets) < BUCKETS_MAX:
+            buckets |= buckets_of(selected)
+        gaps = gaps.union(page.gaps)
         may_lack |= page.may_lack
         progress.update(page.cursor.partition, keys)
+    print_gaps(gaps)
     if prefix and not keys:
         raise CodecError(_NONE_SELECTED)
     if not keys:
@@ -218,7 +231,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
         f" {escape_unprintable(header.origin.name)}, {began_at:%Y-%m-%d %H:%M} UTC"
         + (f"\n{_MAY_LACK}" if may_lack else "")
     )
-    return summary, omitted
+    return summary, omitted, buckets
 
 
 async def _restore(
@@ -231,10 +244,11 @@ async def _restore(
     replaces: bool,
     keep_properties: bool,
     apply_properties: bool,
-) -> bool:
+    buckets: set[Bucket],
+) -> tuple[bool, DumpGaps]:
     """Restore the selected keys, and add what became of them to `outcomes`.
 
-    Returns whether the dump may lack acknowledged writes.
+    Returns whether the dump may lack acknowledged writes, and its gaps.
     """
 
     async def send(_has_failed: bool) -> list[Outcome]:
@@ -249,12 +263,16 @@ async def _restore(
         header = replace(header, selection=selection, buckets=entries)
     async with DumpClient(await urls_supporting_route(urls, "/admin/restore")) as client:
         preparation = RestorePreparation(header, keep_properties, apply_properties)
-        _print_notes(await client.post("/admin/restore", preparation, RestoreNotes))
+        properties = PropertyRestorer(client, preparation)
+        await properties.begin(buckets)
+        gaps = DumpGaps()
         progress = ProgressLine("restoring", header.partitions)
         for page in reader.read_pages():
             pairs = zip(page.keys, page.states, strict=True)
             left = {key: state for key, state in pairs if key.startswith(prefix)}
             pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
+            await properties.prepare_keys(left.keys())
+            gaps = gaps.union(page.gaps)
             while left or pieces:
                 done = await retry_request(send, retry_s)
                 outcomes.update(done)
@@ -267,23 +285,4 @@ async def _restore(
             progress.update(page.cursor.partition, outcomes.total())
     if prefix and not outcomes:
         raise CodecError(_NONE_SELECTED)
-    return may_lack
-
-
-def _print_notes(prepared: RestoreNotes) -> None:
-    if prepared.conflicts:
-        raise click.ClickException(
-            "\n".join(
-                [
-                    "nothing was restored, because reads would not return the dumped values:",
-                    *(f"  {escape_unprintable(conflict)}" for conflict in prepared.conflicts),
-                    "If the cluster has not set them, pass --apply-properties to apply the dump's"
-                    " properties to the existing keys too. Otherwise, change them with"
-                    f" `{suggested_command_line('bucket-type', 'update')}` or"
-                    f" `{suggested_command_line('bucket', 'update')}`, or pass --keep-properties"
-                    " to restore anyway.",
-                ]
-            )
-        )
-    for note in prepared.notes:
-        ProgressLine.print_message(escape_unprintable(note))
+    return may_lack, gaps

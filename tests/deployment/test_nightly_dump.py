@@ -39,3 +39,17 @@ def test_failed_dumps_do_not_accumulate(suffix, kept, tmp_path):
 
     assert result.returncode == 1
     assert sorted(path.name for path in dumps.iterdir()) == [*kept, "running.dump.partial"]
+
+
+def test_incomplete_dump_replaces_only_incomplete_dumps(tmp_path):
+    script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", "degraded")
+    script = 'degraded() { touch "$3"; return 3; }\n' + script.replace("=/var/", "=./")
+    (dumps := tmp_path / "backups/dynamo").mkdir(parents=True)
+    for name in ("old.dump", "old.incomplete.dump"):
+        (dumps / name).touch()
+        os.utime(dumps / name, (0, 0))
+
+    subprocess.run(["sh", "-c", script], cwd=tmp_path, timeout=60, check=True)
+
+    new, old = sorted(dumps.iterdir())
+    assert (new.suffixes, old.name) == ([".incomplete", ".dump"], "old.dump")

@@ -1,19 +1,21 @@
 """The bucket types and properties in a dump, and what a restore does with them.
 
 A restore creates missing types. It also sets the properties that requests had set in the source
-cluster, wherever the target has not set them and they govern no existing keys. It is refused if a
-property that affects reads still differs from the dump, since that could hide siblings or a data
-type, or break the guarantees of a consistent bucket.
+cluster, unless the target has set or reset them, or they endanger existing keys (`protections.py`).
+Defaults that are withheld from a type are set on its dumped buckets instead. A restore is refused
+if a property that affects reads still differs from the dump, since that could hide siblings or a
+data type, or break the guarantees of a consistent bucket.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
 from typing import Final, NamedTuple, cast
 
 from msgspec import UNSET
 
 from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.buckets.property_audit import describe_bucket
+from dynamo.core.buckets.property_registry import CHANGED_BUCKETS_MAX, PropertyRegistry
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     QUORUMS,
@@ -26,6 +28,7 @@ from dynamo.core.buckets.quorum_checks import broken_inheritors
 from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
+from dynamo.core.dumps.protections import unsafe_changes, was_reset
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, CodecError
 
@@ -40,6 +43,9 @@ _RUN_TIME_NAMES_LEVEL: Final = 8
 _OMITTED_QUORUMS_LEVEL: Final = 9
 _UNLESS_SET: Final = {"consistent": False, "dw": DEFAULTS["dw"], "rw": DEFAULTS["rw"]}
 
+_CUSTOM_BUCKETS_MAX: Final = CHANGED_BUCKETS_MAX // 2
+"""Setting defaults on each bucket leaves half of the cluster's limit to applications."""
+
 
 class RestorePlan(NamedTuple):
     """What to do before the first key is restored.
@@ -49,11 +55,13 @@ class RestorePlan(NamedTuple):
         notes: a sentence for each entry of `missing`, and for each harmless difference between the
             dump's properties and the cluster's.
         conflicts: a sentence for each difference that forbids the restore.
+        per_bucket: the defaults that each dumped bucket gets in place of its type, by type.
     """
 
     missing: dict[Bucket, Given]
     notes: list[str]
     conflicts: list[str]
+    per_bucket: dict[bytes, Given]
 
 
 def selected_bucket_properties(
@@ -119,6 +127,8 @@ def plan_restore(
     keep_properties: bool,
     is_own: bool = False,
     occupied: Container[Bucket] = (),
+    keep_resets: bool = True,
+    with_keys: Collection[Bucket] | None = None,
 ) -> RestorePlan:
     """Plan a restore by comparing the dump's bucket types and properties with the cluster's.
 
@@ -129,15 +139,18 @@ def plan_restore(
         n_val: the default `n_val` of a new type.
         keep_properties: only create missing types, and tolerate all other differences.
         is_own: the dump was taken from this cluster.
-        occupied: the types and buckets that may contain keys, whose properties must not change.
+        occupied: the types and buckets that may contain keys.
+        keep_resets: set nothing on a bucket whose properties were reset.
+        with_keys: the buckets with dumped keys; None if the client does not name them.
 
     Raises:
         BadRequest: an entry is malformed.
     """
     dumped = {entry.name: _given_properties(entry) for entry in header.buckets}
     here = selected_bucket_properties(registry, header.selection)
-    made = RestorePlan({}, [], [])
-    names = {*dumped, *here}
+    made = RestorePlan({}, [], [], {})
+    restored = {*dumped, *(with_keys or ())}
+    names = {*restored, *here}
     selected = Bucket(header.selection.bucket_type, header.selection.bucket)
     wanted: dict[Bucket, Given] = {}
     if not keep_properties:
@@ -153,6 +166,9 @@ def plan_restore(
         its_type = Bucket(name.bucket_type, b"")
         if its_type not in dumped:
             continue
+        defaults = made.per_bucket.get(name.bucket_type, {})
+        if not (defaults or name in dumped or name in here or name == selected):
+            continue
         given, inherited = dumped.get(name, {}), made.missing.get(its_type, {})
         base = registry.properties_even_if_inactive(its_type)
         known = here.get(name, base)
@@ -160,16 +176,25 @@ def plan_restore(
             after = {**known.everything, **inherited, **registry.stored_changes(name)}
             is_customized = name in here or not name.bucket
             unset = wanted.get(name, {})
+            if name in restored:
+                unset = {**defaults, **unset}
             if is_customized:
                 unset = _restorable(name, unset, registry, nodes)
-            if unset and name in occupied:
-                _withhold_properties(name, unset, made)
-            elif unset:
+            is_reset = keep_resets and was_reset(name, registry)
+            withheld = _withhold_properties(
+                name, unset, after, made, is_reset=is_reset, is_occupied=name in occupied
+            )
+            if withheld and not name.bucket and with_keys is not None:
+                _plan_per_bucket(name, withheld, restored.difference(here), registry, made)
+            if unset := _without(unset, withheld):
                 _plan_properties(name, unset, after["n_val"], nodes, made)
                 after |= made.missing[name]
             # Differences that a bucket only inherits are reported once, for its type.
-            if is_customized or name == selected or name in occupied:
-                _compare(name, {**dumped[its_type], **given}, after, made, keep_properties)
+            if is_customized or name == selected or name in occupied or withheld:
+                expected = {**dumped[its_type], **given}
+                if not name.bucket or name not in restored:  # no dumped key depends on these
+                    after |= made.per_bucket.get(name.bucket_type, {})
+                _compare(name, expected, after, made, keep_properties)
         elif not name.bucket:
             if given.get("n_val") == header.n_val:
                 given = {**given, "n_val": n_val}
@@ -178,7 +203,7 @@ def plan_restore(
             _plan_properties(name, given, inherited.get("n_val", n_val), nodes, made)
         if name.bucket and name in dumped and not (given or name in here or name in made.missing):
             made.notes.append(
-                f"{_describe_bucket(name)} had set properties to the same values as its type, but"
+                f"{describe_bucket(name)} had set properties to the same values as its type, but"
                 " this dump does not name them; set them again before you change the type"
             )
     return made
@@ -223,7 +248,7 @@ def _given_properties(entry: BucketEntry) -> Given:
             raise CodecError(str(reasons))
     except CodecError as error:
         raise BadRequest(
-            f"the properties of {_describe_bucket(entry.name)} are invalid: {error}"
+            f"the properties of {describe_bucket(entry.name)} are invalid: {error}"
         ) from error
     return good
 
@@ -249,15 +274,55 @@ def _plan_properties(
     made.missing[name] = {**given, **lowered}
     done = "is created" if creates else f"gets its properties {to_json_text(given).decode():.400}"
     how = f", with {' and '.join(lowered)} lowered to {n}" if lowered else ""
-    made.notes.append(f"{_describe_bucket(name)} {done}{how}")
+    made.notes.append(f"{describe_bucket(name)} {done}{how}")
 
 
-def _withhold_properties(name: Bucket, given: Given, made: RestorePlan) -> None:
-    made.notes.append(
-        f"warning: {_describe_bucket(name)} may already contain keys, so its properties"
-        f" {to_json_text(given).decode():.400} were not restored; pass --apply-properties to apply"
-        " them to the existing keys too"
-    )
+def _withhold_properties(
+    name: Bucket,
+    wanted: Given,
+    current: Given,
+    made: RestorePlan,
+    *,
+    is_reset: bool,
+    is_occupied: bool,
+) -> Given:
+    """Warn about the wanted properties that must not be set, and return them."""
+    if is_reset:
+        withheld = wanted
+        reason = "was reset"
+    else:
+        withheld = unsafe_changes(name, wanted, current) if is_occupied else {}
+        reason = "may already contain keys"
+    if withheld:
+        made.notes.append(
+            f"warning: {describe_bucket(name)} {reason}, so its properties"
+            f" {to_json_text(withheld).decode():.400} were not restored; pass --apply-properties to"
+            " apply them to the existing keys too"
+        )
+    return withheld
+
+
+def _plan_per_bucket(
+    name: Bucket,
+    defaults: Given,
+    new: Collection[Bucket],
+    registry: PropertyRegistry,
+    made: RestorePlan,
+) -> None:
+    """Pass a type's defaults on to its dumped buckets, if the cluster can customize that many."""
+    types = {*made.per_bucket, name.bucket_type}
+    added = [bucket for bucket in new if bucket.bucket_type in types]
+    if registry.custom_bucket_count() + len(added) <= _CUSTOM_BUCKETS_MAX:
+        made.per_bucket[name.bucket_type] = defaults
+    else:
+        made.notes.append(
+            f"warning: the defaults of {describe_bucket(name)} were not set on each of its buckets"
+            f" either, because more than {_CUSTOM_BUCKETS_MAX} buckets would have custom properties"
+        )
+
+
+def _without(given: Given, names: Container[str]) -> Given:
+    return {name: value for name, value in given.items() if name not in names}
 
 
 def _compare(name: Bucket, dumped: Given, known: Given, made: RestorePlan, accepts: bool) -> None:
@@ -267,10 +332,5 @@ def _compare(name: Bucket, dumped: Given, known: Given, made: RestorePlan, accep
         if theirs != ours:
             messages = made.conflicts if one in _MUST_MATCH and not accepts else made.notes
             messages.append(
-                f"{_describe_bucket(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump"
+                f"{describe_bucket(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump"
             )
-
-
-def _describe_bucket(name: Bucket) -> str:
-    bucket_type, bucket = (part.decode("utf-8", "backslashreplace") for part in name)
-    return f"bucket {bucket_type}/{bucket}" if bucket else f"bucket type {bucket_type}"

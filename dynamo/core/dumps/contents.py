@@ -176,6 +176,26 @@ class DumpCursor(Struct, frozen=True):
         )
 
 
+class DumpGaps(Struct, frozen=True):
+    """What a dump, or one of its pages, may lack.
+
+    Attributes:
+        nodes: the nodes that were down, damaged or out of date.
+        buckets: the types and buckets whose write quorum those nodes could have met alone.
+    """
+
+    nodes: tuple[NodeId, ...] = ()
+    buckets: tuple[Bucket, ...] = ()
+
+    def union(self, other: "DumpGaps | UnsetType") -> "DumpGaps":
+        """The nodes and buckets of both, sorted."""
+        if other is UNSET:
+            return self
+        nodes = sorted({*self.nodes, *other.nodes})
+        buckets = sorted({*self.buckets, *other.buckets})
+        return DumpGaps(tuple(nodes), tuple(buckets))
+
+
 class DumpPage(Struct, frozen=True):
     """One page of a dump: encoded keys with their encoded states.
 
@@ -185,6 +205,7 @@ class DumpPage(Struct, frozen=True):
         pieces: the chunks of its large collections, including one that continues on the next page.
         omitted: the keys that `dynamo dump` left out because they failed verification. Nodes never
             send this field. `may_lack` is set with it, so that older releases also warn.
+        gaps: set if the page was read without some nodes. Releases up to 0.9.0 ignore it.
     """
 
     keys: _Column
@@ -193,6 +214,7 @@ class DumpPage(Struct, frozen=True):
     may_lack: bool = False
     pieces: _Pieces = field(default_factory=list)
     omitted: _Column | UnsetType = UNSET
+    gaps: DumpGaps | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if len(self.keys) != len(self.states):
@@ -225,6 +247,7 @@ class DumpPageRequest(Struct, frozen=True, kw_only=True):
         behind: the nodes that may lack writes, from `DumpStart`.
         best_effort: dump what can be reached, even if acknowledged writes may be missing.
         format: the dump format.
+        strict: fail if a write that met its bucket's quorum may be missing, even with W=1.
     """
 
     origin: DumpOrigin
@@ -234,6 +257,7 @@ class DumpPageRequest(Struct, frozen=True, kw_only=True):
     cursor: DumpCursor
     best_effort: bool = False
     format: int = 1
+    strict: bool = True
 
 
 class RestorePreparation(Struct, frozen=True):
@@ -241,22 +265,29 @@ class RestorePreparation(Struct, frozen=True):
 
     Attributes:
         keep_properties: only create missing types, and tolerate all other differences.
-        apply_properties: also set properties on types and buckets that contain keys.
+        apply_properties: also set properties that endanger existing keys, or that were reset.
+        buckets: buckets that have dumped keys. The sender names any others of `per_bucket_types` in
+            later requests, before it restores their keys. Releases up to 0.9.0 do neither.
     """
 
     header: DumpHeader
     keep_properties: bool = False
     apply_properties: bool = False
+    buckets: Annotated[list[Bucket], Meta(max_length=BUCKETS_MAX)] | None = None
 
 
 class RestoreNotes(Struct, frozen=True):
     """Messages for the operator about the bucket types and properties of a restore.
 
     If there is any conflict, nothing was changed.
+
+    Attributes:
+        per_bucket_types: the types whose defaults are set on each restored bucket instead.
     """
 
     notes: list[str]
     conflicts: list[str]
+    per_bucket_types: list[bytes] = field(default_factory=list)
 
 
 class RestorePageRequest(Struct, frozen=True):

@@ -12,7 +12,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
-from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
+from dynamo.core.dumps.contents import DumpGaps, KeySelection, RestorePageRequest
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
@@ -169,7 +169,7 @@ def test_dump_waits_for_write_held_only_by_stand_ins():
     in_world(0, replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)), scenario)
 
 
-def test_dump_tolerates_one_down_node_unless_a_write_quorum_is_one():
+def test_strict_dump_tolerates_one_down_node_unless_a_write_quorum_is_one():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "v", W2)
@@ -181,6 +181,43 @@ def test_dump_tolerates_one_down_node_unless_a_write_quorum_is_one():
             await dumped(world)
 
     in_world(0, THREE, scenario)
+
+
+@pytest.mark.parametrize("changes", [{"w": 2}, {"w": 1}, {"w": 1, "dw": 1}])
+def test_dump_names_one_absent_node_and_the_buckets_at_risk(changes):
+    bucket = Bucket(b"default", b"quick")
+    at_risk = (bucket,) if changes["w"] == 1 else ()
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "v", W2)
+        await world.ask("n1", lambda api: api.buckets.change_properties(bucket, changes))
+        _, pages = await dumped(world, strict=False)
+        assert not any(page.gaps or page.may_lack for page in pages)
+        world.crash("n3")
+        dump = await dumped(world, strict=False)
+        assert KEY in states_in(dump)
+        for page in dump[1]:
+            assert (page.gaps, page.may_lack) == (DumpGaps(("n3",), at_risk), bool(at_risk))
+        if at_risk:
+            with pytest.raises(NotReady, match='set dw = "quorum" on'):
+                await world.ask("n1", lambda api: api.buckets.flush(bucket))
+        world.crash("n2")
+        with pytest.raises(NotReady, match="n2 and n3"):
+            await dumped(world, strict=False)
+
+    in_world(0, THREE, scenario)
+
+
+def test_dump_of_a_single_replica_requires_every_node():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n3")
+        with pytest.raises(NotReady, match="n3"):
+            await dumped(world, strict=False)
+
+    cluster = replace(SIBLINGS, bucket_types={"single": {"n_val": 1, "dw": 1}})
+    in_world(0, replace(THREE, cluster=cluster), scenario)
 
 
 def test_dump_counts_down_gateway_as_unavailable_until_declared_dead():

@@ -50,3 +50,13 @@ def test_only_keys_written_since_the_last_flush_occupy_a_bucket(monkeypatch):
         assert await find_empty(world) == {UNUSED, USED[1]}
 
     in_world(1, OPTIONS, scenario)
+
+
+def test_low_write_quorum_leaves_only_its_bucket_and_type_in_doubt():
+    async def scenario(world):
+        await world.start_all()
+        await world.ask("n1", lambda api: api.buckets.change_properties(UNUSED, {"w": 1}))
+        world.crash("n4")
+        assert await find_empty(world) == set(USED)
+
+    in_world(1, OPTIONS, scenario)

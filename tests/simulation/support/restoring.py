@@ -50,7 +50,9 @@ def put_back(world, copies):
         machine.disk, machine.lineage, machine.backup = copy
 
 
-async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, between=None):
+async def dumped(
+    world, at="n1", selection=EVERYTHING, *, best_effort=False, strict=True, between=None
+):
     """The header and the pages. With `between`, failures are retried, as the command does."""
     begun = await world.ask(at, lambda api: api.dumps.begin_dump(selection))
     header, pages, cursor = begun.header, [], DumpCursor()
@@ -63,6 +65,7 @@ async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, bet
             cursor=cursor,
             best_effort=best_effort,
             format=header.format,
+            strict=strict,
         )
         try:
             pages.append(

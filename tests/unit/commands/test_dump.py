@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
-from dynamo.core.dumps.contents import BucketEntry, DumpCursor
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.dumps.contents import BucketEntry, DumpCursor, DumpGaps
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.coverage import dump_restorer, scans
 from tests.support.http_client import serving
-from tests.unit.http.nodes import running
+from tests.unit.http.nodes import STARTED_AT_MS, running
 
 NAMES = {f"k{number}" for number in range(12)}
 DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")
@@ -64,8 +64,8 @@ class Served:
 
 
 @asynccontextmanager
-async def served(names=()):
-    async with running() as node, serving(node) as server:
+async def served(names=(), **options):
+    async with running(**options) as node, serving(node) as server:
         url = f"http://127.0.0.1:{server.port}"
         async with Client([url]) as client:
             for name in names:
@@ -279,3 +279,39 @@ async def test_dump_is_completed_but_fails_if_a_consistent_key_has_siblings(monk
         assert "13 keys" in (await source.run("restore", "--check", str(DUMP))).stdout
         assert (await source.run("dump", "--no-verify", "-")).exit_code == 0
         assert (await source.run("dump", "--bucket", "b", "--prefix", "k", "-")).exit_code == 0
+
+
+@pytest.mark.parametrize("is_piped", [False, True])
+async def test_only_empty_buckets_get_the_dumped_default_ttl(is_piped):
+    other_cluster = served({"live"}, wall_ms=lambda: STARTED_AT_MS + 1)
+    async with served(NAMES) as source, other_cluster as target:
+        await source.run("bucket-type", "update", "default", '{"ttl_s": 900, "allow_mult": true}')
+        await source.run("put", "sessions", "k", "v")
+        await source.run("dump", str(DUMP))
+        pipe = Pipe(DUMP.read_bytes()) if is_piped else None
+        done = await target.run("restore", "-" if is_piped else str(DUMP), input=pipe)
+        assert done.exit_code == 0, done.stderr
+        assert target.node.properties.ttls_s() == {(b"default", b"sessions"): 900}
+
+
+async def test_gaps_are_stored_in_the_file_and_reported():
+    async with served(NAMES) as source:
+        assert (await source.run("dump", "--detailed-exit-code", "-")).exit_code == 0
+        read_page = source.node.dump_reader.read_page
+
+        async def without_n3(wanted):
+            if wanted.strict:
+                raise NotReady("n3 is down")
+            gaps = DumpGaps(("n3",), (Bucket(b"default", b"clicks"),))
+            return replace(await read_page(wanted), gaps=gaps)
+
+        source.node.dump_reader.read_page = without_n3
+        assert (await source.run("dump", "--strict", "--retry", "0", "-")).exit_code == 1
+        results = [await source.run("dump", str(DUMP))]
+        DUMP.rename(PARTIAL)
+        results.append(await source.run("dump", "--resume", "--detailed-exit-code", str(DUMP)))
+        results.append(await source.run("restore", "--check", str(DUMP)))
+        results.append(await source.run("restore", "-", input=Pipe(DUMP.read_bytes())))
+    assert [result.exit_code for result in results] == [0, 3, 0, 0]
+    for result in results:
+        assert result.stderr.count("n3") == result.stderr.count("default/clicks") == 1

@@ -224,16 +224,14 @@ def registry_of(types=None, **buckets):
     return registry
 
 
-def planned(source, target, *, nodes=5, n_val=3, keep=False, occupied=()):
+def planned(source, target, *, nodes=5, n_val=3, keep=False, **options):
     header = header_of(bucket_entries_of(source, KeySelection()))
-    return plan_restore(
-        header, target, nodes=nodes, n_val=n_val, keep_properties=keep, occupied=occupied
-    )
+    return plan_restore(header, target, nodes=nodes, n_val=n_val, keep_properties=keep, **options)
 
 
 def test_plan_is_empty_for_identical_clusters():
     registry = registry_of({"t": {"datatype": "set"}}, b={"r": 1})
-    assert planned(registry, registry) == ({}, [], [])
+    assert planned(registry, registry) == ({}, [], [], {})
 
 
 def test_plan_creates_missing_types_with_capped_n_val():
@@ -258,7 +256,7 @@ def test_plan_creates_missing_types_with_capped_n_val():
     ],
 )
 def test_plan_keeps_existing_properties_and_reports_conflicts(source, target, is_refused):
-    missing, notes, conflicts = planned(source, target)
+    missing, notes, conflicts, _ = planned(source, target)
     assert (missing, bool(conflicts)) == ({}, is_refused)
     accepted = planned(source, target, keep=True)
     assert (sorted(accepted.notes), accepted.conflicts) == (sorted(notes + conflicts), [])
@@ -330,13 +328,15 @@ def test_plan_restores_bucket_property_that_equals_the_default(target):
 
 @pytest.mark.parametrize("target", [registry_of(), registry_of(b={"r": 1})])
 @pytest.mark.parametrize("bucket", ["", "b"])
-@pytest.mark.parametrize("changes", [{"ttl_s": 9}, {"w": 1}, {"n_val": 4}, {"allow_mult": True}])
-def test_plan_changes_properties_only_where_there_are_no_keys(target, bucket, changes):
+@pytest.mark.parametrize(
+    "changes", [{"ttl_s": 9}, {"eviction": "allkeys-random"}, {"last_write_wins": True}]
+)
+def test_plan_sets_unsafe_properties_only_where_there_are_no_keys(target, bucket, changes):
     source, name = registry_of(**{bucket: changes}), Bucket(b"default", bucket.encode())
     plan = planned(source, target)
     assert (plan.missing, plan.conflicts) == ({name: changes}, [])
     plan = planned(source, target, occupied={name, DEFAULT_TYPE})
-    assert (plan.missing, bool(plan.conflicts)) == ({}, "allow_mult" in changes)
+    assert (plan.missing, bool(plan.conflicts)) == ({}, "last_write_wins" in changes)
     assert any("--apply-properties" in note for note in plan.notes)
 
 
@@ -348,3 +348,42 @@ def test_plan_for_one_empty_bucket_restores_the_default_conflict_policy():
         header, registry_of(), nodes=3, n_val=3, keep_properties=False, occupied={DEFAULT_TYPE}
     )
     assert (plan.missing, plan.conflicts) == ({(b"default", b"b"): {"allow_mult": True}}, [])
+
+
+BUCKET = Bucket(b"default", b"b")
+
+
+@pytest.mark.parametrize(
+    ("safe", "unsafe"),
+    [({"w": 1}, {"n_val": 2}), ({"n_val": 4, "allow_mult": True}, {"ttl_s": 9})],
+)
+def test_occupied_bucket_is_spared_only_unsafe_properties(safe, unsafe):
+    plan = planned(registry_of(b=safe | unsafe), registry_of(), occupied={BUCKET})
+    assert (plan.missing, plan.conflicts) == ({BUCKET: safe}, [])
+
+
+@pytest.mark.parametrize("unsafe", [{"ttl_s": 9}, {"allow_mult": True}, {"last_write_wins": True}])
+def test_empty_bucket_gets_the_defaults_that_its_type_is_spared(unsafe):
+    source = with_defaults({"r": 1, **unsafe})
+    target = registry_of(health={"w": 1})
+    plan = planned(source, target, occupied={DEFAULT_TYPE}, with_keys=[BUCKET])
+    assert (plan.missing, plan.conflicts) == ({DEFAULT_TYPE: {"r": 1}, BUCKET: unsafe}, [])
+
+
+@pytest.mark.parametrize("count", [None, 3000])
+def test_defaults_conflict_if_they_cannot_be_set_on_each_bucket(count):
+    buckets = count and [Bucket(b"default", b"%d" % number) for number in range(count)]
+    source = with_defaults({"allow_mult": True})
+    plan = planned(source, registry_of(), occupied={DEFAULT_TYPE}, with_keys=buckets)
+    assert (plan.missing, len(plan.conflicts)) == ({}, 1)
+
+
+@pytest.mark.parametrize("changes", [{"ttl_s": 9}, {"allow_mult": True}])
+def test_plan_keeps_a_reset(changes):
+    source = registry_of(b=changes)
+    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+    changed_since = target.with_fact(target.change_fact(BUCKET, {"r": 1}, "n1"))
+    for registry in (target, changed_since):
+        plan = planned(source, registry)
+        assert (plan.missing, bool(plan.conflicts)) == ({}, "allow_mult" in changes)
+        assert planned(source, registry, keep_resets=False).missing == {BUCKET: changes}

@@ -13,6 +13,9 @@ former replica. So a dump relies on a counting argument:
 
    For example, with W = 2 one node may be down, because another has each write. With two nodes
    down, the page is refused: they may hold both copies of a write.
+
+A request can lower its W, so a page names every node that it was read without. Unless the dump is
+strict, it also names a bucket with W = 1 instead of being refused (`core/dumps/absences.py`).
 """
 
 import asyncio
@@ -22,10 +25,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
+from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
 from dynamo.core.dumps.buckets import selected_bucket_properties
-from dynamo.core.dumps.contents import DumpCursor, DumpPage, DumpPageRequest, KeySelection
+from dynamo.core.dumps.contents import DumpCursor, DumpGaps, DumpPage, DumpPageRequest, KeySelection
 from dynamo.core.ids import (
     TAG_START,
     Bucket,
@@ -40,7 +43,7 @@ from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import pluralize, subject_and_verb
-from dynamo.errors import NotReady, QuorumTooLarge, RequestError, StaleEpoch
+from dynamo.errors import NotReady, RequestError, StaleEpoch
 from dynamo.node.extensions.chunks.dumps import ChunkDumper, have_enough_chunks_for_page
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
@@ -103,13 +106,16 @@ class DumpReader:
             NotReady: too many nodes do not answer or may lack writes, so keys could be missing.
             StaleEpoch: the replicas have changed; ask again.
         """
-        until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted.selection)
+        until_s = self._clock_s() + PAGE_S
+        limits = self._absence_limits(wanted.selection, strict=wanted.strict)
+        gaps = DumpGaps()
         page, size_bytes = DumpPage([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
                 more = page.cursor.page_of_partly_dumped_key() or await self._part(
-                    wanted, page.cursor, needed
+                    wanted, page.cursor, limits
                 )
+                gaps = gaps.union(more.gaps)
                 more = await self.chunks.add_chunks_to_page(more, page.cursor, wanted)
             except RequestError:
                 if page.cursor == wanted.cursor:
@@ -128,7 +134,8 @@ class DumpReader:
             compress(page.states, current),
         )
         pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]
-        return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
+        page = DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
+        return replace(page, gaps=gaps) if gaps.nodes else page
 
     async def find_empty(self, names: Set[Bucket]) -> set[Bucket]:
         """The types and buckets among `names` that provably contain no live key.
@@ -140,15 +147,20 @@ class DumpReader:
         behind = await self.wait_for_hints()
         for bucket_type in sorted({name.bucket_type for name in names}):
             candidates = {name for name in names if name.bucket_type == bucket_type}
-            needed, partition = self._copies_min(KeySelection(bucket_type)), 0
+            limits = self._absence_limits(KeySelection(bucket_type), strict=True)
+            partition = 0
             while candidates and partition < self._view.ring.partitions:
                 try:
                     unheard = await self._drop_occupied(candidates, bucket_type, partition, until_s)
                 except StaleEpoch:
                     await asyncio.sleep(HINTS_POLL_S)
                     continue
-                if self._clock_s() >= until_s or len(unheard.union(behind)) >= needed:
+                if self._clock_s() >= until_s:
                     candidates.clear()
+                if absent := unheard.union(behind):
+                    candidates = {
+                        name for name in candidates if len(absent) < limits.copies_in(name)
+                    }
                 partition += 1
             empty |= candidates
         return empty
@@ -192,16 +204,16 @@ class DumpReader:
             node for node in members if not view.is_removed(node)
         )
 
-    def _copies_min(self, selection: KeySelection) -> int:
-        """The fewest copies that an acknowledged write can have: the dumped buckets' lowest W."""
-        if (
-            self._view.replica_count_overrides.is_changing
-        ):  # earlier writes met their quorums under another n_val
-            return 1
-        buckets = selected_bucket_properties(self._view.properties, selection)
-        return min(map(_w_of, buckets.values()), default=1)
+    def _absence_limits(self, selection: KeySelection, *, strict: bool) -> AbsenceLimits:
+        return absence_limits(
+            selected_bucket_properties(self._view.properties, selection),
+            strict=strict,
+            is_n_val_changing=self._view.replica_count_overrides.is_changing,
+        )
 
-    async def _part(self, wanted: DumpPageRequest, cursor: DumpCursor, needed: int) -> DumpPage:
+    async def _part(
+        self, wanted: DumpPageRequest, cursor: DumpCursor, limits: AbsenceLimits
+    ) -> DumpPage:
         """Read the next keys and states of one partition for a dump.
 
         Each node lists a page of its keys. The result ends where the first of these pages ends,
@@ -249,11 +261,14 @@ class DumpReader:
             until = found[-1].key
         unheard = {*wanted.behind, *self._keepers().difference(listings)}
         # Count the missing answers per key: different keys may be damaged on different nodes.
-        gaps = ({*holders} - {*one.clocks} for one in found if len(one.clocks) < len(holders))
-        worst = max((unheard | gap for gap in gaps), key=len, default=unheard)
-        may_lack = len(worst) >= needed
-        if may_lack and not wanted.best_effort:
-            raise _too_few_nodes_error(worst, needed)
+        unread = [
+            {*holders} - {*copies.clocks} for copies in found if len(copies.clocks) < len(holders)
+        ]
+        worst = max((unheard | nodes for nodes in unread), key=len, default=unheard)
+        if len(worst) >= limits.fails_at and not wanted.best_effort:
+            raise _too_few_nodes_error(worst, min(limits.copies.values(), default=1))
+        at_risk = limits.buckets_at_risk(len(worst))
+        gaps = DumpGaps(tuple(unheard.union(*unread)), tuple(at_risk))
         now_ms = self._cluster_ms()
         live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
         after = (
@@ -261,7 +276,8 @@ class DumpReader:
             if until is None
             else DumpCursor(cursor.partition, until)
         )
-        return DumpPage([one.key for one in live], [one.state for one in live], after, may_lack)
+        states = [copies.state for copies in live]
+        return DumpPage([copies.key for copies in live], states, after, bool(at_risk), gaps=gaps)
 
     def _generation_start(self, key: bytes) -> bytes:
         """The prefix of all keys written to an encoded key's bucket since its last flush."""
@@ -301,13 +317,6 @@ def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
         for kept in report.hints
         if kept.hints
     }
-
-
-def _w_of(properties: Properties) -> int:
-    try:
-        return properties.write_quorum().required_acks
-    except QuorumTooLarge:  # the bucket refuses writes now; earlier ones may have had any W
-        return 1
 
 
 def _is_valid(page: KeysPage) -> bool:
