@@ -1,13 +1,22 @@
 """A coordinator drops the forwarded writes that waited during a freeze, and senders repeat them."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
 from chaos.simulation.front_ends import REDIS_PORT
+from dynamo.core.datatypes.operations import Delete, Update
 from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import NotReady
+from dynamo.node.calls import call
 from dynamo.node.extensions.updates.update import UpdateSteps
+from dynamo.node.freezes import DroppedAfterFreeze
+from dynamo.node.requests.key_request import ForwardingPeer
 from dynamo.node.requests.writes.put import PutSteps
+from dynamo.rpc.messages.base import ANY_EPOCH
+from dynamo.rpc.messages.replicas import ForwardPut
 from tests.simulation.support.ports import run_with_ports
 
 pytestmark = [pytest.mark.simulation]
@@ -70,6 +79,45 @@ def test_dropped_put_succeeds_if_its_sender_still_waits(applied, headers):
         requests = [client.ask("PUT", path, sent, b"v") for client in clients]
         responses = await interrupt(world, coordinator, requests, applied)
         assert {response.status for response in responses} == {204}
+
+    run_with_ports(story)
+
+
+def test_write_that_waited_in_a_socket_is_rejected(applied):
+    key = encode_key(Key(b"default", b"b", b"k"))
+    message = ForwardPut(
+        key, b"", b"", [3, 2, 0, 2, 0, 1], 0, return_state=False, trace=False, epoch=ANY_EPOCH
+    )
+
+    async def story(world, _connect):
+        world.pause("n1")
+        world.loop.call_later(FROZEN_S, world.resume, "n1")
+        with pytest.raises(NotReady, match="frozen"):
+            await world.call("n2", lambda node: call(node.links.peers.send, "n1", message, 5))
+
+    run_with_ports(story)
+
+
+def test_stale_update_is_neither_grouped_with_a_fresh_one_nor_forwarded_further():
+    key = Key(b"redis", b"0", b"k")
+    quorums = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
+
+    async def delete(node, sent_s):
+        request = node.coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=4)
+        request.forwarded = ForwardingPeer("n9", Mock(epoch=node.view.ring.epoch), sent_s)
+        await request
+
+    async def run_both(node):
+        node.ctx.freezes.record_freeze()
+        await asyncio.sleep(0.1)
+        deletes = delete(node, node.ctx.clock_s()), delete(node, 0.0)
+        return await asyncio.gather(*deletes, return_exceptions=True)
+
+    async def story(world, _connect):
+        for name in world.node("n1").view.primaries(encode_key(key))[:2]:
+            fresh, stale = await world.call(name, run_both)
+            assert fresh is None
+            assert isinstance(stale, DroppedAfterFreeze)
 
     run_with_ports(story)
 
