@@ -24,6 +24,7 @@ from chaos.testing.runs.stage import RunEnvironment
 from chaos.testing.search import report
 from chaos.testing.search.search import Search, SearchCoverage
 from chaos.testing.search.settings import SearchSettings
+from dynamo.client.update_queue import QUEUE_VARIABLE
 from dynamo.terminal.text import escape_control_characters
 
 _OUTPUT_BYTES_MAX: Final = 4000
@@ -61,6 +62,7 @@ class CommandTest:
             map(cluster.redis_url, cluster.nodes),
             _serve_callback(lambda: cluster.send_order(FaultInjector.end_under_faults)),
         )
+        variables[QUEUE_VARIABLE] = "0"
         step = "the setup command"
 
         def run(command: Sequence[str]) -> int:

@@ -199,6 +199,8 @@ class BucketAdmin:
         except DynamoError:
             checked.discard(bucket)  # check again at the next write; this write goes ahead
         else:
+            if why_no_siblings(properties) is None and not properties.get("consistent"):
+                self._client_parts.with_siblings.add(bucket)
             warn_of_unused_resolver(bucket.bucket.decode(errors="replace"), properties)
 
     def _warn_of_dropped_expiry(self) -> None:

@@ -37,6 +37,7 @@ class SharedClientState:
         timeout_s: the default timeout of a request.
         endpoints: the number of endpoints.
         checked: the buckets whose resolver was checked against their properties.
+        with_siblings: the checked buckets that keep siblings.
         warned: the buckets for which the client has warned that `update` removed a TTL.
     """
 
@@ -46,6 +47,7 @@ class SharedClientState:
     endpoints: int = 1
     updates: UpdateQueues = field(default_factory=UpdateQueues)
     checked: set[Bucket] = field(default_factory=set)
+    with_siblings: set[Bucket] = field(default_factory=set)
     warned: set[Bucket] = field(default_factory=set)
 
     async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> HttpAnswer:
@@ -106,7 +108,11 @@ class BucketRequestSender:
             )
         if (request_id := options.get("request_id")) is not None:
             request = replace(request, headers={**request.headers, **request_id_header(request_id)})
-        answer = await self._exchange_traced(request, options.get("timeout_s"))
+        try:
+            answer = await self._exchange_traced(request, options.get("timeout_s"))
+        finally:
+            if not request.is_read:
+                self.client_parts.updates.record_write(key)
         if session is not None and was_carried_out(answer):
             if SESSION not in answer.headers:
                 raise Unsupported("the session was ignored", definite=request.is_read)

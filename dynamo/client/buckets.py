@@ -12,8 +12,9 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import TypeVar, Unpack
+from typing import TypeVar, Unpack, cast
 
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
@@ -38,6 +39,8 @@ from dynamo.client.options import (
 from dynamo.client.paths import Name
 from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeyRequests
+from dynamo.client.update_groups import UpdateGroup
+from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
@@ -175,6 +178,8 @@ class BucketClient(SingleKeyRequests[T]):
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
+        if self._requests.on_receipt is None:
+            retries.turn.settings = (options, keep_ttl, conditional, self._resolve is None)
         return await retries.retry_until_condition_holds(
             partial(
                 self._try_update,
@@ -204,36 +209,99 @@ class BucketClient(SingleKeyRequests[T]):
         rewrite: bool,
     ) -> T | ConditionFailed | None:
         """One attempt of `update`."""
+        group = retries.turn.group or await self._start_group(key, retries.turn, options)
+        unwritten = group.value
+        seen = replace(
+            cast("Found[T]", group.seen), codec=self._codec, resolve=self._resolve, key=key
+        )
+        if unwritten is not None:
+            seen = replace(seen, siblings=(unwritten,))
+        store = partial(
+            self._store_update,
+            key,
+            retries,
+            group,
+            options,
+            keep_ttl=keep_ttl,
+            conditional=conditional,
+            is_combined=unwritten is not None,
+        )
+        value = unwritten
+        after: T | None = None
+        try:
+            inheritance = Inheritance(seen, drop_undeclared=drop_undeclared, rewrite=rewrite)
+            if (changed := change(inheritance.current)) is not None:
+                if self._resolve is not None:
+                    await self._check_resolver(options.get("timeout_s"))
+                value = with_index_entries(inheritance.encode(changed), indexes)
+                after = decode_with(value, self._codec, key)
+        except Exception:
+            # An error such as "sold out" is true only once the value that caused it is stored.
+            if unwritten is None:
+                await retries.turn.pass_on(None)
+            elif isinstance(stored := await store(unwritten), ConditionFailed):
+                return stored
+            raise
+        if value is None:
+            if not (seen or seen.reached_primary):
+                warn_of_stand_ins("update() found no value, but one may exist")
+            await retries.turn.pass_on(None)
+            return None
+        if isinstance(stored := await store(value), ConditionFailed):
+            return stored
+        return after if stored else None
+
+    async def _start_group(
+        self, key: Name, turn: UpdateTurn, options: UpdateOptions
+    ) -> UpdateGroup[UpdateTurn]:
+        """Read a key for an update, and for those that are waiting behind it."""
+        turn.begin_read()
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
-        inheritance = Inheritance(seen, drop_undeclared=drop_undeclared, rewrite=rewrite)
-        changed = change(inheritance.current)
-        if changed is None:
-            if not (seen or seen.reached_primary):
-                warn_of_stand_ins("update() found no value, but one may exist")
-            return None
-        if self._resolve is not None:
-            await self._check_resolver(options.get("timeout_s"))
-        value = with_index_entries(inheritance.encode(changed), indexes)
-        after = decode_with(value, self._codec, key)
-        put, expires_at_s = options_declared_by(options, PutOptions), None
+        turn.group = UpdateGroup(seen.as_stored(), asked_at_s, time.monotonic(), turn)
+        return turn.group
+
+    async def _store_update(
+        self,
+        key: Name,
+        retries: UpdateRetries,
+        group: UpdateGroup[UpdateTurn],
+        options: UpdateOptions,
+        value: Value,
+        *,
+        keep_ttl: bool | None,
+        conditional: bool,
+        is_combined: bool,
+    ) -> bool | ConditionFailed:
+        """Write a value, or let the next update include it. Returns False if it has expired."""
+        seen = group.seen
+        put = options_declared_by(options, PutOptions)
+        expires_at_s = None
         if keep_ttl and seen:
             put["ttl_s"] = put["ttl_jitter"] = None
             if seen.ttl_s is None:
                 put["ttl_s"] = 0
-            elif (expires_at_s := asked_at_s + seen.ttl_s) <= time.monotonic():
-                return None
+            elif (expires_at_s := group.asked_at_s + seen.ttl_s) <= time.monotonic():
+                return False
+        keeps_siblings = self._requests.bucket in self._client_parts.with_siblings
+        if keeps_siblings and self._resolve is not None and not conditional:
+            outcome = await retries.turn.pass_on(value)
+            if isinstance(outcome, DynamoError):
+                raise outcome
+            if outcome is not None:
+                return True
         conditions = condition_headers(seen.context, seen if conditional else None)
         send = partial(self._write, key, value, conditions, put, expires_at_s=expires_at_s)
-        answer = await retries.write_at_most_once(send, self._is_consistent if seen else None)
+        write = partial(retries.write_at_most_once, send, self._is_consistent if seen else None)
+        answer = await retries.write_for_group(write, is_combined=is_combined)
         if isinstance(answer, ConditionFailed):
             return answer
         is_dropped = seen.ttl_s is not None and TTL not in answer.headers
         if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
             self._warn_of_dropped_expiry()
-        return after
+        return True
 
     async def get_or_load(
         self,

@@ -38,6 +38,7 @@ from dynamo.client.paths import Name, Option, bucket_type_path, name_bytes
 from dynamo.client.properties import put_properties, unwrap_properties
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
+from dynamo.client.update_queue import UpdateQueues
 from dynamo.client.usage_warnings import warn_of_unknown_properties
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
@@ -70,6 +71,7 @@ class Client:
         rest_s: float = 2.0,
         hedge_s: float | None = HEDGE_S,
         retry_writes: bool = False,
+        queue_updates: bool = True,
         direct: bool = True,
         all_members: bool = False,
         user: str | None = None,
@@ -91,6 +93,8 @@ class Client:
             retry_writes: Also retry puts and deletes in ordinary buckets when their outcome is
                 unknown. A retry can restore a value that another client has just replaced or
                 deleted. Writes to consistent buckets are always retried, and take effect once.
+            queue_updates: If False, concurrent calls to `update` for one key race, as those of
+                separate clients do. `DYNAMO_QUEUE_UPDATES=0` has this effect on every client.
             direct: Prefer endpoints that are primaries for the request's key. If False, use the
                 endpoints in round-robin order.
             all_members: Also send requests, including credentials, to primaries that are not in
@@ -131,6 +135,7 @@ class Client:
             checked_timeout_s(timeout_s),
             SingleFlightLoads(connections),
             len(known.urls),
+            UpdateQueues(queue_updates),
         )
         self.users = Users(self._client_parts)
         self.regions = RegionAdmin(self._client_parts)

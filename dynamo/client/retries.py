@@ -19,13 +19,13 @@ from typing import Final, TypeVar
 
 from dynamo.client.answers import HttpAnswer, expect_status
 from dynamo.client.bucket_requests import SharedClientState
-from dynamo.client.errors import ConditionFailed
+from dynamo.client.errors import ConditionFailed, Denied, RateLimited
 from dynamo.client.network.endpoint_log import describe_failure, log
 from dynamo.client.requests import checked_timeout_s
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.core.ids import Key
 from dynamo.core.support.backoff import next_backoff_s
-from dynamo.errors import DynamoError
+from dynamo.errors import BadRequest, DynamoError
 
 RETRY_S: Final = 30.0
 """For how long an update begins new attempts by default."""
@@ -53,7 +53,7 @@ class UpdateRetries:
             BadRequest: `retry_s` or `timeout_s` is not a finite positive number.
         """
         timeout_s = shared.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
-        self._turn = UpdateTurn(shared.updates, shared.connections, key, timeout_s)
+        self.turn = UpdateTurn(shared.updates, shared.connections, key, timeout_s)
         self._sleep = shared.connections.sleep
         self._retry_s = retry_s
         self._deadline_s = time.monotonic() + checked_timeout_s(retry_s, "retry_s")
@@ -70,9 +70,10 @@ class UpdateRetries:
         Raises:
             ConditionFailed: all attempts until the deadline have lost to other writes.
         """
-        with self._turn:
-            await self._turn.wait(self._deadline_s)
+        with self.turn:
+            await self.turn.wait(self._deadline_s)
             while isinstance(result := await attempt(), ConditionFailed):
+                self.turn.leave_group()
                 if not await self._wait_for_retry():
                     result.add_note(
                         f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"
@@ -86,8 +87,37 @@ class UpdateRetries:
         """Back off, and wait for this update's turn. Returns False if no time is left."""
         if not await self._pause():
             return False
-        await self._turn.wait(self._deadline_s)
+        await self.turn.wait(self._deadline_s)
         return time.monotonic() < self._deadline_s
+
+    async def write_for_group(
+        self, write: Callable[[], Awaitable[HttpAnswer | ConditionFailed]], *, is_combined: bool
+    ) -> HttpAnswer | ConditionFailed:
+        """Call `write`, and report the outcome to the updates that wait for it.
+
+        A value `is_combined` if it contains the changes of other updates. If such a value is
+        rejected, any of them may be the cause, so this update starts over alone.
+        """
+        group = self.turn.group
+        assert group is not None
+        group.is_writing = True
+        try:
+            answer = await write()
+        except DynamoError as error:
+            if group.is_uncertain and error.definite:
+                error.definite = False
+                error.add_note(_OUTCOME_UNKNOWN)
+            if is_combined and _may_be_due_to_value(error):
+                self.turn.settings = None
+                return ConditionFailed()
+            self.turn.finish_write(error)
+            raise
+        except BaseException:
+            group.is_uncertain = True
+            raise
+        if not isinstance(answer, ConditionFailed):
+            self.turn.finish_write(answer)
+        return answer
 
     async def write_at_most_once(
         self,
@@ -137,3 +167,9 @@ class UpdateRetries:
             return False
         await self._sleep(pause_s)
         return True
+
+
+def _may_be_due_to_value(error: DynamoError) -> bool:
+    """Whether a write had no effect, and might have succeeded with another value."""
+    is_rejection = isinstance(error, BadRequest) and error.definite
+    return is_rejection and not isinstance(error, Denied | RateLimited)

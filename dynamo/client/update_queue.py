@@ -10,6 +10,8 @@ an outage all updates soon run, and fail, concurrently. Those that lose a race j
 
 The waiting updates make these checks, so there is no background task. A stall is measured in checks
 rather than seconds, so that a pause of the whole process or event loop does not count as one.
+
+Consecutive updates can share their requests (`update_groups.py`).
 """
 
 import _thread
@@ -22,12 +24,16 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 from dynamo.client.network.connections import Connections
 from dynamo.client.network.threads import unpatched_attribute
+from dynamo.client.update_groups import UpdateGroup, WriteOutcome
 from dynamo.core.ids import Key
-from dynamo.errors import DynamoError
+from dynamo.core.values import Value
+from dynamo.errors import ConfigError, DynamoError
+
+QUEUE_VARIABLE: Final = "DYNAMO_QUEUE_UPDATES"
 
 _CHECK_INTERVAL_S: Final = 0.25
 _STALLED_CHECKS_MAX: Final = 4
@@ -36,7 +42,10 @@ _WAKEUPS_PER_S_MAX: Final = 500
 
 _WAIT_S_MIN: Final = 0.001
 
-_bypasses: Final[list[None]] = []
+_R = TypeVar("_R")
+
+_bypasses: Final[list[str | None]] = []
+"""For each active bypass, the previous value of `QUEUE_VARIABLE`."""
 
 
 @contextmanager
@@ -44,13 +53,18 @@ def bypass_update_queues() -> Iterator[None]:
     """Let the updates of every client in this process race, as those of separate processes do.
 
     The fault search needs this because a test often shares one client between callers that are
-    separate processes in production. It also applies to threads and servers that started earlier.
+    separate processes in production. It also applies to threads and servers that started earlier,
+    and to child processes that start meanwhile.
     """
-    _bypasses.append(None)
+    _bypasses.append(os.environ.get(QUEUE_VARIABLE))
+    os.environ[QUEUE_VARIABLE] = "0"
     try:
         yield
     finally:
-        _bypasses.pop()
+        if (previous := _bypasses.pop()) is None:
+            os.environ.pop(QUEUE_VARIABLE, None)
+        else:
+            os.environ[QUEUE_VARIABLE] = previous
 
 
 @dataclass(slots=True)
@@ -61,12 +75,16 @@ class _KeyQueue:
         holder: the update that was admitted last. When it ends, it admits the next one.
         waiting: the waiting updates in order, each with the future that wakes it.
         stalled_checks: the number of checks since an attempt last completed.
+        arrivals: the number of updates that have joined the queue.
+        arrivals_before_read: how many had joined when the holder's read began, and may share it.
     """
 
     holder: "UpdateTurn"
     checked_at_s: float
     waiting: "OrderedDict[UpdateTurn, Future[None]]" = field(default_factory=OrderedDict)
     stalled_checks: int = 0
+    arrivals: int = 0
+    arrivals_before_read: int = 0
 
     def admit(self, count: int) -> None:
         while count and self.waiting:
@@ -96,8 +114,24 @@ class _ProcessQueues:
 class UpdateQueues:
     """The queues of one client, for all its tasks, threads and event loops."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_enabled: bool = True) -> None:
+        if (setting := os.environ.get(QUEUE_VARIABLE, "")) not in ("", "0", "1"):
+            raise ConfigError(f"{QUEUE_VARIABLE} must be 0 or 1, got {setting!r:.80}")
+        self._is_enabled = is_enabled
         self._by_pid: dict[int, _ProcessQueues] = {}
+
+    def __reduce__(self) -> tuple[type[Self], tuple[bool]]:
+        """A copy starts with empty queues and its own lock."""
+        return type(self), (self._is_enabled,)
+
+    @property
+    def is_enabled(self) -> bool:
+        return self._is_enabled and os.environ.get(QUEUE_VARIABLE) != "0"
+
+    def record_write(self, key: Key) -> None:
+        """Stop sharing the current read of `key`, which may have missed this client's write."""
+        if self._by_pid and (queue := self.of_this_process().by_key.get(key)):
+            queue.arrivals_before_read = 0
 
     def of_this_process(self) -> _ProcessQueues:
         """A forked child starts afresh, since nothing in it would end its parent's updates."""
@@ -106,7 +140,12 @@ class UpdateQueues:
 
 
 class UpdateTurn:
-    """One update's place in its key's queue, which it gives up at the end of a `with` block."""
+    """One update's place in its key's queue, which it gives up at the end of a `with` block.
+
+    Attributes:
+        settings: updates share requests only if their settings are equal, and not None.
+        group: the group of the current attempt, once it has a read.
+    """
 
     def __init__(
         self, queues: UpdateQueues, connections: Connections, key: Key, timeout_s: float
@@ -118,6 +157,9 @@ class UpdateTurn:
         self._timeout_s = timeout_s
         self._caller = threading.get_ident(), asyncio._get_running_loop() and asyncio.current_task()
         self._was_admitted = False
+        self._arrival = 0
+        self.settings: object = None
+        self.group: UpdateGroup[UpdateTurn] | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -125,6 +167,7 @@ class UpdateTurn:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         process = self._queues.of_this_process()
         with process.lock:
+            self.leave_group()
             if (queue := process.by_key.get(self._key)) is None:
                 return
             queue.waiting.pop(self, None)
@@ -139,7 +182,7 @@ class UpdateTurn:
 
     async def wait(self, deadline_s: float) -> None:
         """Wait until the next attempt may start, but not beyond `deadline_s`."""
-        if _bypasses:
+        if not self._queues.is_enabled:
             return
         process, now_s = self._queues.of_this_process(), time.monotonic()
         with process.lock:
@@ -149,7 +192,10 @@ class UpdateTurn:
             self._was_admitted = queue.holder is self
             if queue.holder._caller == self._caller:  # it is the holder, or is nested in it
                 return
-            wakeup = queue.waiting[self] = _new_wakeup()
+            queue.arrivals += 1
+            self._arrival = queue.arrivals
+            wakeup: Future[None] = _new_wakeup()
+            queue.waiting[self] = wakeup
         while True:
             interval_s = max(_CHECK_INTERVAL_S, len(queue.waiting) / _WAKEUPS_PER_S_MAX)
             wait_s = max(_WAIT_S_MIN, min(interval_s, deadline_s - now_s))
@@ -167,8 +213,72 @@ class UpdateTurn:
                 # Replace the future, because each asynchronous wait leaves a callback on it.
                 wakeup = queue.waiting[self] = _new_wakeup()
 
+    def begin_read(self) -> None:
+        """Record which updates are already waiting, and may therefore share this one's read."""
+        with self._held_queue() as queue:
+            if queue:
+                queue.arrivals_before_read = queue.arrivals
 
-def _new_wakeup() -> Future[None]:
-    wakeup: Future[None] = Future()
+    async def pass_on(self, value: Value | None) -> WriteOutcome:
+        """Offer the read to the next update. With a `value`, also wait for the group's write."""
+        group = self.group
+        with self._held_queue() as queue:
+            if not (queue and queue.waiting and group and group.has_room(time.monotonic())):
+                return None
+            successor = next(iter(queue.waiting))
+            is_alike = self.settings is not None and self.settings == successor.settings
+            if not is_alike or successor._arrival > queue.arrivals_before_read:
+                return None
+            successor.group = group
+            group.last = successor
+            group.value = value
+            queue.admit(1)
+            if value is None:
+                return None
+            outcome: Future[WriteOutcome] = _new_wakeup()
+            group.waiting[self] = outcome
+        return await self._wait_for_write(group, outcome)
+
+    async def _wait_for_write(
+        self, group: "UpdateGroup[UpdateTurn]", outcome: Future[WriteOutcome]
+    ) -> WriteOutcome:
+        # One more check than the queue allows, since the preceding functions also take time.
+        for _ in range(_STALLED_CHECKS_MAX + 1):
+            with suppress(TimeoutError):
+                return await self._connections.wait(outcome, _CHECK_INTERVAL_S)
+        if group.is_writing:
+            with suppress(TimeoutError):  # a write that times out is followed by one more request
+                return await self._connections.wait(outcome, 2 * self._timeout_s)
+        with self._held_queue():
+            if outcome.done():
+                return outcome.result()
+            group.leave(self)
+            group.is_uncertain = True
+            return None
+
+    def finish_write(self, outcome: WriteOutcome) -> None:
+        """Report this update's write to the members of its group."""
+        with self._held_queue():
+            if self.group:
+                self.group.finish(self, outcome)
+
+    def leave_group(self) -> None:
+        """End an attempt. If the group has yet to write, the previous member regains the turn."""
+        with self._held_queue() as queue:
+            if self.group and (writer := self.group.leave(self)) and queue:
+                queue.holder = writer
+            self.group = None
+
+    @contextmanager
+    def _held_queue(self) -> Iterator[_KeyQueue | None]:
+        """Take the lock, and yield the key's queue if this update is its holder."""
+        process = self._queues.of_this_process()
+        with process.lock:
+            queue = process.by_key.get(self._key)
+            yield queue if queue and queue.holder is self else None
+
+
+def _new_wakeup() -> Future[_R]:
+    wakeup: Future[_R] = Future()
     wakeup.set_running_or_notify_cancel()  # so that a wait that times out cannot cancel it
     return wakeup

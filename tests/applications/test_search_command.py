@@ -59,6 +59,12 @@ def test_exit_status_of_main_command_determines_result_if_there_is_no_check(sear
     assert status == 0, output
 
 
+def test_command_runs_without_the_update_queue(search):
+    work = f'{SEND} INCR n && [ "$DYNAMO_QUEUE_UPDATES" = 0 ]'
+    status, output = search("--nodes", "3", "--replay", "0:", "--", "sh", "-c", work)
+    assert status == 0, output
+
+
 def test_killed_command_sends_no_further_requests(search):
     work = f"trap '{SEND} DEL lock' EXIT; {SEND} SET lock 1"
     check = f"{SEND} EXISTS lock | grep -x :0"

@@ -65,7 +65,7 @@ class Difference:
         if type(written) is type(read) or read is None or written is None:
             if content is msgspec.UNSET and written_document != read_document:
                 return Cause.VALIDATED  # a custom serializer has changed the document's structure
-            if is_altered or content == written:
+            if is_altered or are_equal(content, written):
                 return Cause.VALIDATED
             if _unwrap_secret(written) is not written:
                 return Cause.LOST
@@ -84,7 +84,7 @@ def loss_in(part: Part, content: Json, read: Part = None) -> Cause | None:
     """Look for a non-finite number, secret, dict entry or subclass field that the JSON lacks."""
     if isinstance(part, float) and not math.isfinite(part) and content is None:
         return Cause.NOT_FINITE
-    if (secret := _unwrap_secret(part)) is not part and content != secret:
+    if (secret := _unwrap_secret(part)) is not part and not are_equal(content, secret):
         return Cause.LOST if content in (str(part), "**********", b"**********") else None
     is_smaller = isinstance(part, dict) and isinstance(content, dict) and len(content) < len(part)
     if is_smaller and len({*map(type, part)}) > 1:  # keys such as 1 and "1" collide
@@ -151,7 +151,7 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
 
 def _have_same_keys(first: Part, second: Part) -> bool:
     if isinstance(first, dict):
-        return bool(first.keys() == second.keys())
+        return are_equal(first.keys(), second.keys())
     return isinstance(first, list | tuple | deque) and len(first) == len(second)
 
 
@@ -159,7 +159,7 @@ def _have_same_state(first: Part, second: Part) -> bool:
     """Compare objects for which `==` is useless, such as NaN, arrays and plain instances."""
     try:
         return pickle.dumps(first) == pickle.dumps(second)
-    except (pickle.PickleError, TypeError, AttributeError):
+    except Exception:  # an application's `__reduce__` can raise anything
         return hasattr(first, "__dict__") and are_equal(vars(first), vars(second))
 
 
@@ -169,7 +169,7 @@ def are_equal(first: Part, second: Part) -> bool:
         if hasattr(type(first), VALIDATOR) or type(first) is list:
             return _are_columns_equal([first], [second])
         return bool(first == second)
-    except (TypeError, ValueError, AttributeError, ArithmeticError, RecursionError):
+    except Exception:  # an application's `__eq__` can raise anything
         return False
 
 

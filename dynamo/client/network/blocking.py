@@ -61,6 +61,10 @@ class BlockingConnections:
         # exit, so that the application's `atexit` functions can still use the client.
         weakref.finalize(self, _stop_own_worker, self._by_pid).atexit = False
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """A copy opens its own connections."""
+        return type(self), (self._connect,)
+
     def enter(self) -> None:
         process = self._process_state()
         with process.lock:

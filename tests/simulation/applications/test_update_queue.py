@@ -187,3 +187,26 @@ def test_bucket_clients_of_one_client_share_the_queue(properties):
 
     in_world(0, WorldOptions(nodes=3, partitions=8), scenario)
     assert seen == [*range(10)]
+
+
+@pytest.mark.parametrize(
+    ("properties", "within_s"), [({"allow_mult": True}, 0.4), ({"consistent": True}, 10)]
+)
+def test_busy_key_with_a_resolver_loses_no_update(properties, within_s):
+    async def increment(bucket, delay_s):
+        await asyncio.sleep(delay_s)
+        async with asyncio.timeout(within_s):
+            await bucket.update("k", lambda count: (count or 0) + 1)
+
+    async def scenario(world):
+        serve_clients(world)
+        await world.start_all()
+        world.network.link("client", "n1").base_s = 0.02
+        with application(world):
+            async with Client(url("n1")) as client:
+                await client.ensure_bucket_type("t", properties)
+                bucket = client.bucket("b", bucket_type="t", codec=JSON, resolve=max)
+                await asyncio.gather(*(increment(bucket, index / 100) for index in range(30)))
+                assert (await bucket.get("k")).values == (30,)
+
+    in_world(0, WorldOptions(nodes=3, partitions=8), scenario)

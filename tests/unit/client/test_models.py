@@ -620,3 +620,26 @@ def test_update_does_not_remove_other_data_with_an_old_name(stored):
 
     with pytest.raises(BadRequest, match="cannot preserve"):
         updated(User, lambda user: setattr(user, "name", "b"), stored)
+
+
+@pytest.mark.filterwarnings("ignore::dynamo.UsageWarning")
+@pytest.mark.parametrize("error", [ValueError, RuntimeError])
+def test_field_whose_comparison_raises_is_stored(error):
+    class Array:
+        def __init__(self, items):
+            self.items = items
+
+        def __eq__(self, _other):
+            raise error("the truth value is ambiguous")
+
+    class Embedding(pydantic.BaseModel, arbitrary_types_allowed=True):
+        vector: Annotated[
+            Array,
+            pydantic.BeforeValidator(lambda items: Array(items)),
+            pydantic.PlainSerializer(lambda array: list(array.items)),
+        ]
+
+    assert encode_with(Embedding(vector=(1, 2)), codec_for(Embedding)).body == b'{"vector":[1,2]}'
+    stored = {"vector": [1], "other": 1}
+    result = updated(Embedding, lambda model: setattr(model, "vector", Array((2, 3))), stored)
+    assert result == {"vector": [2, 3], "other": 1}

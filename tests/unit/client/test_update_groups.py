@@ -1,0 +1,196 @@
+"""Queued updates that share their requests, with an in-memory key in place of a cluster."""
+
+import asyncio
+import copy
+import json
+import os
+import pickle
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo import JSON, Client, Found, SyncClient, Unreachable, Value
+from dynamo.client import update_groups, update_queue
+from dynamo.client.bucket_requests import BucketRequestSender
+from dynamo.client.buckets import BucketClient
+from dynamo.errors import BadRequest, ConfigError
+
+
+class Store:
+    """One counter. Each write first calls `before_write` with its value."""
+
+    def __init__(self):
+        self.reads = 0
+        self.writes = []
+        self.before_write = lambda _count: None
+        self.pause = lambda: asyncio.sleep(0)
+
+    async def get(self, _key, **_options):
+        self.reads += 1
+        value = Value(body=b"%d" % [0, *self.writes][-1], content_type="application/json")
+        await self.pause()
+        return Found(siblings=(value,), context=None, etag="version")
+
+    async def write(self, request, _timeout_s):
+        self.before_write(json.loads(request.body))
+        await self.pause()
+        self.writes.append(json.loads(request.body))
+        return SimpleNamespace(status=204, headers={})
+
+    async def properties(self, **_options):
+        return {"allow_mult": True}
+
+
+@pytest.fixture
+def store(monkeypatch):
+    store = Store()
+    monkeypatch.setattr(BucketClient, "get", store.get)
+    monkeypatch.setattr(BucketClient, "properties", store.properties)
+    monkeypatch.setattr(BucketRequestSender, "_exchange_traced", store.write)
+    monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 60)  # a slow machine is not a stall
+    monkeypatch.setattr(update_groups, "_READ_AGE_S_MAX", 60)
+    return store
+
+
+def increment(count):
+    return count + 1
+
+
+def skip(_count):
+    return None
+
+
+def reject(_count):
+    raise LookupError("sold out")
+
+
+def counters(client=None):
+    return (client or Client()).bucket("b", codec=JSON, resolve=max)
+
+
+def start(changes, bucket=None, **options):
+    """The first update runs alone, because its read begins before the others arrive."""
+    bucket = bucket or counters()
+    return [asyncio.create_task(bucket.update("k", change, **options)) for change in changes]
+
+
+def finish(tasks):
+    return asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def test_updates_take_effect_in_order_with_few_requests(store):
+    assert await finish(start([increment] * 500)) == [*range(1, 501)]
+    assert store.writes == [*range(1, 500, 16), 500]
+    assert store.reads == len(store.writes)
+
+
+async def test_read_is_passed_only_to_updates_that_preceded_it(store):
+    await finish(start([skip] * 100 + [reject] * 100 + [increment]))
+    assert (store.reads, store.writes) == (2, [1])
+
+
+async def test_read_is_not_passed_on_after_a_write_by_the_same_client(store):
+    async def put_during_the_second_read():
+        await asyncio.sleep(0)
+        if store.reads == 2:
+            store.pause = lambda: asyncio.sleep(0)
+            await bucket.put("k", 10)
+
+    bucket = counters()
+    store.pause = put_during_the_second_read
+    assert await finish(start([skip, skip, increment], bucket)) == [None, None, 11]
+
+
+@pytest.mark.parametrize("options", [{"w": 3}, {"r": 3}, {"ttl_s": 0}, {"conditional": True}])
+async def test_updates_with_different_options_share_nothing(store, options):
+    bucket = counters()
+    await finish(start([increment] * 2, bucket) + start([increment], bucket, **options))
+    assert store.writes == [1, 2, 3]
+
+
+async def test_failed_write_fails_every_update_that_saw_its_value(store):
+    def fail(_count):
+        raise Unreachable("no response")
+
+    store.before_write = fail
+    results = await finish(start([skip, increment, skip, reject, increment]))
+    assert [*map(type, results[1:])] == [Unreachable] * 4
+
+
+async def test_error_of_one_update_does_not_fail_the_others(store):
+    def limit(count):
+        if count >= 100:
+            raise BadRequest("too large")
+
+    store.before_write = limit
+    results = await finish(start([skip, increment, reject, lambda _: 100, increment]))
+    assert [*map(type, results[1:])] == [int, LookupError, BadRequest, int]
+    assert store.writes == [1, 2]
+
+
+@pytest.mark.parametrize("cancelled", [1, 8, 16])
+async def test_cancelled_member_loses_no_other_update(store, cancelled):
+    tasks = start([skip] + [increment] * 20)
+    store.before_write = lambda _count: tasks[cancelled].cancel()
+    counts = [result for result in await finish(tasks) if isinstance(result, int)]
+    assert len(set(counts)) == 19
+    assert store.writes[-1] == max(counts)
+
+
+async def test_failure_after_an_abandoned_write_is_not_definite(store):
+    def cancel_and_then_fail(_count):
+        if not tasks[-1].cancel():
+            raise Unreachable("refused")
+
+    tasks = start([skip, increment, increment])
+    store.before_write = cancel_and_then_fail
+    assert not (await finish(tasks))[1].definite
+
+
+def test_member_writes_its_own_value_if_the_next_function_blocks(store, monkeypatch):
+    def wait_for_a_write(count):
+        monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 0.01)
+        assert has_written.wait(30)
+        return count + 1
+
+    async def pause():
+        time.sleep(0.02)  # noqa: ASYNC251 - the client is blocking
+
+    monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 0.05)
+    has_written = threading.Event()
+    store.pause = pause
+    store.before_write = lambda _count: has_written.set()
+    bucket = counters(SyncClient())
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(bucket.update, "kkk", [skip, increment, wait_for_a_write]))
+    assert len(store.writes) == 2
+
+
+async def test_option_disables_the_queue_of_a_client_and_its_copies(store):
+    client = copy.deepcopy(Client(queue_updates=False))
+    assert await finish(start([increment] * 3, counters(client))) == [1, 1, 1]
+
+
+async def test_bypass_is_exported_to_child_processes(store):
+    with update_queue.bypass_update_queues():
+        assert os.environ["DYNAMO_QUEUE_UPDATES"] == "0"
+        assert await finish(start([increment] * 2)) == [1, 1]
+    assert await finish(start([increment] * 2)) == [2, 3]
+
+
+def test_invalid_variable_is_rejected(monkeypatch):
+    monkeypatch.setenv("DYNAMO_QUEUE_UPDATES", "never")
+    with pytest.raises(ConfigError, match="0 or 1"):
+        Client()
+
+
+async def test_closed_clients_can_be_pickled(store):
+    async with Client() as client:
+        await counters(client).update("k", increment)
+    assert await counters(pickle.loads(pickle.dumps(client))).update("k", increment) == 2
+    with SyncClient() as blocking:
+        pass
+    pickle.loads(pickle.dumps(blocking)).close()
