@@ -1,8 +1,9 @@
 """Finds out which nodes run at the seed addresses that have no node ID.
 
 A handshake names the node that it wants. This node asks for a placeholder, and the rejection names
-the actual listener. The question is repeated whenever this node has no cluster or no peers, because
-a DNS name's addresses can change. Each of those addresses is a seed.
+the actual listener. The question is repeated while this node has no cluster or no peers, and with
+backoff while any member is unreachable, because a DNS name's addresses can change. Each of those
+addresses is a seed.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from dynamo.rpc.wire import Wire
 from dynamo.settings.schema import NodeConfig
 
 RETRY_S: Final = 3.0
+BACKOFF_S_MAX: Final = 30.0
 
 
 class SeedDiscovery(Part):
@@ -43,6 +45,8 @@ class SeedDiscovery(Part):
         self._wire = wire
         self._peers = peers
         self._on_found = on_found
+        self._backoff_s = RETRY_S
+        self._waited_s = 0.0
 
     @property
     def seeds(self) -> dict[NodeId, Address]:
@@ -54,10 +58,20 @@ class SeedDiscovery(Part):
 
     async def _discover(self) -> None:
         if self._view.ring.placement is None or not self._peers.connected_peers:
-            tried = set[Address]().union(*await asyncio.gather(*map(self._ask, self._addresses)))
-            self.failures = {at: why for at, why in self.failures.items() if at in tried}
-            self._listeners = {at: node for at, node in self._listeners.items() if at in tried}
+            await self._ask_all()
+        elif self._view.peers() <= self._view.reachable:
+            self._backoff_s = RETRY_S
+        elif self._waited_s >= self._backoff_s:
+            self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
+            await self._ask_all()
         await asyncio.sleep(RETRY_S)
+        self._waited_s += RETRY_S
+
+    async def _ask_all(self) -> None:
+        self._waited_s = 0.0
+        tried = set[Address]().union(*await asyncio.gather(*map(self._ask, self._addresses)))
+        self.failures = {at: why for at, why in self.failures.items() if at in tried}
+        self._listeners = {at: node for at, node in self._listeners.items() if at in tried}
 
     async def _ask(self, seed: Address) -> list[Address]:
         """Identify the node at each address of a seed, and return the addresses that were tried."""

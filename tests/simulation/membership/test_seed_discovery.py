@@ -1,9 +1,11 @@
 """Joining through a seed that has no node ID."""
 
 import asyncio
+from itertools import product
 
 import pytest
 
+from chaos.simulation.links import Cut
 from chaos.simulation.network import HostWire
 from chaos.simulation.world import WorldOptions, until
 from dynamo.settings.toml_files import parse_seed, toml_value
@@ -47,3 +49,40 @@ def test_every_address_of_a_name_is_a_seed_and_none_logs_a_warning(monkeypatch, 
 
     in_world(1, WorldOptions(nodes=2, partitions=8), scenario)
     assert "handshake refused" not in caplog.text
+
+
+def test_sides_reconnect_after_all_addresses_change_during_partition(monkeypatch):
+    hosts = []
+    lookups = []
+
+    async def resolve(wire, host):
+        lookups.append(host)
+        return hosts
+
+    monkeypatch.setattr(HostWire, "resolve", resolve)
+
+    async def scenario(world):
+        await world.start_all()
+        for name in world.names:
+            await world.stop(name)
+        for name in [*world.names]:
+            hosts.append(world.add_duplicate_node(name, copied=True))
+            world.machines[hosts[-1]].seeds = {"": "db.test"}
+            world.retire(name)
+        for left, right in product(hosts[:2], hosts[2:]):
+            world.network.cut(left, right, Cut.REFUSE)
+            world.network.cut(right, left, Cut.REFUSE)
+        await asyncio.gather(*map(world.start, hosts))
+        await asyncio.sleep(40)
+        assert len(lookups) <= 6 * len(hosts)  # 14 each without backoff
+        world.network.heal_all()
+        await until(
+            lambda: all(len(node.view.reachable) == 4 for node in world.running_nodes()),
+            within_s=45,
+            every_s=0.5,
+        )
+        lookups.clear()
+        await asyncio.sleep(35)
+        assert not lookups
+
+    in_world(1, WorldOptions(nodes=4, partitions=8), scenario)
