@@ -211,7 +211,20 @@ class Engine(PageCache, Protocol):
 
     @property
     def size(self) -> StoreSize:
-        """How much is stored, all committed batches included. Reads no data."""
+        """How much is stored. Reads no data.
+
+        Added data counts at once. Removed or replaced data may still count for some seconds.
+        """
+        ...
+
+    async def settle_size(self) -> None:
+        """Wait until `size` excludes all data that committed batches have removed or replaced.
+
+        This may cost a checkpoint. Commits continue meanwhile.
+
+        Raises:
+            StorageError: the disk has failed, or is too slow.
+        """
         ...
 
     @property

@@ -121,6 +121,11 @@ class FreeSpaceTracker:
         return max(int(wanted_bytes * (1 + margin)) + waiting_bytes - free_bytes, 0)
 
     @property
+    def target_bytes(self) -> int:
+        """How many bytes should be free."""
+        return self._measured()[1]
+
+    @property
     def is_below_target(self) -> bool:
         """Whether space should be freed."""
         return self.bytes_to_free() > 0

@@ -327,6 +327,9 @@ class MemoryEngine:
         """How much is stored."""
         return StoreSize(self._disk.held_bytes, self._disk.room_bytes)
 
+    async def settle_size(self) -> None:
+        """Return at once, because `size` is always exact."""
+
     @property
     def spare_bytes(self) -> int:
         return self._disk.spare_bytes

@@ -28,6 +28,7 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
+from dynamo.storage.disk.log.schedule import is_due
 from dynamo.storage.disk.readers import ReaderThreads
 from dynamo.storage.engine import Batch, CommitCounts, OnCommit, StoreSize
 from dynamo.storage.steps import RestartableReadRunner
@@ -50,6 +51,9 @@ to take it, yet each such release restarts that thread's 5 ms wait.
 
 _GROUP_BYTES_MAX: Final = 2**22
 """The size limit of a group commit. Its flush takes milliseconds, so more would save nothing."""
+
+_SETTLE_POLL_S: Final = 0.005
+_SETTLE_S_MAX: Final = 60.0
 
 _LOG_LIMITS: Final = LogLimits()
 
@@ -111,8 +115,9 @@ class LmdbEngine:
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._removed_memtables: list[Memtable] = []
         self._idle_s = log_limits.rest_s
-        self._idle_timer = self._loop.call_later(self._idle_s, self._checkpoint_if_idle, 0)
-        # An empty group tells the writer to checkpoint while idle. None tells it to close.
+        self._idle_timer = self._loop.call_later(self._idle_s, self._tick, 0)
+        self._checkpoint_step: Callable[[], None] | None = None
+        # An empty group only wakes the writer for `_checkpoint_step`. None tells it to close.
         self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
@@ -197,6 +202,18 @@ class LmdbEngine:
             max(space.file_bytes - held_bytes, 0),
         )
 
+    async def settle_size(self) -> None:
+        for memtable in self._overlay.memtables:
+            memtable.is_awaited = memtable.keys > 0
+        until_s = self._loop.time() + _SETTLE_S_MAX
+        while any(memtable.is_awaited for memtable in self._overlay.memtables):
+            if self.failure is not None:
+                raise StorageError(str(self.failure))
+            if self._loop.time() >= until_s:
+                raise StorageError(f"a checkpoint took over {_SETTLE_S_MAX:.0f} s; check the disk")
+            self._request_checkpoint_step(self._store.advance_due_checkpoint)
+            await asyncio.sleep(_SETTLE_POLL_S)
+
     @property
     def spare_bytes(self) -> int:
         return self._lmdb.space.spare_bytes
@@ -256,13 +273,28 @@ class LmdbEngine:
         else:
             memtables.clear()
 
-    def _checkpoint_if_idle(self, groups_before: int) -> None:
-        """Have the log written to LMDB if nothing was committed since the last call."""
+    def _tick(self, groups_before: int) -> None:
+        """Checkpoint the log if nothing was committed since the last tick, or if it is due."""
         groups = self._queue.counts.groups
-        self._idle_timer = self._loop.call_later(self._idle_s, self._checkpoint_if_idle, groups)
-        if groups == groups_before and not (
-            self._is_group_under_way or self._store.needs_no_idle_checkpoint
-        ):
+        self._idle_timer = self._loop.call_later(self._idle_s, self._tick, groups)
+        if self._store.needs_no_idle_checkpoint:
+            return
+        memtables = self._overlay.memtables
+        for memtable in memtables:
+            if memtable.keys:
+                memtable.age_ticks += 1
+        if groups == groups_before and not self._is_group_under_way:
+            self._request_checkpoint_step(self._store.advance_idle_checkpoint)
+        elif any(map(is_due, memtables)):
+            self._request_checkpoint_step(self._store.advance_due_checkpoint)
+
+    def _request_checkpoint_step(self, step: Callable[[], None]) -> None:
+        """Have the writer call `step` before its next group.
+
+        A request may be lost while the writer takes the previous one, so callers repeat theirs.
+        """
+        self._checkpoint_step = step
+        if not self._is_group_under_way and not self._is_closing:
             self._is_group_under_way = True
             self._groups.put([])
 
@@ -279,8 +311,9 @@ class LmdbEngine:
 
     def _write(self, group: list[QueuedCommit]) -> tuple[list[Batch], Errors]:
         """Store a group; returns the batches that are durable, and the error of each commit."""
-        if not group:
-            self._store.advance_idle_checkpoint()
+        if (step := self._checkpoint_step) is not None:
+            self._checkpoint_step = None
+            step()
         batches = [commit.batch for commit in group]
         errors = self._store.write(batches)
         if any(errors):

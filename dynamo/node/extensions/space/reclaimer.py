@@ -6,6 +6,9 @@
 
 None of this needs free space. It is not rate-limited, because writes may wait for it.
 
+The engine reports freed space only after a checkpoint. So keys are evicted in rounds, each of which
+removes a part of the missing bytes, and then waits until the reported size has settled.
+
 A small key's tombstone is about as large as its value, and frees nothing until it is collected.
 So small keys are evicted only if collecting the existing tombstones would not free enough.
 """
@@ -39,7 +42,17 @@ If it frees nothing, the job sleeps for that long. Neither time exceeds `PAUSE_S
 """
 
 MARGIN: Final = 1 / 8
-"""Extra space to free, as a fraction of the wanted space, so that one pass serves many writes."""
+"""Extra space to free, as a fraction of the wanted space, so that one pass serves many writes.
+
+A pass does without it once the replicas have removed as many bytes as were missing. Scattered small
+values leave gaps in disk pages, which new values can fill but which do not count as free.
+"""
+
+ROUND_SHARE: Final = 1 / 4
+"""The fraction of the missing bytes that one round evicts.
+
+Replicas run short together, and each one's evictions also free space on the others.
+"""
 
 FREED_S_MAX: Final = 5.0
 """The wait for the chunks of large collections to be freed, before more keys are evicted."""
@@ -76,6 +89,7 @@ class SpaceReclaimer(Part):
         self._victim_queue: deque[Victim] = deque()
         self._chosen_until_s = -math.inf
         self._pause_s = CHECK_S
+        self._pass_left_bytes = 0
 
     def jobs(self) -> Mapping[str, Job]:
         return {"free space": self.free_space_and_sleep}
@@ -104,12 +118,14 @@ class SpaceReclaimer(Part):
         return self._stores.hints.quota.fullness > FULLNESS_MAX
 
     def _is_needed(self) -> bool:
-        return self._space.bytes_to_free(MARGIN) > 0
+        margin = MARGIN if self._pass_left_bytes > 0 else 0
+        return self._space.bytes_to_free(margin) > 0
 
     async def _free(self) -> bool:
         """Free space until there is enough. Returns False if nothing more can be evicted."""
         if self._clock_s() >= self._chosen_until_s:
             self._victim_queue.clear()
+        self._pass_left_bytes = self._space.bytes_to_free(MARGIN)
         choices = 0
         while self._is_needed() or self._has_many_hints:
             if not self._victim_queue and choices < CHOICES_MAX:
@@ -144,8 +160,29 @@ class SpaceReclaimer(Part):
     async def _replace_chosen(self) -> bool:
         """Evict the chosen keys while space is needed. Returns whether any space was freed."""
         is_freed = False
-        while self._victim_queue and (self._is_needed() or self._has_many_hints):
-            batch = await self._next_batch()
+        await self._settle_size()
+        while self._should_evict():
+            is_freed |= await self._evict_round()
+            await self._settle_size()
+        return is_freed
+
+    def _should_evict(self) -> bool:
+        return bool(self._victim_queue) and (self._is_needed() or self._has_many_hints)
+
+    async def _settle_size(self) -> None:
+        if self._space.bytes_to_free(MARGIN):
+            await self._stores.engine.settle_size()
+            self._space.refresh()
+
+    async def _evict_round(self) -> bool:
+        """Evict a part of the missing bytes. Returns whether any space was freed."""
+        # The lower bound keeps the last rounds from shrinking to a checkpoint for each key.
+        missing_bytes = max(self._space.bytes_to_free(MARGIN), self._space.target_bytes * MARGIN)
+        left_bytes = int(missing_bytes * ROUND_SHARE) + 1
+        is_freed = False
+        while left_bytes > 0 and self._should_evict():
+            batch = await self._next_batch(left_bytes)
+            left_bytes -= sum(victim.size_bytes for victim in batch)
             is_stored = await self._evictor.replace_with_tombstones(
                 batch, evicts_small=self._evicts_small()
             )
@@ -153,32 +190,33 @@ class SpaceReclaimer(Part):
             # the same keys, and one may always be a moment ahead.
             if is_stored or await self._victims.is_any_evicted(batch):
                 is_freed = True
+                # The other replicas are probably evicting as much as this one.
+                self._pass_left_bytes -= self._victims.replicated_bytes(batch)
                 await self._stores.objects.chunks.unpin_and_await_deletion(
-                    [one.key for one in batch], FREED_S_MAX
+                    [victim.key for victim in batch], FREED_S_MAX
                 )
                 self._space.refresh()
             await asyncio.sleep(0)
         return is_freed
 
-    async def _next_batch(self) -> list[Victim]:
-        """The next keys to evict, about as many as are needed.
+    async def _next_batch(self, bytes_max: int) -> list[Victim]:
+        """The next keys to evict, with their sizes: as many as are needed, up to about `bytes_max`.
 
         Live keys are evicted only for disk space, and never because hints exceed their quota.
         """
-        missing_bytes, by_ms = (
-            self._space.bytes_to_free(MARGIN),
-            self._victims.expiries_final_until_ms(),
-        )
-        left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE)
+        missing_bytes = self._space.bytes_to_free(MARGIN) if self._is_needed() else 0
+        by_ms = self._victims.expiries_final_until_ms()
+        left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE, bytes_max)
         batch: list[Victim] = []
         while self._victim_queue and len(batch) < KEYS_AT_ONCE and left_bytes > 0:
             victim = self._victim_queue.popleft()
             if missing_bytes or victim.until_ms <= by_ms:
-                batch.append(victim)
                 size_bytes = victim.size_bytes or await self._stores.engine.steps.run(
                     self._size_bytes, victim.key
                 )
-                left_bytes -= max(size_bytes, SMALL_BYTES)
+                size_bytes = max(size_bytes, SMALL_BYTES)
+                batch.append(victim._replace(size_bytes=size_bytes))
+                left_bytes -= size_bytes
         return batch
 
     def _size_bytes(self, key: bytes) -> int:

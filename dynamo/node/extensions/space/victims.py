@@ -39,6 +39,12 @@ CHOSEN_MAX: Final = 50_000
 
 _PAGE: Final = 256
 
+_RUN_KEYS: Final = 32
+"""Random eviction draws runs of this many adjacent keys, unless their values are large.
+
+Small values share disk pages, and a page is freed only once it is nearly empty.
+"""
+
 
 class Victim(NamedTuple):
     """A key whose values may be replaced by a tombstone.
@@ -97,6 +103,10 @@ class VictimSelector:
         evicts = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
         return by_ms if evicts else self._view.regions.expiries_final_until_ms(key, by_ms)
 
+    def replicated_bytes(self, victims: Iterable[Victim]) -> int:
+        """The size of these keys on all of their primaries together."""
+        return sum(victim.size_bytes * len(self._view.primaries(victim.key)) for victim in victims)
+
     def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
         """Whether an expired key may be removable, so that it is worth asking its replicas.
 
@@ -137,9 +147,12 @@ class VictimSelector:
                 ):
                     drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
         if not only_hints:
-            async for key in self._random_eviction_keys():
-                size_bytes = await self._steps.run(self._stores.objects.large.size_bytes, key)
-                drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
+            async for keys in self._random_eviction_runs():
+                run_rank = self._rng.random()
+                for key in keys:
+                    size_bytes = await self._steps.run(self._stores.objects.large.size_bytes, key)
+                    rank = self._rng.random() if size_bytes else run_rank
+                    drawn.offer(rank, Victim(key, math.inf, size_bytes))
         evicted = sorted(nearest.lowest(CHOSEN_ONE_IN) + drawn.lowest(CHOSEN_ONE_IN))
         return self._own_first(expired.lowest(1)) + self._own_first(evicted)
 
@@ -202,8 +215,8 @@ class VictimSelector:
                     yield entry
                 await asyncio.sleep(0)
 
-    async def _random_eviction_keys(self) -> AsyncIterator[bytes]:
-        """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
+    async def _random_eviction_runs(self) -> AsyncIterator[list[bytes]]:
+        """Runs of adjacent keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
         registry = self._view.properties
         in_use = (*registry.properties_in_use().values(), registry.properties_of((REDIS_TYPE, b"")))
         if not any(one and one.eviction is EvictionPolicy.ALLKEYS_RANDOM for one in in_use):
@@ -212,8 +225,8 @@ class VictimSelector:
             after = b""
             while page := await self._steps.run(self._eviction_page, partition, after):
                 keys, after = page
-                for key in keys:
-                    yield key
+                for start in range(0, len(keys), _RUN_KEYS):
+                    yield keys[start : start + _RUN_KEYS]
                 await asyncio.sleep(0)
 
     def _eviction_page(self, partition: int, after: bytes) -> tuple[list[bytes], bytes] | None:

@@ -49,11 +49,14 @@ class Checkpoint:
 
     Attributes:
         is_log_idle: no writes are arriving, so the pauses can be shorter.
+        is_overdue: removals have waited for long, so the pauses must be shorter.
     """
 
     def __init__(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         """Start the checkpoint's thread. The memtable must not change any more."""
         self.is_log_idle = False
+        self.is_overdue = False
+        self._may_pause = True
         self._fraction = 0.0
         self._needed_fraction = -1.0
         self._has_ended = False
@@ -70,6 +73,12 @@ class Checkpoint:
             if self._is_urgent():
                 self._progress.notify_all()
 
+    def stop_pausing(self) -> None:
+        """Write the rest of the memtable at full speed."""
+        with self._progress:
+            self._may_pause = False
+            self._progress.notify_all()
+
     def wait(self, fraction: float) -> bool:
         """Wait until over `fraction` of the memtable is written; returns whether all is done.
 
@@ -84,7 +93,7 @@ class Checkpoint:
             return self._has_ended
 
     def _is_urgent(self) -> bool:
-        return self._fraction - self._needed_fraction < _LEAD_MIN
+        return not self._may_pause or self._fraction - self._needed_fraction < _LEAD_MIN
 
     def _run(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
         failure = None
@@ -95,7 +104,7 @@ class Checkpoint:
                     began_s = time.monotonic()
                     store.write({table: rows})
                     pause_s = min(_PAUSE_STEPS * (time.monotonic() - began_s), _PAUSE_S_MAX)
-                    if self.is_log_idle:
+                    if self.is_log_idle or self.is_overdue:
                         pause_s *= _IDLE_PAUSE_SHARE
                     keys += len(rows)
                     with self._progress:

@@ -5,8 +5,9 @@ checkpoint position names. Each step keeps that true:
 
 1. The log is opened: its files are made, then the checkpoint position names them.
 2. A group is one frame of the current generation, and enters the newest memtable once durable.
-3. When that memtable is full, the next generation begins in the other file. A checkpoint writes the
-   memtable to LMDB and moves the checkpoint position. Only then is the old file reused.
+3. When that memtable is full or due (`schedule.py`), the next generation begins in the other file.
+   A checkpoint writes the memtable to LMDB and moves the checkpoint position. Only then is the old
+   file reused.
 4. The log is closed: all memtables are written to LMDB, then the checkpoint position records that
    there is no log, then the files are removed.
 5. Groups go straight to LMDB only while the log is closed.
@@ -37,6 +38,7 @@ from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.log.overlay import MemtableOverlay
+from dynamo.storage.disk.log.schedule import is_due, is_overdue
 from dynamo.storage.disk.staged_write import write_in_stages
 from dynamo.storage.engine import Batch
 
@@ -129,6 +131,20 @@ class LoggedStore:
                         self._checkpoint.is_log_idle = True
                     return
             self._close_log(self._log)
+        except Exception as error:  # the next commit reports it
+            self._fail(error)
+
+    def advance_due_checkpoint(self) -> None:
+        """Start, speed up or finish a checkpoint that is due, without waiting. Never raises."""
+        if self._log is None or self.failure is not None:
+            return
+        try:
+            if not self._is_stuck:
+                with suppress(NoDiskSpace):
+                    self._follow_schedule(self._log)
+                    return
+            if not self._is_stuck or time.monotonic() >= self._retry_at_s:
+                self._close_log(self._log)
         except Exception as error:  # the next commit reports it
             self._fail(error)
 
@@ -243,6 +259,16 @@ class LoggedStore:
         """
         return (self._fill_fraction(log) - self._free_fill) / (1 - self._free_fill)
 
+    def _follow_schedule(self, log: LogWriter) -> None:
+        if self._await_checkpoint(log, -1) and is_due(self.overlay.memtables[0]):
+            self._rotate(log)
+        if self._checkpoint is not None:
+            self._checkpoint.set_needed_fraction(self._needed_fraction(log))
+            memtables = self.overlay.memtables
+            self._checkpoint.is_overdue = any(map(is_overdue, memtables))
+            if any(memtable.is_awaited for memtable in memtables):
+                self._checkpoint.stop_pausing()
+
     def _rotate(self, log: LogWriter) -> None:
         (full,) = self.overlay.memtables
         log.rotate()
@@ -321,6 +347,8 @@ class LoggedStore:
             self._store.write({}, CheckpointPosition(log.position.generation + 1))
         except NoDiskSpace:
             self._is_stuck = True
+            for memtable in self.overlay.memtables:
+                memtable.is_awaited = False  # removals are drained first, as far as they fit
         else:
             self._forget_log()
             self._store.space.release()

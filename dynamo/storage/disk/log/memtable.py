@@ -69,12 +69,16 @@ class Memtable:
         values: by table and key; None for a deleted key.
         keys: how many there are, in all tables.
         size_bytes: the total size of the keys and their values.
+        age_ticks: how many ticks of the engine's timer have found changes in it.
+        is_awaited: a caller of `Engine.settle_size` is waiting for its checkpoint.
     """
 
     def __init__(self, batches: Iterable[Batch] = ()) -> None:
         self.values: dict[Table, dict[bytes, bytes | None]] = {table: {} for table in Table}
         self.keys = 0
         self.size_bytes = 0
+        self.age_ticks = 0
+        self.is_awaited = False
         self._deletes = 0
         self._orders = {table: _SortedKeys() for table in Table}
         self.apply(batches)
@@ -83,6 +87,11 @@ class Memtable:
     def weighted_key_count(self) -> int:
         """The number of keys, in which each delete counts `_DELETE_WEIGHT` times."""
         return self.keys + (_DELETE_WEIGHT - 1) * self._deletes
+
+    @property
+    def has_removals(self) -> bool:
+        """Whether it deletes data, or replaces a value by a tombstone."""
+        return bool(self._deletes or self.values[Table.TOMBSTONES])
 
     def apply(self, batches: Iterable[Batch]) -> None:
         """Make the changes, in order."""

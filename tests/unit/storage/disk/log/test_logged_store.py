@@ -7,6 +7,7 @@ import shutil
 import threading
 from contextlib import closing, contextmanager
 from types import SimpleNamespace
+from unittest import mock
 
 import lmdb
 import pytest
@@ -21,7 +22,7 @@ from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log import checkpoint, log_files
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
-from dynamo.storage.disk.log.logged_store import LogLimits
+from dynamo.storage.disk.log.logged_store import LoggedStore, LogLimits
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
 from tests.support.processes import eventually
@@ -177,6 +178,42 @@ async def test_size_includes_logged_data(store):
     assert engine.size.held_bytes - before.held_bytes == pytest.approx(10**6, rel=0.05)
     assert before.room_bytes - engine.size.room_bytes == pytest.approx(10**6, rel=0.05)
     await engine.close()
+
+
+@pytest.mark.parametrize("removal", [DeleteRow(OBJECTS, b"k"), PutRow(OBJECTS, b"k", b"")])
+async def test_size_follows_removal_while_log_is_neither_full_nor_idle(store, monkeypatch, removal):
+    monkeypatch.setattr(LoggedStore, "advance_idle_checkpoint", lambda _store: None)
+    engine = LmdbEngine(store, log_limits=LogLimits(bytes_max=2**27, rest_s=0.002))
+    await committed(engine, PutRow(OBJECTS, b"k", bytes(10**6)))
+    await engine.settle_size()
+    await committed(engine, removal)
+    async with asyncio.timeout(10):
+        while engine.size.held_bytes > 10**5:
+            await write(engine, [0])
+            await asyncio.sleep(0.001)
+    await engine.close()
+
+
+async def test_settle_size_covers_both_generations(crashed):
+    engine = LmdbEngine(crashed, log_limits=RESTLESS)
+    await engine.settle_size()
+    stored = (crashed / "data.mdb").read_bytes()
+    assert all(b"<%d>" % number in stored for number in range(20))
+    await engine.close()
+
+
+@pytest.mark.parametrize("error", [NoDiskSpace("full"), lmdb.Error("Input/output error")])
+async def test_settle_size_ends_without_data_loss_if_checkpoint_fails(store, error):
+    engine = LmdbEngine(store, log_limits=RESTLESS)
+    await write(engine, [0])
+    with mock.patch.object(LmdbStore, "write", side_effect=error):
+        if isinstance(error, NoDiskSpace):
+            await engine.settle_size()
+        else:
+            with pytest.raises(StorageError, match="Input/output"):
+                await engine.settle_size()
+    await engine.close()
+    assert await numbers_in(store) == [0]
 
 
 async def test_writers_are_throttled_by_checkpoint_progress(store, steps):
