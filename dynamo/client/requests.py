@@ -140,6 +140,8 @@ class EndpointAttempt:
         on_headers: called when the response headers arrive.
         needs_new_connection: whether to bypass the pool, whose connections may be dead.
         is_unsent: set by the transport until it obtains a connection for the attempt.
+        deadline_ms: the cluster time after which a node must not start the write.
+        is_rejected_as_late: a node has reported that `deadline_ms` had passed.
     """
 
     url: str
@@ -148,6 +150,8 @@ class EndpointAttempt:
     on_headers: Callable[[], None] | None = None
     needs_new_connection: bool = False
     is_unsent: bool = False
+    deadline_ms: int | None = None
+    is_rejected_as_late: bool = False
 
     def mark_sent(self) -> None:
         """Record that the request is about to be written to a connection."""

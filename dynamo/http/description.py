@@ -32,6 +32,8 @@ any node can handle any request.
 * Responses that contain a value include its `X-Riak-Meta-...` and `X-Riak-Index-...` headers.
 * Parameters, headers and properties that have no effect are reported in `X-Dynamo-Warning`. A write
   with an unsupported precondition is rejected with `400`.
+* Any write accepts `X-Dynamo-Deadline`, the Unix time in milliseconds after which it must not
+  start. The response then reports the cluster time in `X-Dynamo-Clock`.
 * If authentication is enabled, an operation requires the grants listed in its `x-permissions`.
 * Web pages from the origins in the `http_origins` setting can use `/buckets`, `/types` and `/riak`
   (CORS).

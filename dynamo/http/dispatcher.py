@@ -11,6 +11,7 @@ from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
+from dynamo.core.support.deadline_headers import CLOCK_HEADER
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import (
@@ -21,6 +22,7 @@ from dynamo.errors import (
     Overloaded,
     QuorumError,
 )
+from dynamo.http.deadlines import DeadlinePassed
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import (
     WRITING,
@@ -75,6 +77,7 @@ class Dispatcher:
         self._shed_count = 0
         self._shed_reads = 0
         self._failures = 0
+        self._late_writes = 0
         self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
         self._router = Router(api, self.metrics)
         self.cors = self._router.cors
@@ -117,6 +120,11 @@ class Dispatcher:
                 "node_put_fsm_rejected",
                 "writes rejected because of overload",
                 lambda: self._shed_count - self._shed_reads,
+            ),
+            CounterMetric(
+                "writes_rejected_after_deadline",
+                "client writes rejected because their deadline had passed",
+                lambda: self._late_writes,
             ),
             CounterMetric(
                 "http_failures",
@@ -255,6 +263,8 @@ class Dispatcher:
         reply = reply_for_error(error, method)
         if isinstance(error, NotReady | Overloaded):
             self._refused_count += 1
+        elif isinstance(error, DeadlinePassed):
+            self._late_writes += 1
         elif isinstance(error, CodecError):
             log.error("could not decode stored data", extra={"reason": str(error)})
         elif reply.status == 500:
@@ -282,6 +292,8 @@ class Dispatcher:
         lines, known = self._date_lines + request.cache_line, request.derived[known_epoch]
         if self.cors.origins:
             lines += self.cors.header_lines(request.headers.get("Origin", ""), request.raw_path)
+        if request.deadline_text is not None:
+            lines += f"{CLOCK_HEADER}: {self._api.cluster_ms()}\r\n"
         if request.warnings:
             lines += f"X-Dynamo-Warning: {'; '.join(request.warnings)}\r\n"
         if (

@@ -35,6 +35,7 @@ from dynamo.errors import (
     UnknownBucketType,
     UnknownUser,
 )
+from dynamo.http.deadlines import DeadlinePassed
 from dynamo.http.reply import (
     CONFLICT,
     HTML,
@@ -82,6 +83,7 @@ _CODES: Final[Mapping[type, ErrorCode]] = {
     QuorumError: ErrorCode.QUORUM_NOT_MET,
     OutOfSpace: ErrorCode.OUT_OF_SPACE,
     DeadlineExceeded: ErrorCode.TIMEOUT,
+    DeadlinePassed: ErrorCode.DEADLINE_PASSED,
 }
 """An error has the code, and therefore the status, of its nearest base class in this table."""
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 import msgspec
 
 from dynamo.api.logins import ConnectionOrigin
+from dynamo.http.deadlines import WriteDeadline
 
 T = TypeVar("T")
 
@@ -72,6 +73,8 @@ class HttpRequest(msgspec.Struct):
         keeps_alive: whether the client may send another request on the connection.
         is_http_1_0: the request is HTTP/1.0 or older, so the client knows no chunked encoding.
         large_head_bytes: the bytes reserved for its request line and headers in `LargeHeadBudget`.
+        deadline_text: the value of `X-Dynamo-Deadline`, which is not in `headers`.
+        deadline: set by the router for a write with that header.
         origin: where its connection comes from.
         warnings: ASCII texts about parts of the request that had no effect. They are sent with the
             response, whatever its status.
@@ -87,6 +90,8 @@ class HttpRequest(msgspec.Struct):
     keeps_alive: bool = True
     is_http_1_0: bool = False
     large_head_bytes: int = 0
+    deadline_text: bytes | None = None
+    deadline: WriteDeadline | None = None
     origin: ConnectionOrigin = _UNKNOWN
     warnings: tuple[str, ...] = ()
     cache_line: str = ""

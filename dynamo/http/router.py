@@ -11,6 +11,7 @@ from dynamo.core.users.permissions import ANY
 from dynamo.errors import AttemptRejected, BadRequest, NotReady, QuorumError
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
+from dynamo.http.deadlines import IGNORED_DEADLINE, WriteDeadline
 from dynamo.http.description import openapi_document_bytes
 from dynamo.http.failures import WRITING
 from dynamo.http.ignored_input import UNSUPPORTED_RETRY, InputChecker, checker_for
@@ -44,6 +45,7 @@ class _BoundRoute(NamedTuple):
     handler: Handler
     checker: InputChecker
     cache_line: str
+    writes: bool
 
 
 class Router:
@@ -69,7 +71,8 @@ class Router:
                 deletes=route.deletes,
                 always_exists=route.always_exists,
             )
-            bound = _BoundRoute(route, route.handler(resources), checker, route.cache_line)
+            handler = route.handler(resources)
+            bound = _BoundRoute(route, handler, checker, route.cache_line, route.writes)
             by_path.setdefault(route.path, {}).update(dict.fromkeys(route.methods, bound))
         self._paths = PathTable(by_path)
 
@@ -78,6 +81,7 @@ class Router:
 
         Raises:
             NotReady: this node has not joined yet.
+            DeadlinePassed: the request is a write that has arrived too late.
             AccessRefused: the caller may not make the request.
             DynamoError: the handler failed.
         """
@@ -91,7 +95,7 @@ class Router:
                 return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, bound in methods.items() if bound.route.is_advertised]
             return as_awaitable(html_status_reply(405, f"Allow: {', '.join(allowed)}\r\n"))
-        route, handler, checker, cache_line = methods[request.method]
+        route, handler, checker, cache_line, writes = methods[request.method]
         is_allowed_page = self.cors.origins and self.cors.allows(
             request.headers.get("Origin"), request.raw_path
         )
@@ -103,13 +107,20 @@ class Router:
             handler = partial(_reject, rejection)  # after the checks for readiness and grants
         if not (self._api.is_serving or route.before_join):
             raise NotReady("joining")
+        if request.deadline_text is not None:
+            if writes:
+                request.deadline = WriteDeadline(request.deadline_text, self._api.cluster_ms)
+                request.deadline.check()
+            else:
+                request.warnings += (IGNORED_DEADLINE,)
         if self._logins.applies_to(route.needs or ()):
             credentials = request.derived[credentials_in]
             if route.needs is not None or credentials is not None:
                 scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
                 needs = route.required_permissions(query)
                 if check := self._logins.check(credentials, request.origin, needs, scope):
-                    return _handle_after_check(check, partial(handler, request, target, query))
+                    handle = partial(handler, request, target, query)
+                    return _handle_after_check(check, request.deadline, handle)
         return handler(request, target, query)
 
     def explain(self, request: HttpRequest, error: QuorumError) -> None:
@@ -134,7 +145,11 @@ async def _reject(reason: str, _request: HttpRequest, _target: PathNames, _query
 
 
 async def _handle_after_check(
-    check: Awaitable[None], handle: Callable[[], Awaitable[HttpReply | StreamedReply]]
+    check: Awaitable[None],
+    deadline: WriteDeadline | None,
+    handle: Callable[[], Awaitable[HttpReply | StreamedReply]],
 ) -> HttpReply | StreamedReply:
     await check
+    if deadline is not None:
+        deadline.check()
     return await handle()

@@ -17,6 +17,9 @@ from dynamo.client.network.pings import Pinger, patience_within
 from dynamo.client.requests import SMALL_BYTES_MAX, ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
+_FREEZE_PAUSE_S = 0.05
+"""How much longer a write pauses each time that the same endpoint rejects it after a freeze."""
+
 _T = TypeVar("_T")
 
 
@@ -105,6 +108,8 @@ class RequestAttempts(Generic[_T]):
                 if self.request.retry is not None:
                     self.request.retry.record_unknown_outcome(error)
             self._plan_redial()
+            if not self.request.is_read and _is_rejected_after_freeze(error):
+                await self._plan_repeat(url)
             return error
         self.endpoints.record_outcome(url, _now_s(), answered=True)
         self.has_response = True
@@ -134,6 +139,14 @@ class RequestAttempts(Generic[_T]):
         if candidates := self._recovered_endpoints() or broken:
             self.redialled = candidates[0]
             self.untried.append(self.redialled)
+
+    async def _plan_repeat(self, url: str) -> None:
+        """Try an endpoint that has just resumed from a freeze again, after all the others."""
+        repeats = [failed for failed, _ in self.failures].count(url) - 1
+        pause_s = repeats * _FREEZE_PAUSE_S
+        if _now_s() + pause_s < self.deadline_s:
+            self.untried.append(url)
+            await asyncio.sleep(pause_s)
 
     def _recovered_endpoints(self) -> list[str]:
         """The endpoints that failed for this request, but have responded since."""
@@ -243,6 +256,11 @@ def _now_s() -> float:
 def _is_from_node(error: DynamoError) -> bool:
     """Whether a node sent this error, as opposed to a proxy, a network failure or a timeout."""
     return not isinstance(error, Unreachable | Lost | NoAnswer) and not _is_gateway_error(error)
+
+
+def _is_rejected_after_freeze(error: DynamoError) -> bool:
+    # The error code is `not-ready`, as for a node that is joining or stopping.
+    return isinstance(error, Unavailable) and error.definite and "was frozen" in str(error)
 
 
 def _is_gateway_error(error: DynamoError) -> bool:

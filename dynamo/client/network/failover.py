@@ -3,7 +3,8 @@
 After a failure, a request goes to the next endpoint only if it may be repeated, like a read or a
 write with an idempotency key, or if it certainly had no effect. Any other write of unknown outcome
 may have been applied, and sending it again would create a concurrent write. If no node responds, a
-repeatable request whose connection broke is sent once more, on a new connection.
+repeatable request whose connection broke is sent once more, on a new connection. A write that a
+node rejects after a freeze is repeated for as long as its deadline allows.
 
 A single-key read does not wait for a failure. Once it is late, it is also sent to the next
 endpoint, and the first conclusive response wins. All other requests are in flight at no more than

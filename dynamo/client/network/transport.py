@@ -11,9 +11,16 @@ from typing import NoReturn
 import aiohttp
 from yarl import URL
 
-from dynamo.client.answers import HttpAnswer, error_of_5xx_answer, expect_status, parse_json_object
-from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
+from dynamo.client.answers import (
+    CODE,
+    HttpAnswer,
+    error_of_5xx_answer,
+    expect_status,
+    parse_json_object,
+)
+from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unavailable, Unreachable
 from dynamo.client.headers import ATTEMPT, EPOCH, IDEMPOTENCY_KEY, RECEIPT
+from dynamo.client.network.deadlines import WriteDeadlines
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
@@ -26,6 +33,8 @@ from dynamo.client.retryable.attempts import send_attempt
 from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
+from dynamo.core.support.deadline_headers import DEADLINE_HEADER
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.credentials import Credentials
 from dynamo.version import VERSION
 
@@ -73,6 +82,7 @@ class Transport:
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
+        self._deadlines = WriteDeadlines(self._now_s, time.time)
         connector = partial(
             ReportingConnector, credentials.ca_file, resolver=ThreadedDnsResolver(), limit=0
         )
@@ -135,8 +145,39 @@ class Transport:
     async def _send_and_read(
         self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None = None
     ) -> HttpAnswer:
+        """Make one attempt. A write carries the end of the attempt as its deadline.
+
+        If a node rejects the write as late while the attempt still has time, a clock is wrong. The
+        write is then resent without a deadline, so that no clock can make it fail.
+        """
+        if request.is_read:
+            return await self._send_copy(request, attempt, epoch)
+        sent_s = self._now_s()
+        ends_s = sent_s + attempt.answer_s
+        deadline_ms = self._deadlines.deadline_ms(attempt.url, ends_s)
+        attempt.deadline_ms = deadline_ms
+        try:
+            return await self._send_copy(request, attempt, epoch)
+        except Unavailable as error:
+            if deadline_ms is None or not attempt.is_rejected_as_late or self._now_s() >= ends_s:
+                raise
+            # A proxy may have delivered another copy in time, unless none could have been in time.
+            if not error.definite and self._deadlines.cluster_ms_at(sent_s) <= deadline_ms:
+                raise
+        attempt.deadline_ms = None
+        attempt.answer_s = ends_s - self._now_s()
+        return await self._send_copy(request, attempt, epoch)
+
+    async def _send_copy(
+        self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None
+    ) -> HttpAnswer:
         async def exchange() -> HttpAnswer:
+            sent_s = self._now_s()
             response = await self._open(request, attempt, epoch)
+            if attempt.deadline_ms is not None:
+                self._deadlines.record_response(attempt.url, response.headers, sent_s)
+                code = response.headers.get(CODE)
+                attempt.is_rejected_as_late = code == ErrorCode.DEADLINE_PASSED
             if attempt.on_headers is not None:
                 attempt.on_headers()
             return await _read(request, response)
@@ -221,6 +262,8 @@ class Transport:
         headers = request.headers if epoch is None else {**request.headers, EPOCH: str(epoch)}
         if (retry := request.retry) is not None:
             headers = {**headers, IDEMPOTENCY_KEY: retry.key, ATTEMPT: str(retry.number)}
+        if attempt.deadline_ms is not None:
+            headers = {**headers, DEADLINE_HEADER: str(attempt.deadline_ms)}
         body: bytes | io.BytesIO | None = request.body
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:
             body = io.BytesIO(body)

@@ -63,6 +63,7 @@ class ErrorCode(StrEnum):
     UNAVAILABLE = "unavailable", 503, "The request failed for another temporary reason."
     QUORUM_NOT_MET = "quorum-not-met", 503, "Too few replicas responded."
     TIMEOUT = "timeout", 503, "The request timed out."
+    DEADLINE_PASSED = "deadline-passed", 503, "The write arrived after its `X-Dynamo-Deadline`."
     OVERLOADED = "overloaded", 503, "The node has reached a load limit."
     NOT_READY = "not-ready", 503, "The node is joining, stopping or still receiving data."
     UNDECODABLE_DATA = "undecodable-data", 503, "A replica's data cannot be decoded."

@@ -50,9 +50,16 @@ class BodyReader:
 
         Raises:
             Overloaded: the bodies that are arriving are too large together.
+            DeadlinePassed: the request is a write that must no longer start.
         """
-        if (body := self.read_if_complete(request)) is not None:
-            return body
+        body = self.read_if_complete(request)
+        if body is None:
+            body = await self._wait_for_body(request, within_s)
+        if request.deadline is not None and isinstance(body, bytes):
+            request.deadline.check()
+        return body
+
+    async def _wait_for_body(self, request: HttpRequest, within_s: float) -> bytes | HttpReply:
         announced = request.content_length
         if announced is not None and announced > self._body_bytes_max:
             return self._too_large(announced)

@@ -10,6 +10,7 @@ from typing import Final
 
 import httptools
 
+from dynamo.core.support.deadline_headers import DEADLINE_HEADER
 from dynamo.errors import RequestError
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import NO_BODY, ArrivingBody
@@ -37,6 +38,10 @@ BODY_AHEAD_BYTES: Final = 64 * 1024
 
 _SHORT_LINES_MAX: Final = 32
 
+_DEADLINE: Final = DEADLINE_HEADER.lower().encode()
+_DEADLINE_ENDINGS: Final = frozenset({b"ne", b"nE", b"Ne", b"NE"})
+"""Rules out other header names without a function call."""
+
 
 class RequestReader:
     """Parses the requests of one connection.
@@ -53,6 +58,7 @@ class RequestReader:
 
     __slots__ = (
         "_body_left_bytes",
+        "_deadline_text",
         "_failed_head",
         "_head_bytes",
         "_head_ended",
@@ -82,6 +88,7 @@ class RequestReader:
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._target = b""
         self._lines: list[Line] = []
+        self._deadline_text: bytes | None = None
         self._head_ended = False  # all header lines of the request are in `_lines`
         self._failed_head = PartialRequestHead()
         # Bytes parsed since the end of the last request's headers, or since the last body piece.
@@ -182,12 +189,19 @@ class RequestReader:
 
     def on_message_begin(self) -> None:
         self.is_between_requests = self._head_ended = False
+        self._deadline_text = None
 
     def on_url(self, piece: bytes) -> None:
         self._target += piece
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._lines.append((name, value))
+        # The deadline differs in every request, so it must stay out of the header cache's key.
+        if name[-2:] not in _DEADLINE_ENDINGS or name.lower() != _DEADLINE:
+            self._lines.append((name, value))
+        elif self._deadline_text is None:
+            self._deadline_text = value.rstrip(b" \t")
+        else:
+            self._deadline_text += b", " + value
 
     def on_headers_complete(self) -> None:
         parser, lines = self._parser, self._lines
@@ -236,6 +250,7 @@ class RequestReader:
                 keeps_alive,
                 is_http_1_0,
                 self._held_bytes,
+                self._deadline_text,
             )
         )
         lines.clear()

@@ -1,0 +1,102 @@
+"""The client sends deadlines, and resends the writes that a node rejects as too old."""
+
+import warnings
+
+import pytest
+import time_machine
+
+from dynamo import Client
+from dynamo.client.errors import Unavailable
+from dynamo.client.network.deadlines import UNSUPPORTED_S, WriteDeadlines
+from tests.support.http_client import serving
+from tests.unit.client.scripted import STORED, node, says, shows
+from tests.unit.http.nodes import STARTED_AT_MS, running
+
+URL = "http://n1"
+IGNORED = "ignored-header: x-dynamo-deadline has no effect on this endpoint"
+FROZEN = b"this node was frozen for 3 s while the request was waiting; send the request again"
+
+
+def rejects_as_late(**headers):
+    return says(503, X_Dynamo_Error="deadline-passed", X_Dynamo_Definite="true", **headers)
+
+
+def deadlines_sent(server):
+    return ["X-Dynamo-Deadline" in request.headers for request in server.requests]
+
+
+def test_estimate_follows_the_wall_clock_and_then_the_best_response():
+    deadlines = WriteDeadlines(now_s=lambda: 10, wall_s=lambda: 100)
+    assert deadlines.deadline_ms(URL, 12) == 102_000
+    for clock, sent_s, expected_ms in [
+        ("invalid", 9, 102_000),
+        ("50000", 9, 52_000),
+        ("47000", 5, 52_000),  # a delayed response
+        ("47000", 9, 49_000),  # the cluster time was set back
+        ("60000", 9, 62_000),
+    ]:
+        deadlines.record_response(URL, {"x-dynamo-clock": clock}, sent_s)
+        assert deadlines.deadline_ms(URL, 12) == expected_ms
+
+
+def test_endpoint_that_ignored_a_deadline_gets_one_again_later():
+    now_s = 0
+    deadlines = WriteDeadlines(now_s=lambda: now_s, wall_s=lambda: now_s)
+    deadlines.record_response(URL, {"x-dynamo-warning": IGNORED}, 0)
+    assert deadlines.deadline_ms(URL, 60) is None
+    assert deadlines.deadline_ms("http://n2", 60) == 60_000
+    now_s = UNSUPPORTED_S
+    assert deadlines.deadline_ms(URL, 60) == 60_000
+
+
+@pytest.mark.parametrize("skew_s", [-2e9, -3600, 3600])
+async def test_frozen_and_skewed_clocks_fail_no_write(skew_s):
+    now_ms = STARTED_AT_MS
+    with time_machine.travel(STARTED_AT_MS / 1000 + skew_s, tick=False):
+        async with (
+            running(wall_ms=lambda: now_ms) as store,
+            serving(store) as server,
+            Client(f"http://127.0.0.1:{server.port}") as client,
+        ):
+            bucket = client.bucket("b", bucket_type="multi")
+            for jump_ms in (0, 3_600_000, -7_200_000):
+                now_ms += jump_ms
+                await bucket.put("k", b"%d" % jump_ms)
+            assert len((await bucket.get("k")).siblings) == 3
+
+
+async def test_rejected_write_is_resent_once_without_a_deadline():
+    async with node(shows(), rejects_as_late()) as server, Client(server.url) as client:
+        await client.bucket("b").get("k")
+        with pytest.raises(Unavailable):
+            await client.bucket("b").put("k", b"v")
+    assert deadlines_sent(server) == [False, True, False]
+
+
+@pytest.mark.parametrize(("clock", "sent"), [("9" * 15, [True, False]), ("1", [True])])
+async def test_write_that_a_proxy_may_repeat_is_resent_only_if_no_copy_was_in_time(clock, sent):
+    rejection = rejects_as_late(Server="nginx", X_Dynamo_Clock=clock)
+    async with node(rejection) as server, Client(server.url) as client:
+        with pytest.raises(Unavailable):
+            await client.users.add("ann")
+    assert deadlines_sent(server) == sent
+
+
+async def test_older_node_causes_no_warning():
+    async with node(says(204, X_Dynamo_Warning=IGNORED)) as server, Client(server.url) as client:
+        with warnings.catch_warnings(action="error"):
+            await client.bucket("b").put("k", b"v")
+
+
+async def test_write_is_repeated_with_a_deadline_after_a_freeze():
+    rejection = says(503, FROZEN, X_Dynamo_Definite="true")
+    async with node(rejection, rejection, STORED) as server, Client(server.url) as client:
+        await client.bucket("b").put("k", b"v")
+    assert deadlines_sent(server) == [True] * 3
+
+
+async def test_write_that_a_freeze_interrupted_is_not_repeated():
+    failure = says(503, FROZEN, X_Dynamo_Definite="false")
+    async with node(failure, STORED) as server, Client(server.url) as client:
+        with pytest.raises(Unavailable):
+            await client.bucket("b").put("k", b"v")
