@@ -14,6 +14,7 @@ class Arriving:
     def __init__(self, announced):
         self.content = self
         self.headers = {}
+        self.deadline = None
         self.content_length = announced
         self.wanted = asyncio.Event()
         self.pieces = asyncio.Queue()
