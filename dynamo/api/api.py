@@ -73,6 +73,7 @@ class Api:
         cluster_name: as in the settings.
         tls: returns the TLS context for the `Listener` of each front end; None without TLS.
         random_bits: the node's source of randomness.
+        cluster_ms: the cluster time, against which expiry and deadlines are checked.
         stopwatch_s: the node's precise clock, for latencies.
     """
 
@@ -99,6 +100,7 @@ class Api:
         self.cluster_name = node.cluster.name
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
+        self.cluster_ms = node.cluster_ms
         self.stopwatch_s = node.stopwatch_s
         self.buckets = BucketService(node)
         self.queries = QueryService(node, self.buckets)
@@ -160,10 +162,6 @@ class Api:
     def wall_ms(self) -> int:
         """The node's wall clock."""
         return self._node.wall_ms()
-
-    def cluster_ms(self) -> int:
-        """The cluster time, against which expiry is checked."""
-        return self._node.cluster_ms()
 
     def new_answer_memory(self) -> AnswerMemoryReservation:
         """A new, empty memory reservation that counts against the limit of `large_answers`."""

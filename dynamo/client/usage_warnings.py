@@ -18,6 +18,9 @@ UNREPLACED: Final = "the write was stored, but might not replace an older value"
 NO_VALUE_FOUND: Final = "no-value-found:"
 """The start of the server's warning that a delete only stored a tombstone."""
 
+IGNORED_DEADLINE: Final = "ignored-header: x-dynamo-deadline "
+"""The start of an older node's warning about the deadline that the client adds to writes."""
+
 _BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")
 _IGNORED_PROPERTY: Final = re.compile(r"ignored-property: (\S*)")
 _IGNORED_TIMEOUT: Final = ("ignored-parameter: timeout ", "unknown-parameter: timeout ")
@@ -63,7 +66,7 @@ def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in _BEFORE_WARNING_CODE.split(text):
-            if warning.startswith((*_IGNORED_TIMEOUT, NO_VALUE_FOUND)):
+            if warning.startswith((*_IGNORED_TIMEOUT, IGNORED_DEADLINE, NO_VALUE_FOUND)):
                 continue
             ignored = _IGNORED_PROPERTY.match(warning)
             if not (ignored and unknown_properties([ignored[1]])):

@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 
+from dynamo.core.users.permissions import Permission
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import decode_header_fields_cached
 from dynamo.http.server.shedding import method_of_simple_request
@@ -72,9 +73,9 @@ async def test_write_whose_body_arrives_late_is_rejected():
 
 async def test_write_whose_password_check_ends_late_is_rejected(monkeypatch):
     async with front_end() as front:
-        login = await front.user(("delete",), password="a chosen password")
+        login = await front.user((Permission.DELETE,), password="a chosen password")
         readings_ms = itertools.count(STARTED_AT_MS)
-        monkeypatch.setattr("dynamo.api.api.Api.cluster_ms", lambda _: next(readings_ms))
+        monkeypatch.setattr(front.server.dispatcher._api, "cluster_ms", lambda: next(readings_ms))
         response = await front.client.ask("DELETE", PATH, {**login, DEADLINE: STARTED_AT_MS})
     assert_rejected_as_late(response)
 

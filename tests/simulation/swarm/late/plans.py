@@ -4,6 +4,9 @@ import random
 from dataclasses import dataclass
 
 OUTAGES = ("client link", "node network", "freeze")
+HOUR_MS = 3_600_000
+CLOCK_SKEWS_MS = ((), (HOUR_MS,), (-HOUR_MS,), (HOUR_MS,) * 5, (-HOUR_MS,) * 5)
+"""If all nodes have the same skew, it is the client's clock that is wrong."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,6 +18,7 @@ class LatePlan:
         coordinator_freezes_s: the duration of each freeze that interrupts forwarded writes.
         resent_writes: the number of writes that are delivered twice.
         sends_keys: false makes the clients resend writes without the retry headers.
+        clock_skews_ms: the skews of the first nodes while a proxy delays writes.
     """
 
     nodes: int = 3
@@ -22,6 +26,7 @@ class LatePlan:
     coordinator_freezes_s: tuple[float, ...] = ()
     resent_writes: int = 40
     sends_keys: bool = True
+    clock_skews_ms: tuple[int, ...] = ()
 
 
 def draw(seed):
@@ -31,4 +36,5 @@ def draw(seed):
         nodes=rng.choice((3, 3, 4, 5)),
         outages=tuple((kind, rng.choice((2.1, 2.5, 7.0))) for kind in rng.sample(OUTAGES, 2)),
         coordinator_freezes_s=(rng.choice((2.1, 2.9, 2.9, 7.0)),),
+        clock_skews_ms=rng.choice(CLOCK_SKEWS_MS),
     )

@@ -39,6 +39,11 @@ def test_forwarded_write_that_is_applied_after_a_freeze_is_detected(monkeypatch)
     assert broken_rules(plan) == {"frozen coordinator"}
 
 
+def test_write_that_starts_after_its_deadline_is_detected(monkeypatch):
+    monkeypatch.setattr("dynamo.http.deadlines.WriteDeadline.check", lambda _: None)
+    assert broken_rules(LatePlan(outages=(), resent_writes=0)) == {"deadline"}
+
+
 def test_resending_without_idempotency_keys_is_detected():
     rules = broken_rules(LatePlan(outages=(), resent_writes=100, sends_keys=False))
     assert rules >= {"definite response", "at most once", "own sibling", "discarded record"}

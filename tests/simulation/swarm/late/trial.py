@@ -1,6 +1,6 @@
 """Tests the path from the client to the node, by delivering requests late and twice.
 
-`abandoned.py`, `forwarded.py` and `resent.py` list the invariants.
+`abandoned.py`, `deadlines.py`, `forwarded.py` and `resent.py` list the invariants.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.late.abandoned import HttpWrite, PythonWrite, RedisWrite
+from tests.simulation.swarm.late.deadlines import run_delayed_writes
 from tests.simulation.swarm.late.forwarded import freeze_coordinator
 from tests.simulation.swarm.late.keys import BUCKET_TYPES
 from tests.simulation.swarm.late.resent import ResentWrite
@@ -54,6 +55,7 @@ async def _run(world, plan):
             abandoned += await freeze_coordinator(world, f"forwarded{number}", duration_s)
         await asyncio.gather(*(write.run() for write in resent))
         await asyncio.gather(*(write.check() for write in abandoned))
+        abandoned += await run_delayed_writes(world, plan.clock_skews_ms)
     seen = Counter(f"resent across {write.event}" for write in resent)
     seen += Counter(f"abandoned {write}" for write in abandoned)
     return Result(
