@@ -68,11 +68,13 @@ class LinkActivity(Struct, frozen=True, gc=False):
         since_reply_s: the time since the last reply.
         since_bulk_received_s: the time since a part of a large reply arrived.
         bulk_sending_s: how much longer large requests may occupy the connection.
+        since_bulk_sent_s: the time since they should have been transmitted; negative until then.
     """
 
     since_reply_s: float = math.inf
     since_bulk_received_s: float = math.inf
     bulk_sending_s: float = 0.0
+    since_bulk_sent_s: float = math.inf
 
 
 class OutgoingConnections(PeerConnections):
@@ -224,6 +226,7 @@ class OutgoingConnection(PeerConnection):
             now_s - self._id_holder.heard_s,
             now_s - self._bulk_received_s,
             max(self._bulk_sent_s - now_s, 0.0),
+            now_s - self._bulk_sent_s,
         )
 
     @property

@@ -6,6 +6,7 @@ normal restart waits a few seconds at most: the connections of a process end wit
 power cut they fall silent.
 """
 
+import math
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
@@ -74,6 +75,10 @@ class PeerProcessRegistry:
         for entered in self.on_enter:
             entered(claim.process.program)
         return None
+
+    def last_heard_s(self, node: NodeId) -> float:
+        """When a message from a node last arrived on any connection that is still open."""
+        return max((claim.heard_s for claim in self._id_holders.get(node, ())), default=-math.inf)
 
     def release_of(self, node: NodeId) -> ReleaseInfo | None:
         """The release that a node runs, as of its last handshake; None without a connection."""

@@ -53,6 +53,7 @@ from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
+from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.extensions.updates.writer import UpdateWriter
@@ -262,9 +263,10 @@ class NodeAssembly(LowerLayers, ABC):
         )
         groups = UpdateGrouper(ctx, view, batcher, observers)
         winners = LastConditionalWrites(ctx, self._session_search)
-        handover = CoordinatorHandover(ctx, view, senders.send, winners)
+        takeover = TakeoverGuard(ctx, view, self.links, senders)
+        handover = CoordinatorHandover(ctx, view, senders.send, winners, takeover)
         self._rivals = rivals = RivalCoordinators(
-            ctx, view, self.links.heartbeats, senders.send, winners, handover
+            ctx, view, self.links.heartbeats, takeover, winners, handover
         )
         objects = ObjectUpdater(
             self._versions, winners, handover, rivals, ctx.config.siblings_bytes_max
@@ -276,7 +278,7 @@ class NodeAssembly(LowerLayers, ABC):
             terms,
             batcher.begin,
             groups,
-            UpdateForwarder(ctx, view, senders, terms, batcher.forwarder),
+            UpdateForwarder(ctx, view, senders, terms, batcher.forwarder, takeover),
             reader,
             Updater(
                 ctx, view, time, replica, modes, terms, workspaces, self.script_runner, objects

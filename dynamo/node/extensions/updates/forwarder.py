@@ -8,14 +8,12 @@ an update cannot circle.
 
 A conditional put or delete with sloppy quorums goes to the first primary that answers, or else to
 the first stand-in. Once it is sent it cannot be offered to another node, which might apply it a
-second time. So the nodes are probed first, and a network split not yet detected fails no write.
+second time. So the nodes are probed first, and silent ones are skipped (`takeover.py`).
 """
 
-import asyncio
 from contextlib import suppress
 from functools import partial
 from itertools import dropwhile, takewhile
-from typing import Final
 
 from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.datatypes.versions import pack
@@ -25,20 +23,12 @@ from dynamo.errors import BadRequest, BallotTooLow, NotReady, QuorumError, Stale
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.prober import PING_TIMEOUT_S_MIN
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.phases import QUEUED
 from dynamo.node.requests.writes.forwarder import WriteForwarder, primaries_before_me
 from dynamo.rpc.messages.replicas import ForwardUpdate
-
-PROBE_S_MAX: Final = PING_TIMEOUT_S_MIN
-"""The longest wait for a node to answer a heartbeat before a conditional write is sent to it."""
-
-
-def probe_timeout_s(left_s: float) -> float:
-    """How long a conditional write with so much time left waits before it skips a silent node."""
-    return min(PROBE_S_MAX, max(left_s, 0.0) / 3)
 
 
 def to_message(
@@ -64,11 +54,12 @@ class UpdateForwarder:
         senders: Senders,
         terms: TermRegistry,
         forwarder: WriteForwarder,
+        takeover: TakeoverGuard,
     ) -> None:
         self._ctx = ctx
         self._view = view
         self._epochs = senders.epochs
-        self._pings = senders.stragglers.probers.pings
+        self._takeover = takeover
         self._terms = terms
         self._forwarder = forwarder
 
@@ -96,36 +87,10 @@ class UpdateForwarder:
         me, newcomers = self._ctx.me, route.preference.newcomers
         slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
         earlier = [*takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers))]
-        failed = await self._find_silent(earlier, probe_timeout_s(deadline_s - self._ctx.clock_s()))
-        candidates = [Slot(node, None) for node in earlier if node not in failed]
+        remaining = await self._takeover.skip_silent(earlier, deadline_s)
+        candidates = [Slot(node, None) for node in remaining]
         own = [slot for slot in slots if slot.node == me]
         return Route((*candidates, *own), route.preference, route.epoch)
-
-    async def _find_silent(self, nodes: list[NodeId], timeout_s: float) -> set[NodeId]:
-        """Ping the nodes, and return those that precede the first one that answers in time."""
-        pings, now_s = self._pings, self._ctx.stopwatch_s
-        began_s, silent = now_s(), set[NodeId]()
-        answers = {node: self._ctx.loop.create_future() for node in nodes}
-
-        def on_probed(node: NodeId, is_answered: bool) -> None:
-            answers[node].set_result(is_answered)
-
-        for node in nodes:
-            pings.subscribe(node, began_s, on_probed)
-        try:
-            for node, answer in answers.items():
-                if not answer.done():
-                    await asyncio.wait([answer], timeout=began_s + timeout_s - now_s())
-                if not answer.done():  # its ping may have waited for the reply to an earlier one
-                    probed_s = min(pings.log.overdue[node].probed_s, pings.log.sent_s[node])
-                    await asyncio.wait([answer], timeout=probed_s + timeout_s - now_s())
-                if answer.done() and answer.result():
-                    break
-                silent.add(node)
-        finally:
-            for node in nodes:
-                pings.unsubscribe(node, on_probed)
-        return silent
 
     async def _forward_via_relay(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Send an update to unreachable primaries that rank before this node, via later primaries.

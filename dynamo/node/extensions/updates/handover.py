@@ -17,9 +17,9 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BallotTooLow, DynamoError, StaleEpoch
 from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.updates.forwarder import probe_timeout_s
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.replicas import LastWinnerReply, ReadLastWinner
 
@@ -31,12 +31,18 @@ class CoordinatorHandover:
     """The handover of conditional writes in ordinary buckets, at both of its coordinators."""
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, send: Send, winners: LastConditionalWrites
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        send: Send,
+        winners: LastConditionalWrites,
+        takeover: TakeoverGuard,
     ) -> None:
         self._clock_s = ctx.clock_s
         self._view = view
         self._send = send
         self._winners = winners
+        self._takeover = takeover
         self._replicas: Sequence[Replicas] = ()
         # The replicas in recent placements, each with the time at which its handover ends.
         self._former_replicas: deque[tuple[float, Sequence[Replicas]]] = deque()
@@ -96,10 +102,13 @@ class CoordinatorHandover:
         if not (nodes := self.former_coordinators(request.encoded)):
             return []
         requests = dict.fromkeys(nodes, ReadLastWinner(request.encoded, self._view.ring.epoch))
-        is_strict, left_s = not request.write.sloppy, until_s - self._clock_s()
-        timeout_s = left_s if is_strict else probe_timeout_s(left_s)
+        is_strict = not request.write.sloppy
+        if is_strict:
+            replies = await call_all(self._send, requests, until_s - self._clock_s())
+        else:
+            replies = await self._takeover.call_unless_silent(requests, until_s)
         winners = []
-        for node, reply in (await call_all(self._send, requests, timeout_s)).items():
+        for node, reply in replies.items():
             if not isinstance(reply, DynamoError):
                 winners.append(reply)
             elif is_strict:

@@ -14,8 +14,8 @@ same argument applies in reverse. To keep the two from restarting each other for
 claims from the primaries that it has bypassed until its own read is complete.
 
 A claim is a `ReadLastWinner` with `ANY_EPOCH`, because a lagging node may be unable to store the
-current placement. For availability, unresponsive rivals are ignored, and a sloppy write spends only
-a third of its time on retries.
+current placement. For availability, silent rivals are ignored (`takeover.py`). While a primary is
+down or lagging, a sloppy write also spends only a third of its time on retries.
 """
 
 from collections import OrderedDict
@@ -27,12 +27,11 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.lag import DELAY_RATIO_MAX, DELAY_S_MAX
 from dynamo.core.ids import NodeId
 from dynamo.errors import BallotTooLow, DynamoError
-from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.updates.forwarder import probe_timeout_s
 from dynamo.node.extensions.updates.handover import HANDOVER_S, CoordinatorHandover
 from dynamo.node.extensions.updates.last_winners import KEYS_MAX, LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -61,14 +60,14 @@ class RivalCoordinators(Part):
         ctx: NodeContext,
         view: ClusterView,
         heartbeats: Heartbeats,
-        send: Send,
+        takeover: TakeoverGuard,
         winners: LastConditionalWrites,
         handover: CoordinatorHandover,
     ) -> None:
         self._clock_s = ctx.clock_s
         self._view = view
         self._heartbeats = heartbeats
-        self._send = send
+        self._takeover = takeover
         self._winners = winners
         self._handover = handover
         self._serials = count(1)
@@ -104,12 +103,12 @@ class RivalCoordinators(Part):
         return set(takewhile(self._view.me.__ne__, primaries))
 
     def rivals_of(self, request: AnyUpdateRequest) -> set[NodeId]:
-        """The other reachable nodes that may be coordinating conditional writes of the same key."""
+        """The other running nodes that may be coordinating conditional writes of the same key."""
         nodes = self._bypassed_primaries(request).union(
             self._granted_claims(request.encoded).nodes,
             self._handover.other_former_primaries(request.encoded, request.write.n),
         )
-        return (nodes & self._view.reachable) - {self._view.me}
+        return set(filter(self._takeover.is_present, nodes)) - {self._view.me}
 
     @asynccontextmanager
     async def claim_during_read(
@@ -141,16 +140,23 @@ class RivalCoordinators(Part):
         if not (rivals := self.rivals_of(request)):
             return []
         heartbeats, now_s = self._heartbeats, self._clock_s()
-        if request.write.sloppy:
+        if request.write.sloppy and not self._are_primaries_healthy(request):
             request.defers_until_s = min(request.defers_until_s, now_s + (until_s - now_s) / 3)
         # Waiting for a link that is slow enough to cause lag would defeat routing around it.
         slow_s = max(DELAY_S_MAX, DELAY_RATIO_MAX * heartbeats.median_round_trip_s())
-        nodes = [node for node in sorted(rivals) if heartbeats.round_trip_s(node) <= slow_s]
-        claims = dict.fromkeys(nodes, ReadLastWinner(request.encoded, ANY_EPOCH))
-        replies = await call_all(self._send, claims, min(slow_s, probe_timeout_s(until_s - now_s)))
+        lagging = filter(self._takeover.is_lagging, rivals)
+        too_slow = {node for node in lagging if heartbeats.round_trip_s(node) > slow_s}
+        claim = ReadLastWinner(request.encoded, ANY_EPOCH)
+        claims = dict.fromkeys(sorted(rivals - too_slow), claim)
+        replies = await self._takeover.call_unless_silent(claims, until_s)
         if BallotTooLow in map(type, replies.values()) and self._defers_to_rivals(request):
             raise BallotTooLow(_CONTESTED)
         return [reply for reply in replies.values() if not isinstance(reply, DynamoError)]
+
+    def _are_primaries_healthy(self, request: AnyUpdateRequest) -> bool:
+        takeover = self._takeover
+        primaries = self._view.preference_list(request.encoded, request.write.n).primaries
+        return all(map(takeover.is_present, primaries)) and self._view.lagging.isdisjoint(primaries)
 
     def require_no_new_claim(self, request: AnyUpdateRequest) -> None:
         """Raise `BallotTooLow`, for a retry, if a rival has claimed the key during this attempt."""

@@ -8,6 +8,7 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
+from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.membership.lag_monitor import LagMonitor
 from tests.simulation.support.scenario import in_world
@@ -91,3 +92,32 @@ def test_write_does_not_wait_for_a_lagging_primary_with_slow_links(bucket_type):
             assert await create(world, key, second) == 204
 
     in_world(1, OPTIONS, scenario)
+
+
+def test_recovered_primary_waits_for_a_rival_that_is_still_sending_its_value(monkeypatch):
+    record = LastConditionalWrites.record
+
+    async def scenario(world):
+        async def put(node, delay_s, timeout_ms):
+            await asyncio.sleep(delay_s)
+            headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
+            path = f"{path_of(key)}?timeout={timeout_ms}&r=1"
+            return (await HttpPorts(world).ask(node, "PUT", path, headers, b"x")).status
+
+        await world.start_all()
+        key = Key(b"race-siblings", b"b", b"k")
+        first, second, third = set_views(world, key, [(), (0,), (0,)])
+        world.network.link(second, first).base_s = 0.05  # so that a read ends without the rival
+
+        def record_and_delay(*arguments):
+            record(*arguments)
+            for node in (first, third):
+                world.network.streams(second, node)[0].delay_s = lambda: 0.9
+
+        monkeypatch.setattr(LastConditionalWrites, "record", record_and_delay)
+        earlier = asyncio.create_task(put(second, 0, 5000))
+        return [await put(first, 0.2, 1200), await earlier]
+
+    assert in_world(1, OPTIONS, scenario) == [412, 204]
+    monkeypatch.setattr(RivalCoordinators, "_are_primaries_healthy", lambda *_: False)
+    assert in_world(1, OPTIONS, scenario) == [204, 204]
