@@ -22,7 +22,8 @@ Without --regions, one seed in sixteen from 1000 on checks availability from the
 single fault (`onset/`). With `--only onset`, every seed does. One in 32 checks that stalls shorter
 than the grace period cause no wrong results (`grace/`, or `--only grace`). Another one in 32
 checks the guarantees of retried writes (`retries/`, or `--only retries`). One in 64 checks that
-nodes resume their actors safely (`actors/`, or `--only actors`).
+nodes resume their actors safely (`actors/`, or `--only actors`). Another one in 64 races
+conditional writes over slow links (`conditions/slow_races.py`, or `--only winners`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -53,6 +54,7 @@ from tests.simulation.swarm.cluster.plans import (
 )
 from tests.simulation.swarm.cluster.stored_trees import trees_of_seed
 from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.conditions import slow_races
 from tests.simulation.swarm.conditions import trial as of_conditions
 from tests.simulation.swarm.features.table import FEATURES
 from tests.simulation.swarm.grace import trial as of_grace
@@ -73,6 +75,7 @@ from tests.simulation.swarm.retries.plans import draw as draw_retries
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
 RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
+WINNERS = "winners"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -82,6 +85,7 @@ SEEDS_BY_KIND = {
     GRACE: (NAMED_SEEDS, 32, {12}),
     RETRIES: (NAMED_SEEDS, 32, {2}),
     ACTORS: (NAMED_SEEDS, 64, {50}),
+    WINNERS: (NAMED_SEEDS, 64, {53}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -138,6 +142,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_ordering.follow(seed, draw_ordering(seed), **how)
     if kind == CONDITIONS:
         return of_conditions.follow(seed, of_conditions.draw(seed), **how)
+    if kind == WINNERS:
+        return slow_races.follow(seed, slow_races.draw(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.follow(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -240,7 +246,18 @@ def main() -> None:
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     parser.add_argument(
         "--only",
-        choices=[ORDER, CONDITIONS, GUARDS, ONSET, GRACE, RETRIES, ACTORS, LATE, *FEATURES],
+        choices=[
+            ORDER,
+            CONDITIONS,
+            GUARDS,
+            ONSET,
+            GRACE,
+            RETRIES,
+            ACTORS,
+            LATE,
+            WINNERS,
+            *FEATURES,
+        ],
         help="the clients of this feature alone",
     )
     asked = parser.parse_args()

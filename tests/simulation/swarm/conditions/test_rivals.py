@@ -1,6 +1,7 @@
 """Conditional writes have one winner while nodes disagree on which primaries lag."""
 
 import asyncio
+from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -96,28 +97,32 @@ def test_write_does_not_wait_for_a_lagging_primary_with_slow_links(bucket_type):
 
 def test_recovered_primary_waits_for_a_rival_that_is_still_sending_its_value(monkeypatch):
     record = LastConditionalWrites.record
+    options = replace(OPTIONS, settings=replace(OPTIONS.settings, read_repair=False))
 
     async def scenario(world):
         async def put(node, delay_s, timeout_ms):
             await asyncio.sleep(delay_s)
-            headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
+            headers = {"Content-Type": "text/plain", "If-Match": read.headers["etag"]}
             path = f"{path_of(key)}?timeout={timeout_ms}&r=1"
-            return (await HttpPorts(world).ask(node, "PUT", path, headers, b"x")).status
+            return (await HttpPorts(world).ask(node, "PUT", path, headers, node.encode())).status
 
         await world.start_all()
         key = Key(b"race-siblings", b"b", b"k")
-        first, second, third = set_views(world, key, [(), (0,), (0,)])
-        world.network.link(second, first).base_s = 0.05  # so that a read ends without the rival
+        monkeypatch.setattr(LastConditionalWrites, "record", record)
+        await create(world, key, "n1")
+        read = await HttpPorts(world).ask("n1", "GET", path_of(key))
+        first, second, rival = set_views(world, key, [(), (), (0, 1)])
+        world.network.link(rival, first).base_s = 0.05  # so that a read ends without the rival
 
         def record_and_delay(*arguments):
             record(*arguments)
-            for node in (first, third):
-                world.network.streams(second, node)[0].delay_s = lambda: 0.9
+            for node in (first, second):
+                world.network.streams(rival, node)[0].delay_s = lambda: 0.9
 
         monkeypatch.setattr(LastConditionalWrites, "record", record_and_delay)
-        earlier = asyncio.create_task(put(second, 0, 5000))
+        earlier = asyncio.create_task(put(rival, 0, 5000))
         return [await put(first, 0.2, 1200), await earlier]
 
-    assert in_world(1, OPTIONS, scenario) == [412, 204]
+    assert in_world(1, options, scenario) == [412, 204]
     monkeypatch.setattr(RivalCoordinators, "_are_primaries_healthy", lambda *_: False)
-    assert in_world(1, OPTIONS, scenario) == [204, 204]
+    assert in_world(1, options, scenario) == [204, 204]
