@@ -44,6 +44,11 @@ def test_write_that_starts_after_its_deadline_is_detected(monkeypatch):
     assert broken_rules(LatePlan(outages=(), resent_writes=0)) == {"deadline"}
 
 
+@pytest.mark.parametrize("skew_ms", [-3_600_000, 3_600_000])
+def test_deadlines_work_for_a_client_with_a_wrong_clock(skew_ms):
+    assert not broken_rules(LatePlan(outages=(), resent_writes=0, clock_skews_ms=(skew_ms,) * 3))
+
+
 def test_resending_without_idempotency_keys_is_detected():
     rules = broken_rules(LatePlan(outages=(), resent_writes=100, sends_keys=False))
     assert rules >= {"definite response", "at most once", "own sibling", "discarded record"}

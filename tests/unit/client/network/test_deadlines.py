@@ -6,6 +6,7 @@ import pytest
 import time_machine
 
 from dynamo import Client
+from dynamo.api.freezes import FreezeGuard
 from dynamo.client.errors import Unavailable
 from dynamo.client.network.deadlines import UNSUPPORTED_S, WriteDeadlines
 from tests.support.http_client import serving
@@ -14,7 +15,7 @@ from tests.unit.http.nodes import STARTED_AT_MS, running
 
 URL = "http://n1"
 IGNORED = "ignored-header: x-dynamo-deadline has no effect on this endpoint"
-FROZEN = b"this node was frozen for 3 s while the request was waiting; send the request again"
+FROZEN = str(FreezeGuard(lambda: 0, lambda: 0, limit_s=10).reject_write()).encode()
 
 
 def rejects_as_late(**headers):
