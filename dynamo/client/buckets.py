@@ -39,7 +39,7 @@ from dynamo.client.options import (
 from dynamo.client.paths import Name
 from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeyRequests
-from dynamo.client.update_groups import UpdateGroup
+from dynamo.client.update_groups import UpdateGroup, as_if_read
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context, Found
@@ -215,7 +215,7 @@ class BucketClient(SingleKeyRequests[T]):
             cast("Found[T]", group.seen), codec=self._codec, resolve=self._resolve, key=key
         )
         if unwritten is not None:
-            seen = replace(seen, siblings=(unwritten,))
+            seen = replace(seen, siblings=(as_if_read(unwritten),))
         store = partial(
             self._store_update,
             key,

@@ -12,8 +12,9 @@ it to the resolver, which can lose an increment or restore a removed item.
   unconditional updates with a resolver share a write, and only in a bucket that keeps siblings.
 """
 
+import time
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Generic, TypeVar
 
 from dynamo.client.answers import HttpAnswer
@@ -31,6 +32,16 @@ _Member = TypeVar("_Member")
 
 WriteOutcome = HttpAnswer | DynamoError | None
 """The result of a group's write, or None if the waiting member must write its own value."""
+
+
+def as_if_read(value: Value) -> Value:
+    """An unwritten value as a read would return it: recently modified, with lowercase names."""
+    return replace(
+        value,
+        meta=tuple((name.lower(), text) for name, text in value.meta),
+        indexes=tuple((name.lower(), term) for name, term in value.indexes),
+        modified_at_ms=int(time.time() * 1000),
+    )
 
 
 @dataclass(slots=True)

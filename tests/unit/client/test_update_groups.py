@@ -87,6 +87,15 @@ async def test_updates_take_effect_in_order_with_few_requests(store):
     assert store.reads == len(store.writes)
 
 
+async def test_unwritten_value_looks_like_a_stored_one(store):
+    written = Value(body=b"1", meta=(("Owner", "Ann"),), indexes=(("Owner_bin", "Ann"),))
+    seen = []
+    bucket = Client().bucket("b", resolve=max)
+    await finish(start([skip, lambda _: written, seen.append], bucket))
+    assert (seen[0].meta, seen[0].indexes) == ((("owner", "Ann"),), (("owner_bin", "Ann"),))
+    assert seen[0].modified_at_ms > 0
+
+
 async def test_read_is_passed_only_to_updates_that_preceded_it(store):
     await finish(start([skip] * 100 + [reject] * 100 + [increment]))
     assert (store.reads, store.writes) == (2, [1])
