@@ -28,7 +28,12 @@ from dynamo.core.buckets.quorum_checks import broken_inheritors
 from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
-from dynamo.core.dumps.protections import unsafe_changes, was_reset
+from dynamo.core.dumps.protections import (
+    keeps_siblings,
+    overridden_by_reset,
+    unsafe_changes,
+    was_reset,
+)
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, CodecError
 
@@ -140,7 +145,7 @@ def plan_restore(
         keep_properties: only create missing types, and tolerate all other differences.
         is_own: the dump was taken from this cluster.
         occupied: the types and buckets that may contain keys.
-        keep_resets: set nothing on a bucket whose properties were reset.
+        keep_resets: do not undo the reset of a bucket's properties.
         with_keys: the buckets with dumped keys; None if the client does not name them.
 
     Raises:
@@ -194,6 +199,8 @@ def plan_restore(
                 expected = {**dumped[its_type], **given}
                 if not name.bucket or name not in restored:  # no dumped key depends on these
                     after |= made.per_bucket.get(name.bucket_type, {})
+                if is_reset and keeps_siblings(expected) == keeps_siblings(after):
+                    after |= _without(withheld, _IMMUTABLE)  # reads return the same values
                 _compare(name, expected, after, made, keep_properties)
         elif not name.bucket:
             if given.get("n_val") == header.n_val:
@@ -288,7 +295,7 @@ def _withhold_properties(
 ) -> Given:
     """Warn about the wanted properties that must not be set, and return them."""
     if is_reset:
-        withheld = wanted
+        withheld = overridden_by_reset(wanted, current, is_occupied=is_occupied)
         reason = "was reset"
     else:
         withheld = unsafe_changes(name, wanted, current) if is_occupied else {}

@@ -355,7 +355,11 @@ BUCKET = Bucket(b"default", b"b")
 
 @pytest.mark.parametrize(
     ("safe", "unsafe"),
-    [({"w": 1}, {"n_val": 2}), ({"n_val": 4, "allow_mult": True}, {"ttl_s": 9})],
+    [
+        ({"w": 1}, {"n_val": 2}),
+        ({"n_val": 4, "allow_mult": True}, {"ttl_s": 9}),
+        ({"pr": 1}, {"r": "one"}),
+    ],
 )
 def test_occupied_bucket_is_spared_only_unsafe_properties(safe, unsafe):
     plan = planned(registry_of(b=safe | unsafe), registry_of(), occupied={BUCKET})
@@ -364,10 +368,10 @@ def test_occupied_bucket_is_spared_only_unsafe_properties(safe, unsafe):
 
 @pytest.mark.parametrize("unsafe", [{"ttl_s": 9}, {"allow_mult": True}, {"last_write_wins": True}])
 def test_empty_bucket_gets_the_defaults_that_its_type_is_spared(unsafe):
-    source = with_defaults({"r": 1, **unsafe})
+    source = with_defaults({"r": 3, **unsafe})
     target = registry_of(health={"w": 1})
     plan = planned(source, target, occupied={DEFAULT_TYPE}, with_keys=[BUCKET])
-    assert (plan.missing, plan.conflicts) == ({DEFAULT_TYPE: {"r": 1}, BUCKET: unsafe}, [])
+    assert (plan.missing, plan.conflicts) == ({DEFAULT_TYPE: {"r": 3}, BUCKET: unsafe}, [])
 
 
 @pytest.mark.parametrize("count", [None, 3000])
@@ -378,12 +382,31 @@ def test_defaults_conflict_if_they_cannot_be_set_on_each_bucket(count):
     assert (plan.missing, len(plan.conflicts)) == ({}, 1)
 
 
-@pytest.mark.parametrize("changes", [{"ttl_s": 9}, {"allow_mult": True}])
+@pytest.mark.parametrize("changes", [{"ttl_s": 9}, {"last_write_wins": True}])
 def test_plan_keeps_a_reset(changes):
     source = registry_of(b=changes)
     target = source.with_fact(source.reset_fact(BUCKET, "n1"))
     changed_since = target.with_fact(target.change_fact(BUCKET, {"r": 1}, "n1"))
     for registry in (target, changed_since):
         plan = planned(source, registry)
-        assert (plan.missing, bool(plan.conflicts)) == ({}, "allow_mult" in changes)
+        assert (plan.missing, plan.conflicts) == ({}, [])
         assert planned(source, registry, keep_resets=False).missing == {BUCKET: changes}
+
+
+def test_reset_bucket_regains_siblings_only_if_it_is_empty():
+    source = registry_of(b={"allow_mult": True, "ttl_s": 9})
+    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+    plan = planned(source, target)
+    assert (plan.missing, plan.conflicts) == ({BUCKET: {"allow_mult": True}}, [])
+    plan = planned(source, target, occupied={BUCKET})
+    assert (plan.missing, len(plan.conflicts)) == ({}, 1)
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_only_an_empty_bucket_gets_a_datatype(is_reset):
+    source = registry_of(b={"datatype": "set"})
+    target = source.with_fact(source.reset_fact(BUCKET, "n1")) if is_reset else registry_of()
+    plan = planned(source, target)
+    assert (plan.missing, plan.conflicts) == ({BUCKET: {"datatype": "set"}}, [])
+    plan = planned(source, target, occupied={BUCKET})
+    assert (plan.missing, len(plan.conflicts)) == ({}, 1)
