@@ -33,14 +33,10 @@ class WriteDeadlines:
         """The deadline of a write that times out at `ends_s`; None if `url` would ignore it."""
         if self._now_s() < self._unsupported_until_s.get(url, -math.inf):
             return None
-        return self.cluster_ms_at(ends_s)
-
-    def cluster_ms_at(self, instant_s: float) -> int:
-        """The estimated cluster time at an instant, limited to the range that nodes accept."""
         offset_ms = self._offset_ms
         if offset_ms is None:
             offset_ms = 1000 * (self._wall_s() - self._now_s())
-        return int(min(max(1000 * instant_s + offset_ms, 0), _TIME_MS_MAX))
+        return int(min(max(1000 * ends_s + offset_ms, 0), _TIME_MS_MAX))
 
     def record_response(self, url: str, headers: Mapping[str, str], sent_s: float) -> None:
         """Learn from the response to a write that was sent with a deadline at `sent_s`."""

@@ -5,6 +5,7 @@ import io
 import time
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
@@ -36,6 +37,7 @@ from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.core.support.deadline_headers import DEADLINE_HEADER
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.credentials import Credentials
+from dynamo.errors import DynamoError
 from dynamo.version import VERSION
 
 _ENDPOINT_CONNECTIONS_MAX = 100
@@ -152,8 +154,7 @@ class Transport:
         """
         if request.is_read:
             return await self._send_copy(request, attempt, epoch)
-        sent_s = self._now_s()
-        ends_s = sent_s + attempt.answer_s
+        ends_s = self._now_s() + attempt.answer_s
         deadline_ms = self._deadlines.deadline_ms(attempt.url, ends_s)
         attempt.deadline_ms = deadline_ms
         try:
@@ -161,12 +162,21 @@ class Transport:
         except Unavailable as error:
             if deadline_ms is None or not attempt.is_rejected_as_late or self._now_s() >= ends_s:
                 raise
-            # A proxy may have delivered another copy in time, unless none could have been in time.
-            if not error.definite and self._deadlines.cluster_ms_at(sent_s) <= deadline_ms:
-                raise
+            may_be_applied = not error.definite
         attempt.deadline_ms = None
         attempt.answer_s = ends_s - self._now_s()
-        return await self._send_copy(request, attempt, epoch)
+        if not may_be_applied:
+            return await self._send_copy(request, attempt, epoch)
+        # The rejected copy may have been a proxy's duplicate. Resending only takes its place, but
+        # no failure can then show that the write had no effect. Failover watches `attempt`, which
+        # must therefore remain marked as sent.
+        try:
+            return await self._send_copy(request, replace(attempt), epoch)
+        except Unreachable as error:
+            raise Lost(f"could not resend the write: {error}", definite=False) from error
+        except DynamoError as error:
+            error.definite = False
+            raise
 
     async def _send_copy(
         self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None

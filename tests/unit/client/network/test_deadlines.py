@@ -74,13 +74,15 @@ async def test_rejected_write_is_resent_once_without_a_deadline():
     assert deadlines_sent(server) == [False, True, False]
 
 
-@pytest.mark.parametrize(("clock", "sent"), [("9" * 15, [True, False]), ("1", [True])])
-async def test_write_that_a_proxy_may_repeat_is_resent_only_if_no_copy_was_in_time(clock, sent):
+@pytest.mark.parametrize("clock", ["9" * 15, "1"])
+async def test_write_that_a_proxy_may_repeat_is_resent_and_never_fails_definitely(clock):
     rejection = rejects_as_late(Server="nginx", X_Dynamo_Clock=clock)
-    async with node(rejection) as server, Client(server.url) as client:
-        with pytest.raises(Unavailable):
+    failure = says(503, Server="dynamo", X_Dynamo_Definite="true")
+    async with node(rejection, failure) as server, Client(server.url) as client:
+        with pytest.raises(Unavailable) as raised:
             await client.users.add("ann")
-    assert deadlines_sent(server) == sent
+    assert deadlines_sent(server) == [True, False]
+    assert not raised.value.definite
 
 
 async def test_older_node_causes_no_warning():
