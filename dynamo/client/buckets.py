@@ -292,7 +292,13 @@ class BucketClient(SingleKeyRequests[T]):
                 raise outcome
             if outcome is not None:
                 return True
-        conditions = condition_headers(seen.context, seen if conditional else None)
+        context = seen.context
+        if await retries.turn.wait_for_early_writes():
+            with suppress(DynamoError):  # the earlier context is safe, but leaves siblings
+                current = await self.get(key, **options_declared_by(options, ReadOptions))
+                if group.has_written(current.as_stored()):
+                    context = current.context
+        conditions = condition_headers(context, seen if conditional else None)
         send = partial(self._write, key, value, conditions, put, expires_at_s=expires_at_s)
         write = partial(retries.write_at_most_once, send, self._is_consistent if seen else None)
         answer = await retries.write_for_group(write, is_combined=is_combined)

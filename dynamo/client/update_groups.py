@@ -10,6 +10,7 @@ it to the resolver, which can lose an increment or restore a removed item.
 * If the last member leaves or stalls, earlier members write their own values. All writes have the
   same context, so none applies a change twice. They may become siblings, which is why only
   unconditional updates with a resolver share a write, and only in a bucket that keeps siblings.
+* A last member that resumes after a stall replaces those values, if the key contains no others.
 """
 
 import time
@@ -44,6 +45,11 @@ def as_if_read(value: Value) -> Value:
     )
 
 
+def _content(value: Value) -> tuple[object, ...]:
+    entries = map(frozenset, (value.meta, value.indexes, value.links))
+    return value.body, value.content_type, value.content_encoding, value.deleted, *entries
+
+
 @dataclass(slots=True)
 class UpdateGroup(Generic[_Member]):
     """The updates that share one read. The lock of their queue protects the membership.
@@ -52,6 +58,7 @@ class UpdateGroup(Generic[_Member]):
         last: the member that must write, or pass the read on.
         value: the unwritten value that was passed on most recently.
         waiting: the members whose values are part of a later member's, in order.
+        early_writes: for each member that stopped waiting, its value and the end of its attempt.
         is_uncertain: whether a write may take effect without the members learning of it.
     """
 
@@ -61,6 +68,7 @@ class UpdateGroup(Generic[_Member]):
     last: _Member
     value: Value | None = None
     waiting: dict[_Member, Future[WriteOutcome]] = field(default_factory=dict)
+    early_writes: dict[_Member, tuple[Value, Future[None]]] = field(default_factory=dict)
     is_writing: bool = False
     is_uncertain: bool = False
 
@@ -68,6 +76,11 @@ class UpdateGroup(Generic[_Member]):
         """Whether another update may join."""
         is_fresh = now_s - self.answered_at_s <= _READ_AGE_S_MAX
         return is_fresh and len(self.waiting) + 1 < _WRITERS_MAX
+
+    def has_written(self, found: Found[Value]) -> bool:
+        """Whether a read returned only values that members wrote when they stopped waiting."""
+        written = [_content(as_if_read(value)) for value, _ in list(self.early_writes.values())]
+        return found.exists and all(_content(sibling) in written for sibling in found.siblings)
 
     def finish(self, writer: _Member, outcome: WriteOutcome) -> None:
         """Report the outcome of a write, if its value contains every waiting member's change."""
@@ -79,6 +92,9 @@ class UpdateGroup(Generic[_Member]):
     def leave(self, member: _Member) -> _Member | None:
         """Remove a member. Returns the member that must now write in its place, if any."""
         self.waiting.pop(member, None)
+        if member in self.early_writes:
+            _, ended = self.early_writes[member]
+            ended.set_result(None)
         if member is not self.last or not self.waiting:
             return None
         self.last, future = self.waiting.popitem()

@@ -237,10 +237,10 @@ class UpdateTurn:
                 return None
             outcome: Future[WriteOutcome] = _new_wakeup()
             group.waiting[self] = outcome
-        return await self._wait_for_write(group, outcome)
+        return await self._wait_for_write(group, value, outcome)
 
     async def _wait_for_write(
-        self, group: "UpdateGroup[UpdateTurn]", outcome: Future[WriteOutcome]
+        self, group: "UpdateGroup[UpdateTurn]", value: Value, outcome: Future[WriteOutcome]
     ) -> WriteOutcome:
         # One more check than the queue allows, since the preceding functions also take time.
         for _ in range(_STALLED_CHECKS_MAX + 1):
@@ -253,8 +253,22 @@ class UpdateTurn:
             if outcome.done():
                 return outcome.result()
             group.leave(self)
+            group.early_writes[self] = (value, _new_wakeup())
             group.is_uncertain = True
             return None
+
+    async def wait_for_early_writes(self) -> bool:
+        """Wait for the members that stopped waiting for this one. Returns whether there are any."""
+        with self._held_queue():
+            if not self.group or self.group.last is not self:
+                return False
+            self.group.is_writing = True  # so that the remaining members keep waiting
+            early_writes = list(self.group.early_writes.values())
+        deadline_s = time.monotonic() + self._timeout_s
+        with suppress(TimeoutError):
+            for _, ended in early_writes:
+                await self._connections.wait(ended, max(_WAIT_S_MIN, deadline_s - time.monotonic()))
+        return bool(early_writes)
 
     def finish_write(self, outcome: WriteOutcome) -> None:
         """Report this update's write to the members of its group."""

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo import JSON, Client, Found, SyncClient, Unreachable, Value
-from dynamo.client import update_groups, update_queue
+from dynamo.client import buckets, update_groups, update_queue
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.buckets import BucketClient
 from dynamo.errors import BadRequest, ConfigError
@@ -32,7 +32,7 @@ class Store:
         self.reads += 1
         value = Value(body=b"%d" % [0, *self.writes][-1], content_type="application/json")
         await self.pause()
-        return Found(siblings=(value,), context=None, etag="version")
+        return Found(siblings=(value,), context=f"after-{value.body.decode()}", etag="version")
 
     async def write(self, request, _timeout_s):
         self.before_write(json.loads(request.body))
@@ -176,6 +176,30 @@ def test_member_writes_its_own_value_if_the_next_function_blocks(store, monkeypa
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(bucket.update, "kkk", [skip, increment, wait_for_a_write]))
     assert len(store.writes) == 2
+
+
+@pytest.mark.parametrize(("foreign", "expected"), [([], "after-1"), ([7], "after-0")])
+async def test_stalled_member_replaces_only_its_own_groups_values(
+    store, monkeypatch, foreign, expected
+):
+    async def stall(_timeout_s):
+        await tasks[1]
+        store.writes += foreign
+
+    def record_context(context, _found):
+        contexts.append(context)
+        return {}
+
+    contexts = []
+    client = Client()
+    slow = counters(client)
+    monkeypatch.setattr(slow, "_check_resolver", stall)
+    monkeypatch.setattr(buckets, "condition_headers", record_context)
+    monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(update_queue._KeyQueue, "check_progress", lambda *_: None)
+    tasks = start([skip, increment], counters(client)) + start([increment], slow)
+    assert await finish(tasks) == [None, 1, 2]
+    assert contexts == ["after-0", expected]
 
 
 async def test_option_disables_the_queue_of_a_client_and_its_copies(store):
