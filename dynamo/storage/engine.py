@@ -228,6 +228,11 @@ class Engine(PageCache, Protocol):
         ...
 
     @property
+    def has_open_snapshot(self) -> bool:
+        """Whether a backup is reading the store. Freed space cannot be reused until it ends."""
+        ...
+
+    @property
     def spare_bytes(self) -> int:
         """The bytes that a `RemovalBatch` may add: the free space plus part of the reserve."""
         ...

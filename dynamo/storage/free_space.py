@@ -100,7 +100,8 @@ class FreeSpaceTracker:
         """Note that a write did not fit. If much space is free, count it as fragmented."""
         free_bytes, wanted_bytes = self._measured()
         self.is_near = is_nearly_full(free_bytes, wanted_bytes)
-        if self.is_near:
+        # During a backup, evicting more keys would not make the write fit.
+        if self.is_near and not self._engine.has_open_snapshot:
             more_bytes = max(free_bytes - wanted_bytes // 4, 0)
             self._take_as_scattered(min(self._scattered_bytes + more_bytes, 2 * wanted_bytes))
 

@@ -331,6 +331,10 @@ class MemoryEngine:
         """Return at once, because `size` is always exact."""
 
     @property
+    def has_open_snapshot(self) -> bool:
+        return False
+
+    @property
     def spare_bytes(self) -> int:
         return self._disk.spare_bytes
 

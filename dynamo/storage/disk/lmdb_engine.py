@@ -215,6 +215,10 @@ class LmdbEngine:
             await asyncio.sleep(_SETTLE_POLL_S)
 
     @property
+    def has_open_snapshot(self) -> bool:
+        return self._lmdb.space.has_open_snapshot
+
+    @property
     def spare_bytes(self) -> int:
         return self._lmdb.space.spare_bytes
 

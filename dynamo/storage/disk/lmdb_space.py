@@ -130,6 +130,18 @@ class LmdbSpace:
         return max(end - rewrite_bytes - self.used_bytes, 0)
 
     @property
+    def has_open_snapshot(self) -> bool:
+        """Whether another process has a read transaction, which keeps freed pages from reuse."""
+        try:
+            _heading, *readers = self._env.readers().splitlines()
+        except lmdb.Error:  # the store is closed
+            return False
+        return any(
+            int(pid) != os.getpid() and transaction_id != "-"
+            for pid, _thread, transaction_id in map(str.split, readers)
+        )
+
+    @property
     def spare_bytes(self) -> int:
         """The bytes that a removal may add: all unused space except half of the fixed reserve.
 

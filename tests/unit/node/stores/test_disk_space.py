@@ -5,6 +5,8 @@ The in-memory engine frees each byte at once. LMDB frees only whole pages, and o
 
 import asyncio
 import random
+import subprocess
+import sys
 
 import pytest
 
@@ -27,6 +29,14 @@ LARGE_BYTES = 50_000
 
 BUSY_LOG = LogLimits(bytes_max=2**17, keys_max=2**17, rest_s=3600)
 """A log that is never checkpointed for being idle or old."""
+
+HOLD_SNAPSHOT = """
+import pathlib, sys
+from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
+with LmdbSnapshot(pathlib.Path(sys.argv[1]), compact=False):
+    print("open", flush=True)
+    sys.stdin.read()
+"""
 
 
 class Store:
@@ -141,3 +151,27 @@ async def test_full_store_accepts_deletes_and_then_writes(store):
         await store.fill_completely()
     await store.delete_oldest(20)
     await store.put(LARGE_BYTES)
+
+
+@pytest.mark.slow
+async def test_backup_that_fills_the_store_does_not_empty_the_cache(reclaim, store, tmp_path):
+    await store.fill_to_target(LARGE_BYTES)
+    await store.set_eviction("allkeys-random")
+    command = [sys.executable, "-c", HOLD_SNAPSHOT, tmp_path]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    backup = await asyncio.create_subprocess_exec(*command, **pipes)
+    try:
+        assert await backup.stdout.readline() == b"open\n"
+        for _ in range(4):
+            with pytest.raises(OutOfSpace):
+                await store.fill_completely()
+            await reclaim(store)
+    finally:
+        backup.stdin.close()
+        await backup.wait()
+    await reclaim(store)
+    await store.put(LARGE_BYTES)
+    await reclaim(store)
+    held_bytes, _, _ = store.engine.size
+    assert held_bytes > 0.6 * STORE_BYTES
+    assert not store.engine.has_open_snapshot
