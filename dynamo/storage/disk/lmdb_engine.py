@@ -287,7 +287,9 @@ class LmdbEngine:
         for memtable in memtables:
             if memtable.keys:
                 memtable.age_ticks += 1
-        if groups == groups_before and not self._is_group_under_way:
+        is_idle = groups == groups_before and not self._is_group_under_way
+        # An idle checkpoint pauses, so its step must not displace that of `settle_size`.
+        if is_idle and not any(memtable.is_awaited for memtable in memtables):
             self._request_checkpoint_step(self._store.advance_idle_checkpoint)
         elif any(map(is_due, memtables)):
             self._request_checkpoint_step(self._store.advance_due_checkpoint)
