@@ -3,12 +3,18 @@
 import re
 from typing import NamedTuple
 
+SLOWDOWN_MAX = 3
+
 
 class Outcome(NamedTuple):
-    """What one step returned, raised or stored. A new warning alone is not a difference."""
+    """What one step returned, raised or stored. A new warning alone is not a difference.
+
+    `elapsed_s` is virtual time. It is 0 for a step that runs on real nodes.
+    """
 
     result: str
     has_warned: bool = False
+    elapsed_s: float = 0
 
 
 NOT_RUN = Outcome("did not run")
@@ -27,7 +33,7 @@ class Correction(NamedTuple):
     Attributes:
         wrong_result: What the releases did wrong.
         releases: The releases that did so. Each must show the difference in each of the steps.
-        steps: The names of the steps, without the number of the round.
+        steps: The names of the steps, without the round (a number, condition or sample).
         before: A regular expression that occurs in the old result.
         after: A regular expression that occurs in the candidate's result.
         must_warn: Whether the difference is acceptable only with a warning.
@@ -54,13 +60,20 @@ def without_round(step):
     return step.partition(" #")[0]
 
 
+def _mark_slowdown(before, after):
+    if after.elapsed_s > SLOWDOWN_MAX * before.elapsed_s > 0:
+        factor = after.elapsed_s / before.elapsed_s
+        return after._replace(result=f"{after.result}; {factor:.0f} times slower")
+    return after
+
+
 def find_differences(outcomes_by_release, candidate):
     """Steps that a release did not run, because it lacks their feature, are not compared."""
     return [
         Difference(release, step, before, after)
         for release, outcomes in outcomes_by_release.items()
         for step, before in outcomes.items()
-        if (after := candidate.get(step, NOT_RUN)).result != before.result
+        if (after := _mark_slowdown(before, candidate.get(step, NOT_RUN))).result != before.result
     ]
 
 

@@ -1,7 +1,4 @@
-"""Runs the corpus with one version's client against five nodes of the same version.
-
-Every version uses this environment's dependencies, so that only the project's code differs.
-"""
+"""Records the outcomes of each suite with one version's client, commands and nodes."""
 
 import asyncio
 import hashlib
@@ -12,66 +9,65 @@ import tempfile
 from importlib.metadata import distributions
 from pathlib import Path
 
+from tests.compatibility.commands import run_commands
 from tests.compatibility.comparison import Outcome
-from tests.support.processes import unpack
-from tests.support.releases import Node, whole
+from tests.compatibility.versions import Version
 
-ROOT = Path(__file__).parents[2]
 NODES = 5
 CORPUS_S_MAX = 600
 
 
-def record(commit, seed, base_port, cache=None):
-    """The outcomes by step, for a commit or, if that is None, for the working tree."""
-    saved = cache / f"{_fingerprint(commit, seed)}.json" if cache and commit else None
-    if saved and saved.exists():
-        output = saved.read_bytes()
-    else:
-        with tempfile.TemporaryDirectory() as directory:
-            home = Path(directory)
-            source = _export(commit, home) if commit else ROOT
-            output = asyncio.run(_run_corpus(source, home, seed, base_port))
-        if saved:
-            cache.mkdir(parents=True, exist_ok=True)
-            saved.write_bytes(output)
-    return {step: Outcome(*outcome) for step, outcome in json.loads(output).items()}
-
-
-def git(*arguments):
-    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).strip()
-
-
-def _fingerprint(commit, seed):
-    files = [Path(__file__), *sorted(Path(__file__).with_name("corpus").glob("*.py"))]
-    packages = sorted({(each.name, each.version) for each in distributions()})
-    inputs = git("rev-parse", commit), seed, sys.version, packages, [f.read_bytes() for f in files]
-    return hashlib.sha256(repr(inputs).encode()).hexdigest()
-
-
-def _export(commit, home):
-    git("archive", "-o", home / "source.tar", commit, "dynamo", "chaos")
-    unpack(home / "source.tar", home / "source")
-    return home / "source"
-
-
-async def _run_corpus(source, home, seed, base_port):
-    python = ("env", f"PYTHONPATH={source}:{ROOT}", "PYTHONHASHSEED=0", sys.executable, "-P", "-m")
-    nodes = [Node(home, base_port, number, NODES) for number in range(NODES)]
-    try:
-        for node in nodes:
-            await node.start((*python, "dynamo"))
-        await whole(nodes)
+async def _run_programs(version, seed):
+    async with version.cluster(NODES) as nodes:
         setup = {
-            "source": str(source),
+            "source": str(version.source),
             "seed": seed,
             "urls": [node.url for node in nodes[:-2]],
             "victims": {node.name: node.process.pid for node in nodes[-2:]},
         }
-        command = [*python, "tests.compatibility.corpus", json.dumps(setup)]
-        return await asyncio.to_thread(subprocess.check_output, command, timeout=CORPUS_S_MAX)
-    finally:
-        for node in nodes:
-            if node.process is not None:
-                if node.process.returncode is None:
-                    node.process.kill()
-                await node.ends()
+        return await _read_json(version.command("tests.compatibility.corpus", json.dumps(setup)))
+
+
+async def _run_concurrency(version, seed):
+    return await _read_json(version.command("tests.compatibility.concurrency", str(seed)))
+
+
+async def _read_json(command):
+    output = await asyncio.to_thread(subprocess.check_output, command, timeout=CORPUS_S_MAX)
+    return json.loads(output)
+
+
+SUITES = {
+    "programs": (_run_programs, "corpus/*.py"),
+    "concurrency": (_run_concurrency, "concurrency.py"),
+    "commands": (run_commands, "commands.py"),
+}
+"""The function that runs each suite, and the files that define its scenarios."""
+
+
+def record(suite, commit, given, base_port, cache=None):
+    """The outcomes by step, for a commit or, if that is None, for the working tree.
+
+    `given` is the suite's input: a configuration for the commands, and otherwise a seed.
+    """
+    run, pattern = SUITES[suite]
+    saved = None
+    if cache and commit:
+        saved = cache / f"{suite}-{commit}-{_fingerprint(pattern, given)}.json"
+    if saved and saved.exists():
+        outcomes = json.loads(saved.read_text())
+    else:
+        with tempfile.TemporaryDirectory() as home:
+            outcomes = asyncio.run(run(Version(commit, Path(home), base_port), given))
+        if saved:
+            cache.mkdir(parents=True, exist_ok=True)
+            saved.write_text(json.dumps(outcomes))
+    return {step: Outcome(*outcome) for step, outcome in outcomes.items()}
+
+
+def _fingerprint(pattern, given):
+    folder = Path(__file__).parent
+    files = [Path(__file__), folder / "versions.py", *sorted(folder.glob(pattern))]
+    packages = sorted({(each.name, each.version) for each in distributions()})
+    inputs = given, sys.version, packages, [file.read_bytes() for file in files]
+    return hashlib.sha256(repr(inputs).encode()).hexdigest()

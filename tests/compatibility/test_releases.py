@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.recording import ROOT
+from tests.compatibility.versions import ROOT
 from tests.support.releases import RELEASES
 
 pytestmark = [pytest.mark.thorough, pytest.mark.exclusive, pytest.mark.timeout(1200)]
@@ -26,7 +26,7 @@ def test_every_difference_from_a_release_corrects_a_wrong_result(compare):
 
 
 def test_comparison_reports_the_known_breaks_of_0_8_0(compare):
-    comparison = compare("--candidate", RELEASES["0.8.0"].commit)
+    comparison = compare("--suite", "programs", "--candidate", RELEASES["0.8.0"].commit)
     assert comparison.returncode == 1
     for step in (
         "serializers: put email",
@@ -35,3 +35,16 @@ def test_comparison_reports_the_known_breaks_of_0_8_0(compare):
         "two_primaries_down: default DELETE a missing key",
     ):
         assert f"DIFFERS from 0.7.0: {step}\n" in comparison.stdout
+
+
+def test_comparison_reports_the_known_breaks_of_0_9_0(compare):
+    comparison = compare("--candidate", RELEASES["0.9.0"].commit)
+    steps = [
+        "commands: dump with a node down",
+        "commands: restore",
+        "concurrency: siblings busy key",
+    ]
+    if sys.version_info < (3, 12):  # later versions of asyncio.wait_for keep the cancellation
+        steps.append("concurrency: consistent cancellation")
+    for step in steps:
+        assert f"DIFFERS from 0.8.0: {step}\n" in comparison.stdout

@@ -28,6 +28,15 @@ def test_new_steps_and_new_warnings_are_not_differences():
     assert find_differences({"1.0": {"get": Outcome("1")}}, candidate) == []
 
 
+@pytest.mark.parametrize(
+    ("elapsed_s", "expected"), [(0.1, []), (2, []), (4, ["1; 4 times slower"])]
+)
+def test_only_a_severalfold_slowdown_is_a_difference(elapsed_s, expected):
+    releases = {"1.0": {"get": Outcome("1", elapsed_s=1)}}
+    differences = find_differences(releases, {"get": Outcome("1", elapsed_s=elapsed_s)})
+    assert [difference.after.result for difference in differences] == expected
+
+
 def test_step_that_the_candidate_skips_is_a_difference():
     (difference,) = find_differences({"1.0": {"get": Outcome("1")}}, {})
     assert difference.after == NOT_RUN
