@@ -3,11 +3,12 @@
 import asyncio
 import subprocess
 
-from dynamo import Client
+from dynamo import Client, Refused
 from tests.support.processes import eventually
 
 COMMAND_S_MAX = 180
 BUCKETS = ["sessions", "cache", "drafts"]
+TTL = {"ttl_s": 3600}
 KILL = ("a node fails", None, None)
 
 # Each row has the step's name, its command, and a bucket to inspect afterwards.
@@ -29,9 +30,12 @@ ON_NEW_CLUSTER = [
 
 async def run_commands(version, sample):
     """Back up a cluster whose buckets inherit a TTL, and restore it into one without a TTL."""
-    defaults = "[cluster.bucket_defaults]\n"
-    with_ttl = sample.replace(defaults, f"{defaults}ttl_s = 3600\n")
-    async with version.cluster(3, with_ttl) as nodes, Client([nodes[0].url]) as client:
+    async with version.cluster(3, sample) as nodes, Client([nodes[0].url]) as client:
+        try:
+            await client.update_bucket_type("default", TTL)
+        except Refused:  # 0.6.0 cannot change the default type
+            for name in BUCKETS:
+                await client.bucket(name).set_properties(TTL)
         for name in BUCKETS:
             await client.bucket(name).put("k", b"v", pw=3)
         outcomes = await _run_table(ON_SOURCE, version, nodes, client)

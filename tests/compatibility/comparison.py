@@ -37,6 +37,7 @@ class Correction(NamedTuple):
         before: A regular expression that occurs in the old result.
         after: A regular expression that occurs in the candidate's result.
         must_warn: Whether the difference is acceptable only with a warning.
+        round: The only round in which the difference is acceptable; by default, any.
     """
 
     wrong_result: str
@@ -45,11 +46,13 @@ class Correction(NamedTuple):
     before: str
     after: str
     must_warn: bool = False
+    round: str = ""
 
     def explains(self, difference):
         return bool(
             difference.release in self.releases
             and without_round(difference.step) in self.steps
+            and self.round in ("", difference.step.partition(" #")[2])
             and re.search(self.before, difference.before.result)
             and re.search(self.after, difference.after.result)
             and (difference.after.has_warned or not self.must_warn)

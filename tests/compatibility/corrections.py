@@ -1,5 +1,7 @@
 """The accepted differences from earlier releases. Any other difference is a break to be fixed."""
 
+import sys
+
 from tests.compatibility.comparison import Correction
 
 REJECTED = r"^raises BadRequest, definite=True; stored \[\]$"
@@ -116,4 +118,55 @@ CORRECTIONS = [
         before="^204$",
         after="^404$",
     ),
+    Correction(
+        "One client's concurrent updates overwrote each other. All 16 now take turns.",
+        releases=["0.6.0", "0.7.0", "0.8.0"],
+        steps=["concurrency: default updates of one key"],
+        before="^success; not all stored$",
+        after=r"^success; all stored(; (\d|1[0-6]) times slower)?$",
+    ),
+    Correction(
+        "Updates of a busy key timed out in the client's queue.",
+        releases=["0.9.0"],
+        steps=["concurrency: siblings busy key"],
+        before="^TimeoutError",
+        after="^success; all stored$",
+    ),
+    Correction(
+        "An unused bucket type with w=1 made the dump fail, which left nothing to restore.",
+        releases=["0.9.0"],
+        steps=["commands: dump with a node down", "commands: restore with a node down"],
+        before="^exits with [12]$",
+        after="^exits with 0$",
+    ),
+    Correction(
+        "A restored bucket lost the TTL that it had inherited from its type.",
+        releases=["0.7.0", "0.9.0"],
+        steps=["commands: restore"],
+        before="ttl_s=None$",
+        after=r"^exits with 0; stored \[b'v'\]; ttl_s=3600$",
+    ),
+    Correction(
+        "Both results are right: newer samples have a type with w=all, whose writes fail while one"
+        " of three nodes is down. The status does not change for an operator who keeps the sample.",
+        releases=["0.6.0", "0.7.0", "0.8.0"],
+        steps=["commands: status with a node down"],
+        before="^exits with 5$",
+        after="^exits with 6$",
+        round="the candidate's sample",
+    ),
 ]
+
+if sys.version_info < (3, 12):
+    CORRECTIONS.append(
+        Correction(
+            "asyncio.wait_for lost the cancellation of a queued update, which then wrote.",
+            releases=["0.9.0"],
+            steps=[
+                f"concurrency: {kind} cancellation"
+                for kind in ("default", "siblings", "consistent")
+            ],
+            before="^a cancelled update completed$",
+            after="^all cancelled$",
+        )
+    )

@@ -40,7 +40,8 @@ class Version:
 
     def command(self, module, *arguments):
         variables = f"PYTHONPATH={self.source}:{ROOT}", "PYTHONHASHSEED=0"
-        return ["env", *variables, sys.executable, "-P", "-m", module, *arguments]
+        bytecode = "PYTHONDONTWRITEBYTECODE=", f"PYTHONPYCACHEPREFIX={self.home / 'bytecode'}"
+        return ["env", *variables, *bytecode, sys.executable, "-P", "-m", module, *arguments]
 
     @asynccontextmanager
     async def cluster(self, count, sample=""):

@@ -58,6 +58,11 @@ def test_correction_explains_only_its_own_difference(change):
     assert find_stale([other], [CORRECTION]) == [("1.0", "delete")]
 
 
+def test_correction_can_be_limited_to_one_round():
+    assert CORRECTION._replace(round="2").explains(CORRECTED)
+    assert not CORRECTION._replace(round="1").explains(CORRECTED)
+
+
 def test_correction_is_stale_for_each_release_and_step_without_the_difference():
     broad = CORRECTION._replace(releases=["1.0", "2.0"], steps=["delete", "get"])
     assert find_stale([CORRECTED], [broad]) == [("1.0", "get"), ("2.0", "delete"), ("2.0", "get")]
