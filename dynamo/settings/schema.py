@@ -178,6 +178,7 @@ _Addresses = Annotated[
     Mapping[NodeId, Address], msgspec.Meta(description='a table of id = "host:port"')
 ]
 _DataDir = Annotated[Path, msgspec.Meta(description="the path of a directory")]
+_QuorumUnit = Annotated[Literal["node", "machine"], msgspec.Meta(description='"node" or "machine"')]
 _Durability = Annotated[Durability, msgspec.Meta(description='"fsync" or "os"')]
 _Join = Annotated[Join, msgspec.Meta(description='"auto" or "ask"')]
 _Logins = Annotated[Logins, msgspec.Meta(description='"off", "trial" or "required"')]
@@ -209,6 +210,9 @@ class ClusterConfig:
             no hint is stored. Tombstones are kept for at least eight times this long.
             Despite its name, this setting is unrelated to the slow nodes (stragglers) that hedging
             routes around.
+        quorum_unit: What R, W and DW count in a new cluster: `node`, or `machine` for distinct
+            machines. Use `machine` if a machine runs several nodes. In a running cluster, use
+            `dynamo cluster change --quorum-unit`, which takes precedence.
     """
 
     name: _Name = "dynamo"
@@ -217,6 +221,7 @@ class ClusterConfig:
     bucket_defaults: _Properties = field(default_factory=dict)
     type_defaults: _Properties = field(default_factory=dict)
     stragglers_s_max: _Seconds = 10.0
+    quorum_unit: _QuorumUnit = "node"
 
     def __post_init__(self) -> None:
         if self.partitions & (self.partitions - 1):

@@ -2,6 +2,7 @@
 
 import contextlib
 
+from dynamo.core.cluster import ring
 from dynamo.core.cluster.facts import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.quorums.replica_failures import Failure
@@ -13,7 +14,6 @@ from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.placement import voter
 from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.requests.phases import WritingPhase
-from dynamo.node.requests.reads import slow_read as reads
 from dynamo.node.requests.writes import slow_write as writes
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
@@ -44,7 +44,7 @@ def reads_ask_only_the_old_set():
     def wrong(right):
         return lambda quorum, slots, sets, *others: right(quorum, slots, sets[:1], *others)
 
-    return replaced(reads, "ReadTally", wrong)
+    return replaced(ring, "ReadTally", wrong)
 
 
 def the_switch_does_not_wait():

@@ -56,6 +56,8 @@ class Feature(enum.Enum):
 
     PREFERRED_ACKS = 9, "a forwarded write that can do without the built-in `dw`"
 
+    MACHINE_QUORUMS = 10, "a quorum that counts machines"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

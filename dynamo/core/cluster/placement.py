@@ -93,6 +93,18 @@ class PlacementRole(enum.IntEnum):
     """The member is dead or has left. No operation waits for it."""
 
 
+class QuorumUnit(enum.IntEnum):
+    """What R, W and DW count. The numbers are used on the wire and on disk."""
+
+    NODE = 0
+
+    MACHINE_PENDING = 1
+    """Requests count machines, but an earlier write may still have all its copies on one."""
+
+    MACHINE = 2
+    """Requests count machines, and rules about acknowledged writes may do so too."""
+
+
 class PlacementMember(NamedTuple):
     """A member's entry in the placement.
 
@@ -146,6 +158,7 @@ class Placement:
         born_ms: when the cluster was founded; 0 if it began as a legacy token ring
             (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
+        quorum_unit: whether quorums count nodes or machines.
     """
 
     epoch: int
@@ -159,6 +172,7 @@ class Placement:
     copies_done: int = 0
     born_ms: int = 1
     has_grown: bool = True
+    quorum_unit: QuorumUnit = QuorumUnit.NODE
 
     @cached_property
     def joint_replicas(self) -> Mapping[int, Replicas]:
@@ -203,6 +217,18 @@ class Placement:
         """The machine of each member; empty if no two members share one."""
         machines = {node: site.machine for node, site in self.failure_domains.items()}
         return machines if len({*machines.values()}) < len(machines) else {}
+
+    @cached_property
+    def quorum_machines_max(self) -> int:
+        """The most machines that a quorum must span; 0 if it is enough to count nodes.
+
+        This is the number of machines that hold data, before or after the current moves.
+        """
+        if self.quorum_unit is QuorumUnit.NODE or not self.machines:
+            return 0
+        serving = {self.machines[node] for node in self.voters}
+        staying = {self.machines[node] for node in self.staying_members}
+        return min(len(serving), len(staying))
 
     @cached_property
     def departed_members(self) -> frozenset[NodeId]:
@@ -272,10 +298,13 @@ class Placement:
             resizing=sorted(self.resizing),
             copies_done=self.copies_done,
             queued=sorted(self.queued),
+            quorum_unit=self.quorum_unit,
         )
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
-        # Omit an empty `queued`: format 5 lacks that field, and facts are compared by their bytes.
-        fields = msgspec.structs.astuple(body)[1 : None if self.queued else -1]
+        # Omit trailing defaults: older formats lack them, and facts are compared by their bytes.
+        fields = list(msgspec.structs.astuple(body)[1:])
+        while len(fields) > _REQUIRED_FIELDS and not fields[-1]:
+            fields.pop()
         seats = [(node, seat.msgpack_fields()) for node, seat in body.members]
         return Fact(NAME, version, msgspec.msgpack.encode((seats, *fields)))
 
@@ -311,6 +340,11 @@ class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
     resizing: Annotated[list[_Number], COUNTED]
     copies_done: _Number
     queued: Annotated[list[_Number], COUNTED] = []
+    quorum_unit: QuorumUnit = QuorumUnit.NODE
+
+
+_REQUIRED_FIELDS: Final = _PackedPlacement.__struct_fields__.index("copies_done")
+"""How many fields follow `members` in every format."""
 
 
 @lru_cache(maxsize=4)  # each placement is decoded on receipt, and again once stored
@@ -336,6 +370,7 @@ def decode_placement(fact: Fact) -> Placement:
             copies_done=body.copies_done,
             born_ms=_BORN_MS_MAX - age,
             has_grown=has_grown,
+            quorum_unit=body.quorum_unit,
         )
     except (struct.error, msgspec.DecodeError, IndexError, RecursionError, UnicodeError) as error:
         raise CodecError(f"invalid placement: {error}") from error

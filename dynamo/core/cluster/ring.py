@@ -5,7 +5,7 @@ The key space is a circle of Q equal partitions, the unit of placement, transfer
 and a ring provides lookups in that placement.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence, Set
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
@@ -18,6 +18,9 @@ from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.zones import spread_over_domains
 from dynamo.core.ids import TAG_BYTE, NodeId, without_generation_tag
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.requirements import Slots
+from dynamo.core.quorums.tally import ReadTally, Tally
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
@@ -52,6 +55,9 @@ class PreferenceList:
         stand_ins: the other nodes, best first.
         slots: one `Slot` for each primary: the nodes to ask if all primaries are reachable.
         machines: the machine of each node; empty if no two nodes share one.
+        machines_max: the most machines that a quorum must span; 0 if quorums count only nodes.
+        has_shared_machine: quorums count machines, and two primaries share one. Otherwise it is
+            enough to count the slots of a route (see `eligible_stand_ins`).
     """
 
     primaries: tuple[NodeId, ...]
@@ -60,11 +66,29 @@ class PreferenceList:
     stand_ins: tuple[NodeId, ...]
     slots: tuple[Slot, ...]
     machines: Mapping[NodeId, str] = field(default_factory=dict, compare=False)
+    machines_max: int = 0
+    has_shared_machine: bool = False
 
     @property
     def replica_sets(self) -> tuple[Set[NodeId], ...]:
         """The old and new replica sets of a moving partition; otherwise just the primaries."""
         return self.sets or (frozenset(self.primaries),)
+
+    def new_tally(self, quorum: ReadQuorum | WriteQuorum, slots: Slots) -> Tally:
+        """A tally for the replies of `slots` to a request for this partition."""
+        return Tally(quorum, slots, self.sets, self.machines, self.machines_max)
+
+    def new_read_tally(self, quorum: ReadQuorum, slots: Slots) -> ReadTally:
+        """Like `new_tally`, with the rules for "not found" replies."""
+        return ReadTally(quorum, slots, self.sets, self.machines, self.machines_max)
+
+    def quorum_size_of(self, nodes: Collection[NodeId]) -> int:
+        """The highest R or W that replies from these nodes could meet."""
+        if self.machines_max:
+            spanned = len({self.machines.get(node, node) for node in nodes})
+            if spanned < self.machines_max:
+                return spanned
+        return len(nodes)
 
     def sloppy_slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
         """The nodes to ask for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
@@ -79,7 +103,8 @@ class PreferenceList:
                 slots.append(slot)
                 continue
             free = (node for node in self.stand_ins if node in reachable and node not in busy)
-            if (stand_in := self.best_stand_in(free, busy)) is not None:
+            eligible = self.eligible_stand_ins(slot.node, free, slots)
+            if (stand_in := self.best_stand_in(eligible, busy)) is not None:
                 slots.append(Slot(stand_in, slot.node))
                 busy.append(stand_in)
         return tuple(slots)
@@ -88,6 +113,23 @@ class PreferenceList:
         """The primaries that are neither in `slots` nor replaced by a stand-in there."""
         placed = {stands_in_for or node for node, stands_in_for in slots}
         return [primary for primary in self.primaries if primary not in placed]
+
+    def eligible_stand_ins(
+        self, primary: NodeId, free: Iterable[NodeId], asked: Slots
+    ) -> Iterable[NodeId]:
+        """The nodes in `free` that may stand in for `primary`, given the slots already `asked`.
+
+        If quorums count machines, a stand-in is on its primary's machine, or on one that has no
+        other part in the request. Otherwise one machine's failure could hide two copies: the one
+        that it holds, and the one that is waiting to be delivered to it.
+        """
+        if not self.machines_max:
+            return free
+        machines = self.machines
+        taken = {machines[node] for node in self.primaries}
+        taken.update(machines[node] for node, stands_in_for in asked if stands_in_for != primary)
+        taken.remove(machines[primary])
+        return (node for node in free if machines[node] not in taken)
 
     def best_stand_in(self, free: Iterable[NodeId], busy: Iterable[NodeId]) -> NodeId | None:
         """Choose a stand-in from `free`, on the machine with the fewest nodes already in use.
@@ -254,6 +296,8 @@ class Ring:
         # hold the extra replicas.
         primaries = nodes[: max(len({*old, *new}), n)]
         is_settled = len(old) == len(new) == len(primaries) <= n
+        spanned = len({placement.machines.get(node, node) for node in primaries})
+        machines_max = min(placement.quorum_machines_max, spanned)
         return PreferenceList(
             primaries=primaries,
             newcomers=primaries[len(old) :],
@@ -261,6 +305,8 @@ class Ring:
             stand_ins=nodes[len(primaries) :],
             slots=tuple(Slot(node) for node in primaries),
             machines=placement.machines,
+            machines_max=machines_max,
+            has_shared_machine=machines_max > 1 and spanned < len(primaries),
         )
 
     def _walk(self, placement: Placement, partition: int, listed: Replicas) -> list[NodeId]:

@@ -22,7 +22,7 @@ from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.quorums.grace import primaries_to_await
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.requirements import Sets
-from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.tally import QuorumVerdict
 
 RULES_MAX: Final = 512
 """The most cached rules. Clients choose their quorums, so the number has no natural limit."""
@@ -62,9 +62,8 @@ class QuorumRules:
         """The rule for a request. A read may count a stand-in only through a `ReadTally`."""
         preference = route.preference
         shape = self._shape_of(route.slots, len(preference.primaries), preference.sets)
-        if quorum.node_confirms and preference.machines:
-            machines = [preference.machines[node] for node, _ in route.slots]
-            shape = shape, *map(machines.index, machines)
+        if preference.has_shared_machine or (quorum.node_confirms and preference.machines):
+            shape = shape, _machine_shape_of(route)
         rule = self._rules.get((shape, quorum))
         if rule is None:
             if len(self._rules) >= RULES_MAX:
@@ -77,7 +76,7 @@ class QuorumRules:
 def judge_replies(route: Route, quorum: ReadQuorum | WriteQuorum, mask: int) -> Progress:
     """What a rule returns, computed without a cache."""
     preference = route.preference
-    tally = Tally(quorum, route.slots, preference.sets, preference.machines)
+    tally = preference.new_tally(quorum, route.slots)
     for node, _ in slots_in(route, mask):
         tally.record_success(node)
     if tally.verdict is not QuorumVerdict.MET:
@@ -90,6 +89,13 @@ def judge_replies(route: Route, quorum: ReadQuorum | WriteQuorum, mask: int) -> 
 def slots_in(route: Route, mask: int) -> list[Slot]:
     """The slots of a route whose bits are set in `mask`."""
     return [slot for position, slot in enumerate(route.slots) if mask >> position & 1]
+
+
+def _machine_shape_of(route: Route) -> Hashable:
+    """Which of a route's nodes, and of the primaries that they replace, share a machine."""
+    preference = route.preference
+    machines = [preference.machines[node] for slot in route.slots for node in slot if node]
+    return preference.machines_max, *map(machines.index, machines)
 
 
 def _shape_of(slots: tuple[Slot, ...], primary_count: int, sets: Sets) -> Hashable:

@@ -21,7 +21,10 @@ still intersect. A bare majority scales to a bare majority, which intersects any
 rounding up would turn 3 of 4 into 3 of 3, which tolerates no failure. A quorum of all N replicas
 scales to the whole set, even when N is 1 or 2.
 
-Where nodes share machines, `node_confirms` also counts machines, over both sets together.
+Where nodes share machines, `node_confirms` also counts machines, over both sets together. With
+`quorum_unit = "machine"`, so does every requirement (Dynamo 4.3): k replies must come from k
+machines, or from all of them if the key's replicas span fewer. These requirements are added to
+those for nodes, so quorums overlap whether or not both coordinators count machines.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -55,6 +58,8 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
         of_primaries: stand-ins do not count.
         among: only these primaries and their stand-ins count; None if all do.
         machines: the machine of each node, if distinct machines are counted.
+        survives_handoff: the machines must also be distinct once stand-ins have delivered their
+            hints.
         is_optional: the request waits for these replies while they can come, but never fails.
     """
 
@@ -64,6 +69,7 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
     among: Set[NodeId] | None = None
     machines: Mapping[NodeId, str] | None = None
     is_optional: bool = False
+    survives_handoff: bool = False
 
     def count_acks(self, nodes: Set[NodeId], stands_in_for: StandIns = _NO_STAND_INS) -> int:
         """How many replies from `nodes` count towards this requirement."""
@@ -71,7 +77,13 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
             nodes = {node for node in nodes if (stands_in_for.get(node) or node) in self.among}
         if self.of_primaries:
             nodes = {node for node in nodes if stands_in_for.get(node) is None}
-        return len(nodes if self.machines is None else {self.machines[node] for node in nodes})
+        if self.machines is None:
+            return len(nodes)
+        holders = {self.machines[node] for node in nodes}
+        if not self.survives_handoff:
+            return len(holders)
+        targets = {self.machines[stands_in_for.get(node) or node] for node in nodes}
+        return min(len(holders), len(targets))
 
 
 class Shortfall(NamedTuple):
@@ -107,12 +119,16 @@ def choose_primaries(
 
 
 def requirements_of(
-    quorum: ReadQuorum | WriteQuorum, slots: Slots, sets: Sets, machines: Mapping[NodeId, str]
+    quorum: ReadQuorum | WriteQuorum,
+    slots: Slots,
+    sets: Sets,
+    machines: Mapping[NodeId, str],
+    machines_max: int = 0,
 ) -> Sequence[QuorumRequirement]:
     """All quorum requirements of a request to the nodes in `slots`.
 
     During a move, they apply in each replica set and to both sets together. `node_confirms` also
-    counts distinct machines.
+    counts distinct machines, and every other requirement does so up to `machines_max`.
     """
     requirements = _requirements(quorum)
     if sets:
@@ -128,7 +144,23 @@ def requirements_of(
             *requirements,
             QuorumRequirement("node_confirms", quorum.node_confirms, machines=machines),
         )
+    if machines_max > 1:
+        requirements = (
+            *requirements,
+            *require_machines(_requirements(quorum), machines, machines_max),
+        )
     return requirements
+
+
+def require_machines(
+    requirements: Iterable[QuorumRequirement], machines: Mapping[NodeId, str], machines_max: int
+) -> list[QuorumRequirement]:
+    """The same requirements in distinct machines, of which there are only `machines_max`."""
+    return [
+        replace(requirement, count=count, machines=machines, survives_handoff=True)
+        for requirement in requirements
+        if (count := min(requirement.count, machines_max)) > 1
+    ]
 
 
 def require_in_each_replica_set(

@@ -40,12 +40,13 @@ class Tally:
         slots: Slots,
         sets: Sets = (),
         machines: Mapping[NodeId, str] | None = None,
+        machines_max: int = 0,
     ) -> None:
-        """Count replies from `slots`. `sets` and `machines` come from the preference list."""
+        """Count replies from `slots`. `PreferenceList.new_tally` supplies the other arguments."""
         self._stands_in_for = dict(slots)
         self._slots = [*self._stands_in_for.items()]
         self._requirements_for = partial(
-            requirements_of, quorum, sets=sets, machines=machines or {}
+            requirements_of, quorum, sets=sets, machines=machines or {}, machines_max=machines_max
         )
         self._requirements = self._requirements_for(self._slots)
         self._awaits_optional = True
@@ -190,8 +191,9 @@ class ReadTally(Tally):
         slots: Slots,
         sets: Sets = (),
         machines: Mapping[NodeId, str] | None = None,
+        machines_max: int = 0,
     ) -> None:
-        super().__init__(quorum, slots, sets, machines)
+        super().__init__(quorum, slots, sets, machines, machines_max)
         self._quorum = quorum
         self._judges = judges = self._requirements[0].among
         self._requirements_of_judges = [

@@ -10,10 +10,12 @@ new_replicas, decommissioner   this node's own part in a move: copy partitions, 
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole
+from dynamo.core.cluster.features import Feature
+from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
 from dynamo.core.rebalancing.transitions import founding_placement
 from dynamo.errors import OutcomeUnknown
@@ -84,6 +86,7 @@ class RebalancingParts:
         self._chunk_progress = chunk_progress
         self._on_founding = on_founding
         self._founding_tries = 0
+        self._quorum_unit = ctx.cluster.quorum_unit
         self._planner = planner
         state = PlacementRole.WAITS if ctx.config.join == "ask" else PlacementRole.STAYS
         self._seat = PlacementMember(
@@ -204,6 +207,8 @@ class RebalancingParts:
             return
         deal = partial(founding_placement, members, view.ring.partitions, view.n_vals.now, born_ms)
         placement = await self._planner.run(deal)
+        if self._quorum_unit == "machine" and view.level >= Feature.MACHINE_QUORUMS.level:
+            placement = replace(placement, quorum_unit=QuorumUnit.MACHINE)
         if not (view.ring.placement or view.facts.get(NAME)):
             with suppress(OutcomeUnknown):
                 await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)

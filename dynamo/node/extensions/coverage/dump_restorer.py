@@ -25,7 +25,7 @@ from dynamo.core.dumps.states import DumpedState
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage import scans
@@ -204,7 +204,7 @@ class DumpRestorer:
         quorum = dataclasses.replace(write, dw=dw, preferred_acks=0, sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
         quick = [slot for slot in route.slots if slot.node not in self._view.lagging]
-        tally = Tally(quorum, quick, route.preference.sets, route.preference.machines)
+        tally = route.preference.new_tally(quorum, quick)
         slots = route.slots if tally.verdict is QuorumVerdict.LOST else quick
         nodes = [slot.node for slot in slots]
         read = dataclasses.replace(properties.read_quorum(), sloppy=False)
@@ -273,7 +273,7 @@ def _require_quorum(
     if len(confirmed) == len(primaries) >= group.quorum.n:
         return
     preference = group.preference
-    tally = Tally(group.quorum, preference.slots, preference.sets, preference.machines)
+    tally = preference.new_tally(group.quorum, preference.slots)
     for node in primaries:
         (tally.record_success if node in confirmed else tally.record_failure)(node)
     if tally.verdict is not QuorumVerdict.MET:

@@ -23,7 +23,7 @@ from dynamo.core.chunks.heads import content_bytes
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.quorums.quorum import WriteQuorum
-from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.errors import QuorumError, StorageError, out_of_space
 from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.extensions.space.replica_survey import eviction_policy_of
@@ -120,7 +120,7 @@ class QuorumDiskSpaceChecker(Part):
         if quorum.sloppy and route.preference.stand_ins and not quorum.pw:
             return None
         slots = [slot for slot in route.slots if slot.node not in full]
-        tally = Tally(quorum, slots, route.preference.sets, route.preference.machines)
+        tally = route.preference.new_tally(quorum, slots)
         if tally.verdict is not QuorumVerdict.LOST:
             return None
         what, needed, got = tally.shortfall(before_sending=True)

@@ -23,7 +23,7 @@ from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.quorums.requirements import first_unmet_requirement, majority_requirements
-from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, NotReady, PeerError
@@ -67,9 +67,7 @@ def nodes_have_all_ttl_extensions(view: ClusterView, key: bytes, nodes: Set[Node
     except BadRequest:
         return False
     others = {*preference.primaries, *(preference.stand_ins if quorum.sloppy else ())} - nodes
-    tally = Tally(
-        quorum, preference.sloppy_slots_among(others), preference.sets, preference.machines
-    )
+    tally = preference.new_tally(quorum, preference.sloppy_slots_among(others))
     return tally.verdict is QuorumVerdict.LOST
 
 

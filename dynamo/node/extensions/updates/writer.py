@@ -20,7 +20,7 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import (
     ChunksMissing,
@@ -249,7 +249,7 @@ class UpdateWriter:
 def _has_quorum_without(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]) -> bool:
     """Whether the other reachable primaries can meet a write's quorum without these nodes."""
     others = [slot for slot in route.slots if slot.node not in nodes and not slot.stands_in_for]
-    tally = Tally(request.write, others, route.preference.sets, route.preference.machines)
+    tally = route.preference.new_tally(request.write, others)
     return tally.verdict is not QuorumVerdict.LOST
 
 

@@ -8,7 +8,7 @@ majority rule (`core/quorums/grace.py`).
 
 from dynamo.core.cluster.ring import PreferenceList, Route
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
+from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.errors import Overloaded, UnknownEpoch
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE, StragglerDetector
@@ -77,7 +77,7 @@ class ReadRouter:
 
     def _meet_quorum(self, nodes: set[NodeId], preference: PreferenceList) -> bool:
         slots = preference.sloppy_slots_among(nodes)
-        tally = ReadTally(self._request.read, slots, preference.sets, preference.machines)
+        tally = preference.new_read_tally(self._request.read, slots)
         return tally.verdict is not QuorumVerdict.LOST
 
     def exclude_failed_nodes(self, read: SlowPathRead) -> bool:

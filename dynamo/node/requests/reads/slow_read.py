@@ -23,7 +23,7 @@ from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import ReadQuorum
-from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
+from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.core.receipts import QuorumTrace
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import (
@@ -100,7 +100,7 @@ class SlowPathRead:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
         """
         preference = route.preference
-        self._tally = tally = ReadTally(quorum, route.slots, preference.sets, preference.machines)
+        self._tally = tally = preference.new_read_tally(quorum, route.slots)
         self._trace_recorder = trace_recorder
         if trace_recorder is not None:
             trace_recorder.record_route(route, quorum.required_acks)

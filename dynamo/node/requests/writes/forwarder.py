@@ -179,7 +179,8 @@ class WriteForwarder:
         if isinstance(refusal, QuorumError):  # this node may reach more replicas
             return is_primary or quorum.sloppy
         others = self._view.reachable & {*route.preference.stand_ins, *route.preference.newcomers}
-        has_others = is_primary or (len(others) >= quorum.awaited_acks and not quorum.pw)
+        are_enough = route.preference.quorum_size_of(others) >= quorum.awaited_acks
+        has_others = is_primary or (are_enough and not quorum.pw)
         return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
 
     async def forward_to_any(

@@ -148,8 +148,8 @@ class SlowPathWrite:
 
     @property
     def acks(self) -> int:
-        """Number of nodes that have stored the write."""
-        return len(self._tally.good)
+        """Number of nodes that have stored the write, or of machines if quorums count those."""
+        return self._preference.quorum_size_of(self._tally.good)
 
     @property
     def is_at_stand_ins_only(self) -> bool:
@@ -507,7 +507,9 @@ class SlowPathWrite:
         }
         busy = [node for node in places.values() if node != failed]
         free = (node for node in self._stand_ins_left if among is None or node in among)
-        stand_in = self._preference.best_stand_in(free, busy)
+        asked = self._stands_in_for.items()
+        eligible = self._preference.eligible_stand_ins(self._primary_of(failed), free, asked)
+        stand_in = self._preference.best_stand_in(eligible, busy)
         if stand_in is not None:
             self._stand_ins_left.remove(stand_in)
         return stand_in
@@ -542,7 +544,7 @@ def new_write_tally(route: Route, quorum: WriteQuorum) -> Tally:
     Raises:
         QuorumError: too few nodes can be asked. The request had no effect (`definite`).
     """
-    tally = Tally(quorum, route.slots, route.preference.sets, route.preference.machines)
+    tally = route.preference.new_tally(quorum, route.slots)
     if tally.verdict is QuorumVerdict.LOST:
         raise too_few_nodes(tally)
     return tally

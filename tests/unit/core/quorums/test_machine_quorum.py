@@ -1,13 +1,16 @@
-"""When nodes share machines, stand-ins spread over machines and `node_confirms` counts them."""
+"""When nodes share machines, stand-ins spread over machines and quorums can count them."""
 
 from collections import Counter
+from dataclasses import replace
+from itertools import product
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.placement import PlacementMember
-from dynamo.core.cluster.ring import Ring
+from dynamo.core.cluster.placement import PlacementMember, QuorumUnit, decode_placement
+from dynamo.core.cluster.ring import Ring, Route
+from dynamo.core.cluster.route_rules import SHORT, QuorumRules, slots_in
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
 from dynamo.core.rebalancing.transitions import founding_placement
@@ -101,3 +104,68 @@ def test_not_found_from_one_machine_does_not_meet_node_confirms(sets, notfound_o
     assert (tally.verdict is QuorumVerdict.MET or tally.failed_only_by_not_found) == (
         last == "record_not_found"
     )
+
+
+def counting_machines(machines):
+    """The placement of one node for each item of `machines`."""
+    seats = {f"n{i}": PlacementMember(machine=machine) for i, machine in enumerate(machines)}
+    placement = founding_placement(seats, 8, {b"type": 3}, born_ms=1)
+    return replace(placement, quorum_unit=QuorumUnit.MACHINE)
+
+
+@given(data=st.data(), machines=st.lists(st.sampled_from("abcde"), min_size=3, max_size=9))
+def test_failed_machines_have_the_same_effect_as_with_one_node_each(data, machines):
+    placement = counting_machines([*machines, "a", "b", "c"])
+    running = data.draw(st.sets(st.sampled_from(sorted(set(placement.machines.values())))))
+    up = {node for node, machine in placement.machines.items() if machine in running}
+    preference = Ring(8, placement).preference_list(data.draw(st.integers(0, 7)), 3)
+    for w in (1, 2, 3):
+        tally = preference.new_tally(WriteQuorum(n=3, w=w), preference.sloppy_slots_among(up))
+        assert (tally.verdict is QuorumVerdict.LOST) == (len(running) < w)
+
+
+@given(data=st.data(), machines=st.lists(st.sampled_from("abcde"), min_size=3, max_size=9))
+def test_no_machine_holds_one_copy_and_awaits_another(data, machines):
+    placement = counting_machines([*machines, "a", "b", "c"])
+    up = data.draw(st.sets(st.sampled_from(list(placement.members))))
+    for partition in range(8):
+        involved = Counter()
+        for slot in Ring(8, placement).sloppy_slots(partition, 3, up):
+            involved.update({placement.machines[node] for node in slot if node})
+        assert set(involved.values()) <= {1}
+
+
+def test_another_process_of_the_machine_stands_in_for_a_dead_one():
+    placement = counting_machines("aabbcc")
+    preference = Ring(8, placement).preference_list(0, 3)
+    dead = preference.primaries[0]
+    slot = preference.sloppy_slots_among(placement.members.keys() - {dead})[0]
+    assert slot.stands_in_for == dead
+    assert placement.machines[slot.node] == placement.machines[dead]
+
+
+@pytest.mark.parametrize("machines", ["aaa", "aabb", "aabbcc"])
+@pytest.mark.parametrize("w", [1, 2, 3])
+def test_quorum_needs_w_machines_or_all_of_them(machines, w):
+    placement = counting_machines(machines)
+    rules = QuorumRules()
+    for partition, mask in product(range(8), range(8)):
+        preference = Ring(8, placement).preference_list(partition, 3)
+        route = Route(preference.slots, preference, 1)
+        replied = [placement.machines[slot.node] for slot in slots_in(route, mask)]
+        is_met = len(replied) >= w and len(set(replied)) >= min(w, len(set(machines)))
+        assert (rules.rule_for(route, WriteQuorum(n=3, w=w))(mask) is not SHORT) == is_met
+
+
+@pytest.mark.parametrize("slots", [SLOTS[:2], [("b2", "a1"), ("c1", "a2")]])
+def test_both_ends_of_a_move_within_one_machine_count_once(slots):
+    sets = [{"a1", "b1", "d1"}, {"a2", "b1", "d1"}]
+    tally = Tally(WriteQuorum(n=3, w=2), slots, sets, MACHINES, machines_max=3)
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall(before_sending=True) == ("W", 2, 1)
+
+
+@pytest.mark.parametrize("unit", QuorumUnit)
+def test_placement_keeps_its_quorum_unit_when_encoded(unit):
+    placement = replace(counting_machines("aabb"), quorum_unit=unit)
+    assert decode_placement(placement.to_fact()).quorum_unit is unit
