@@ -48,12 +48,14 @@ class DelayingRelay:
 
         async def copy_requests():
             nonlocal is_delayed
+            tail = b""  # a marker can be split between two reads
             with suppress(OSError):
                 while data := await client_reader.read(2**16):
-                    if self._marker is None or self._marker not in data:
+                    if self._marker is None or self._marker not in tail + data:
                         node_writer.write(data)
+                        tail = (tail + data)[-len(self._marker) :] if self._marker else b""
                         continue
-                    start = data.index(self._marker)
+                    start = max((tail + data).index(self._marker) - len(tail), 0)
                     node_writer.write(data[:start])
                     is_delayed = True
                     held = data[start:]
