@@ -8,6 +8,7 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
+from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.moves_printing import print_move_status, print_plan_preview
@@ -142,16 +143,30 @@ Examples:
     help="Accept the loss of keys that are stored only on dead nodes, in this many partitions.",
 )
 @click.option(
+    "--quorum-unit",
+    type=click.Choice(["machine", "node"]),
+    help="Make R, W and DW count distinct machines, or nodes. This moves no data, and takes effect"
+    " immediately, without --commit.",
+)
+@click.option(
     "--commit", "plan", metavar="PLAN", help="Execute a plan that this command printed earlier."
 )
 @_json_option
-def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) -> None:
+def change(
+    urls: list[str], plan: str | None, as_json: bool, quorum_unit: str | None, **changes: object
+) -> None:
     """Plan or commit membership changes.
 
-    Prints a plan that combines all the specified changes. Nothing is changed until you pass the
+    Prints a plan that combines all the specified changes. No member is changed until you pass the
     plan's ID to --commit. If you do not specify any changes, the plan rebalances the ring.
     """
-    if plan is None:
+    if quorum_unit is not None:
+        if plan is not None or any(changes.values()):
+            raise click.UsageError(
+                "--quorum-unit cannot be combined with other changes or --commit"
+            )
+        answer = _ask(urls, lambda client: _switch_quorum_unit(client, quorum_unit))
+    elif plan is None:
         answer = _ask(urls, lambda client: client.plan_changes(changes))
     elif any(changes.values()):
         raise click.UsageError(
@@ -162,6 +177,8 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
     preview = parse_report(answer, PlanPreview)
     if as_json:
         print_json(answer)
+    elif quorum_unit is not None:
+        click.echo(f"R, W and DW now count {quorum_unit}s")
     elif plan is None:
         print_plan_preview(preview, _suggested_command("change", "--commit", preview.plan))
     else:
@@ -212,6 +229,19 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
             return await request(client)
 
     return asyncio.run(asked())
+
+
+async def _switch_quorum_unit(client: Client, quorum_unit: str) -> JsonObject:
+    try:
+        answer = await client.plan_changes({"quorum_unit": quorum_unit})
+    except Refused as error:
+        if "unknown field" not in str(error):
+            raise
+        raise click.ClickException(
+            "this node's release does not support --quorum-unit; upgrade all nodes, then run"
+            f" `{_suggested_command('upgrade')}`"
+        ) from error
+    return await client.commit_plan(parse_report(answer, PlanPreview).plan)
 
 
 async def _wait_until_settled(client: Client, wait_s: float) -> JsonObject:

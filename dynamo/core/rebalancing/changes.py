@@ -22,6 +22,7 @@ from dynamo.core.rebalancing.next_placement import (
     has_avoidable_shared_machine,
     with_enough_staying_members,
 )
+from dynamo.core.rebalancing.quorum_unit import UnitName, switched_placement
 from dynamo.core.rebalancing.report import node_shares_of, partitions_without_live_copy
 from dynamo.errors import BadRequest
 
@@ -39,6 +40,8 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
         zone: New zones, by node. A change applies to all nodes on the same machine.
         accept_loss: Confirms data loss. It must be the number of partitions that contain keys whose
             replicas are all on dead members.
+        quorum_unit: Whether R, W and DW count nodes or distinct machines. This moves no data, and
+            cannot be combined with other changes. Requires feature level 10.
     """
 
     join: Sequence[NodeId] = ()
@@ -48,6 +51,8 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     weight: Mapping[NodeId, int] = msgspec.field(default_factory=dict)
     zone: Mapping[NodeId, str] = msgspec.field(default_factory=dict)
     accept_loss: Annotated[int, msgspec.Meta(ge=0)] = 0
+    # Releases up to 0.9.0 reject unknown fields. An unset field is neither sent nor in a plan's ID.
+    quorum_unit: UnitName | msgspec.UnsetType = msgspec.UNSET
 
 
 class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -69,6 +74,13 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
     placement = survey.placement
     _check_names(changes, survey)
     check_voter_quorum(survey)
+    if changes.quorum_unit is not msgspec.UNSET:
+        given = {name for name, value in msgspec.to_builtins(changes).items() if value}
+        if given != {"quorum_unit"}:
+            raise BadRequest(
+                "the quorum unit cannot be combined with other changes: change it separately"
+            )
+        return switched_placement(placement, changes.quorum_unit)
     dead = {*changes.dead, *changes.replace} - survey.progress_by_node.keys()
     if placement.targets and not dead:
         raise BadRequest(

@@ -26,6 +26,7 @@ from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
+from dynamo.node.placement.unit_switch import QuorumUnitSwitch
 from dynamo.rpc.messages.placement import PlanReply, ReadPlan
 
 PLANS_MAX: Final = 64
@@ -59,6 +60,7 @@ class MembershipPlanner(Part):
         self._progress_poller = progress_poller
         self._proposer = proposer
         self._planner = planner
+        self._unit_switch = QuorumUnitSwitch(view, progress_poller, proposer)
         self._planning_count = 0
         self._wave_bytes_max = ctx.config.wave_bytes_max
         self._plans: dict[str, bytes] = {}
@@ -80,7 +82,7 @@ class MembershipPlanner(Part):
 
         Raises:
             BadRequest: the changes are invalid, or would lose data.
-            LevelTooLow: they make a node a gateway, and the cluster is at feature level 1.
+            LevelTooLow: the cluster's feature level does not support them.
             Overloaded: too many plans are being computed.
         """
         survey = await self._progress_poller.poll_cluster()
@@ -104,7 +106,10 @@ class MembershipPlanner(Part):
             raise BadRequest(
                 f"the cluster has changed since plan {plan} was created; create a new plan"
             )
-        await self._decide(survey.placement, after)
+        if changes.quorum_unit is msgspec.UNSET:
+            await self._decide(survey.placement, after)
+        else:
+            await self._unit_switch.switch_to(changes.quorum_unit)
         return preview
 
     async def abort(self) -> MoveStatus:
@@ -135,6 +140,8 @@ class MembershipPlanner(Part):
 
         if 0 in changes.weight.values():
             self._view.require_feature(Feature.MACHINES)
+        if changes.quorum_unit == "machine":
+            self._view.require_feature(Feature.MACHINE_QUORUMS)
         if self._planning_count >= PLANNING_MAX:
             raise Overloaded(
                 f"{self._view.me} is already computing {PLANNING_MAX} plans; try again later"
