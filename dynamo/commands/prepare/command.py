@@ -17,6 +17,7 @@ from dynamo.commands.prepare.directory import (
 )
 from dynamo.commands.prepare.site import (
     PORTS,
+    PROCESSES_MAX,
     PrepareArguments,
     PreparedCluster,
     new_deployment,
@@ -40,6 +41,9 @@ _PARTITIONS_ADVICE: Final = (
     "The number of partitions cannot be changed later, and must be the same in linked regions."
     " Choose a power of two close to 50 per expected node: 256 for up to 10 nodes, or 1024 for 20."
 )
+_PARTITIONS_PER_NODE: Final = 50
+_PARTITIONS_PER_NODE_MIN: Final = 20
+_DERIVED_PARTITIONS_MAX: Final = 4096
 
 _F = TypeVar("_F", bound=Callable[..., object])
 
@@ -65,10 +69,11 @@ def _port_options(command: _F) -> _F:
 @click.command(
     epilog="""\b
 Examples:
-  dynamo prepare shop 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.10
+  dynamo prepare shop 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.10 --processes 4
   dynamo prepare shop db1=rack1 db2=rack2 db3=rack3 --partitions 1024
-  dynamo prepare shop 10.0.0.4      # add a node
-  dynamo prepare shop --without n2  # after n2 has left the cluster"""
+  dynamo prepare shop 10.0.0.4       # add a machine
+  dynamo prepare shop --processes 8  # use more cores
+  dynamo prepare shop --without n2   # after n2 has left the cluster"""
 )
 @click.option(
     "--balancer",
@@ -84,19 +89,30 @@ Examples:
     metavar="NUMBER",
     help="Number of ring partitions. It cannot be changed later, and must be the same in linked"
     " regions. Choose a power of two close to 50 per expected node: 256 for up to 10 nodes, or 1024"
-    " for 20. If omitted for a new cluster, the command prompts for it.",
+    " for 20. If omitted for a new cluster, the command prompts for it, or derives it from"
+    " --processes.",
+)
+@click.option(
+    "--processes",
+    type=click.IntRange(1, PROCESSES_MAX),
+    metavar="N",
+    help="Run N nodes, ideally one per CPU core, on each HOST, or on all machines if none is"
+    " listed. In a new cluster, quorums then count machines. By default, an added machine runs as"
+    " many as the previous one.",
 )
 @click.option(
     "--without",
     multiple=True,
     metavar="NODE",
-    help="Remove a node that has left the cluster from the node lists. Can be repeated.",
+    help="Remove a machine (n2) or an additional node (n2-4) that has left the cluster from the"
+    " node lists. Can be repeated.",
 )
 @_port_options
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path), metavar="NAME")
 @click.argument("machines", nargs=-1, metavar="[HOST[=ZONE]]...")
 def prepare(
     balancers: Sequence[str],
+    processes: int | None,
     without: Sequence[str],
     directory: Path,
     machines: Sequence[str],
@@ -104,19 +120,20 @@ def prepare(
 ) -> None:
     """Generate deployment files with TLS and authentication.
 
-    Creates the directory NAME, which contains a subdirectory for the node on each HOST, the initial
+    Creates the directory NAME, which contains a subdirectory for each HOST, the initial
     credentials, and configuration for HAProxy, Prometheus and a nightly dump. The command does not
     connect to any machine. A ZONE is a failure domain, such as a rack.
 
-    To add a node, run the command again with the new HOST. This updates the node lists, and leaves
-    the other nodes' subdirectories and all secrets unchanged. To renew the certificates, run
-    `dynamo cert create NAME`.
+    To add machines or cores, run the command again with the new HOST or a higher --processes. This
+    updates the node lists, and leaves the existing nodes' settings and all secrets unchanged. To
+    renew the certificates, run `dynamo cert create NAME`.
     """
     wish = PrepareArguments(
         machines=[*map(parse_machine, machines)],
         balancers=[*map(parse_host, balancers)],
         without=without,
         fixed={name: value for name, value in fixed.items() if value is not None},
+        processes=processes,
     )
     try:
         with open_deployment(directory) as before:
@@ -142,6 +159,27 @@ def prepare(
             f" {directory / path}.new into it, then delete the .new file.",
             err=True,
         )
+    if site.processes and (written.nodes or written.expanded):
+        _warn_of_few_partitions(site)
+
+
+def _warn_of_few_partitions(site: PreparedCluster) -> None:
+    partitions = site.fixed["partitions"]
+    nodes = len(site.members)
+    if partitions < _PARTITIONS_PER_NODE_MIN * nodes:
+        click.echo(
+            f"Warning: {partitions} partitions are fewer than {_PARTITIONS_PER_NODE_MIN} for each"
+            f" of {nodes} nodes, so the load may be uneven. More partitions require a new cluster.",
+            err=True,
+        )
+
+
+def _partitions_for(nodes: int) -> int:
+    """A partition count that leaves room for the cluster to grow."""
+    partitions = ClusterConfig().partitions
+    while partitions < min(_PARTITIONS_PER_NODE * nodes, _DERIVED_PARTITIONS_MAX):
+        partitions *= 2
+    return partitions
 
 
 def _new_site(directory: Path, wish: PrepareArguments) -> PreparedCluster:
@@ -149,6 +187,8 @@ def _new_site(directory: Path, wish: PrepareArguments) -> PreparedCluster:
     site = new_deployment(name, wish, usual)
     if "partitions" in wish.fixed:
         return site
+    if wish.processes:
+        return new_deployment(name, wish, _partitions_for(len(site.members)))
     if not (sys.stdin and sys.stdin.isatty()):
         raise click.UsageError(f"a new cluster requires --partitions. {_PARTITIONS_ADVICE}")
     shown = [f"Preparing new cluster {name}. The cluster and node names cannot be changed later."]
@@ -164,14 +204,27 @@ def _node_lines(
 ) -> Iterator[str]:
     for node in nodes:
         machine = site.nodes[node]
-        yield f"  {directory / node}: for {machine.host}{machine.zone and f' in {machine.zone}'}"
+        line = f"  {directory / node}: for {machine.host}{machine.zone and f' in {machine.zone}'}"
+        if site.process_count(node) > 1:
+            line += f", {site.process_count(node)} processes"
+        yield line
+
+
+def _ports_line(site: PreparedCluster) -> str:
+    processes = max(map(site.process_count, site.nodes))
+    uses = []
+    for name, users in _PORT_OF.items():
+        first = site.fixed[name]
+        ports = f"{first}-{first + processes - 1}" if processes > 1 else str(first)
+        uses.append(f"{ports} for {users}")
+    return f"Ports: {', '.join(uses)}."
 
 
 def _new_cluster_lines(directory: Path, site: PreparedCluster) -> Iterator[str]:
     yield f"Prepared cluster {site.name} with {site.fixed['partitions']} partitions."
     yield from _node_lines(site, [*site.nodes], directory)
     yield f"  {directory / 'logins'}: credentials for the users {', '.join(USERS)}"
-    yield f"Ports: {', '.join(f'{site.fixed[port]} for {who}' for port, who in _PORT_OF.items())}."
+    yield _ports_line(site)
     yield f"Applications need {directory / 'logins/app.login'} and {directory / 'ca.pem'}."
     yield f"For Redis clients in Sentinel mode, the master name is {site.name}."
     yield (
@@ -183,8 +236,11 @@ def _new_cluster_lines(directory: Path, site: PreparedCluster) -> Iterator[str]:
 def _change_lines(
     directory: Path, before: PreparedCluster, site: PreparedCluster, written: WrittenFiles
 ) -> Iterator[str]:
-    yield f"Nodes in cluster {site.name}: {', '.join(site.nodes)}."
-    yield from _node_lines(site, written.nodes, directory)
+    yield f"Nodes in cluster {site.name}: {', '.join(member.node_id for member in site.members)}."
+    changed = [*written.expanded, *written.nodes]
+    yield from _node_lines(site, changed, directory)
+    if site.processes and changed:
+        yield _ports_line(site)
     if written.files:
         yield f"Updated in {directory}: {', '.join(written.files)}."
     for host in site.balancers[len(before.balancers) :]:
@@ -201,15 +257,27 @@ def _next_steps(
     def path(*names: str) -> str:
         return shlex.quote(str(directory.joinpath(*names)))
 
+    admin = f". {shlex.quote(os.path.abspath(directory / ADMIN_FILE))}"
+    changed = [*written.expanded, *written.nodes]
     steps = []
-    for node in written.nodes:
+    if not is_new and any(site.process_count(node) > 1 for node in changed):
+        steps.append(admin)
+        if not written.counts_machines:  # first, so that no machine ever forms a quorum alone
+            steps.append("dynamo cluster change --quorum-unit machine")
+    for node in changed:
         host = site.nodes[node].host
         target = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
         steps.append(f"scp -r {path(node)} {target} && ssh {host} {node}/{INSTALL}")
-    admin = f". {shlex.quote(os.path.abspath(directory / ADMIN_FILE))}"
-    if written.nodes and not is_new:
-        newest = Address(site.nodes[written.nodes[-1]].host, site.fixed["http_port"])
-        steps += [admin, f"dynamo status --wait-s 60 --node {shlex.quote(f'https://{newest}')}"]
+        if node in written.expanded:
+            steps.append(
+                "dynamo status --wait-s 600 && dynamo hints wait"
+                f" && ssh {host} systemctl restart dynamo"
+            )
+    if changed and not is_new:
+        newest = Address(site.nodes[changed[-1]].host, site.fixed["http_port"])
+        if admin not in steps:
+            steps.append(admin)
+        steps.append(f"dynamo status --wait-s 60 --node {shlex.quote(f'https://{newest}')}")
     touched = {Path(file).parent.name for file in (*written.files, *written.edited)}
     folders = ["haproxy", "prometheus", "dump"]
     if is_new:

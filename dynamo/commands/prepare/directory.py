@@ -25,9 +25,11 @@ from dynamo.commands.prepare.site import PreparedCluster, validate_deployment
 from dynamo.commands.prepare.texts import (
     INSTALL,
     SETTINGS_FILE,
+    UNIT_FILE,
     USERS,
     render_node_files,
     render_shared_files,
+    unit_with_processes,
 )
 from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
@@ -37,12 +39,14 @@ from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import load
 from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, CertificateAuthority, hosts_in_certificate
-from dynamo.tls.names import CA_FILE
+from dynamo.tls.names import CA_FILE, NODE_FILE
 
 SITE_FILE: Final = "prepared.json"
 
 _SEEDS_MAX: Final = 3
 _SCRIPT_MODE: Final = 0o700
+_OPTIONAL_FIELDS: Final = ("processes", "retired")
+"""Omitted from `SITE_FILE` while unused, so that earlier releases can still read the file."""
 
 
 @dataclass
@@ -53,11 +57,15 @@ class WrittenFiles:
         nodes: the nodes whose folders were created.
         files: the new or changed files that belong to no node, such as HAProxy's.
         edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
+        expanded: the existing machines that received more processes.
+        counts_machines: whether the settings files have `quorum_unit = "machine"`.
     """
 
     nodes: list[str]
     files: list[str] = field(default_factory=list)
     edited: list[str] = field(default_factory=list)
+    expanded: list[str] = field(default_factory=list)
+    counts_machines: bool = False
 
 
 @contextmanager
@@ -113,7 +121,11 @@ def _read_site(directory: Path) -> PreparedCluster:
 
 def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenFiles:
     """Make the directory of a new cluster. Raises `ConfigError` and `OSError`."""
-    cluster = ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
+    cluster = ClusterConfig(
+        name=site.name,
+        partitions=site.fixed["partitions"],
+        quorum_unit="machine" if site.processes else "node",
+    )
     # An existing directory is filled, not replaced: it may be a mount point, a symlink or the
     # shell's working directory.
     is_there = directory.exists()
@@ -136,7 +148,7 @@ def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenF
 def update_cluster_directory(
     directory: Path, before: PreparedCluster, site: PreparedCluster
 ) -> WrittenFiles:
-    """Add the folders of new nodes, and regenerate the shared files.
+    """Add new machines and processes, and regenerate the shared files.
 
     Raises like `create_cluster_directory`.
     """
@@ -156,8 +168,34 @@ def update_cluster_directory(
         # Only existing nodes are seeds, so a new node cannot found a separate cluster.
         written = _fill_draft(draft, directory, site, cluster, new=new, seeds=old)
         beside = [f"{path}.new" for path in written.edited]
-        _move_all([*written.files, *beside, *new, SITE_FILE], draft, directory)
+        process_files = []
+        for node in old:
+            if site.process_count(node) > before.process_count(node):
+                process_files += _draft_processes(draft, directory, site, node)
+                written.expanded.append(node)
+        _move_all([*written.files, *beside, *new, *process_files, SITE_FILE], draft, directory)
     return written
+
+
+def _draft_processes(draft: Path, directory: Path, site: PreparedCluster, node: str) -> list[str]:
+    """Draft the files that give an existing machine more processes, and return their paths.
+
+    The machine keeps its settings and its existing certificates.
+    """
+    processes = site.process_count(node)
+    unit_path = f"{node}/{UNIT_FILE}"
+    try:
+        unit = unit_with_processes(os.fsdecode((directory / unit_path).read_bytes()), processes)
+    except ConfigError as error:
+        raise ConfigError(f"{directory / unit_path}: {error}") from error
+    _write(draft / unit_path, unit)
+    hosts = hosts_in_certificate(directory / node) or [site.nodes[node].host, *site.balancers]
+    CertificateAuthority(draft, site.name, datetime.now(UTC)).issue(node, hosts, processes)
+    paths = [unit_path]
+    for number in range(2, processes + 1):
+        if not (directory / node / str(number) / NODE_FILE).exists():
+            paths += [f"{node}/{number}/{name}" for name in (CA_FILE, NODE_FILE)]
+    return paths
 
 
 def _move_all(paths: list[str], draft: Path, directory: Path) -> None:
@@ -216,13 +254,13 @@ def _fill_draft(
     seeds: list[str],
 ) -> WrittenFiles:
     """Write the new and changed files to the draft directory."""
-    written = WrittenFiles(new)
+    written = WrittenFiles(new, counts_machines=cluster.quorum_unit == "machine")
     try:
         authority = CertificateAuthority(draft, site.name, datetime.now(UTC))
     except ConfigError as error:  # name the user's files, not their copies in the draft
         raise ConfigError(str(error).replace(str(draft), str(directory))) from error
     for node in new:
-        authority.issue(node, [site.nodes[node].host, *site.balancers])
+        authority.issue(node, [site.nodes[node].host, *site.balancers], site.process_count(node))
         for name, text in render_node_files(site, node, cluster, seeds[:_SEEDS_MAX]).items():
             _write(draft / node / name, text)
     digests = {}
@@ -234,7 +272,10 @@ def _fill_draft(
         is_edited = there not in (None, site.digests.get(path))
         (written.edited if is_edited else written.files).append(path)
         _write(draft / f"{path}{'.new' if is_edited else ''}", text)
-    record = msgspec.json.encode(msgspec.structs.replace(site, digests=digests))
+    stored = msgspec.structs.asdict(site) | {"digests": digests}
+    record = msgspec.json.encode(
+        {name: value for name, value in stored.items() if value or name not in _OPTIONAL_FIELDS}
+    )
     write_atomically(draft / SITE_FILE, msgspec.json.format(record) + b"\n")
     return written
 

@@ -4,16 +4,19 @@ import ipaddress
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import pairwise
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.core.ids import is_node_id
+from dynamo.core.ids import Address, is_node_id, process_node_id
 from dynamo.errors import ConfigError
 
 MACHINES_MIN: Final = 3
 """The fewest machines in a new cluster: one for each replica of a key."""
+
+PROCESSES_MAX: Final = 256
 
 PORTS: Final = {"http_port": 8098, "redis_port": 6379, "rpc_port": 9098, "link_port": 9198}
 
@@ -22,10 +25,22 @@ _HOST_NAME: Final = re.compile(rf"(?=.{{1,253}}\Z)({_LABEL}\.)*(?!\d+\Z){_LABEL}
 
 
 class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where one node runs. `zone` is empty in a cluster without zones."""
+    """Where one or more nodes run. `zone` is empty in a cluster without zones."""
 
     host: str
     zone: str = ""
+
+
+class Process(NamedTuple):
+    """One node of a machine. `number` counts from 1."""
+
+    node_id: str
+    host: str
+    number: int
+
+    def address(self, first_port: int) -> Address:
+        """The address of this process, given the port of the machine's first process."""
+        return Address(self.host, first_port + self.number - 1)
 
 
 class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -34,10 +49,12 @@ class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     Attributes:
         name: of the cluster.
         fixed: `partitions` and the ports, which only the first run chooses.
-        nodes: by id, the oldest first.
+        nodes: the machines, oldest first. A machine is named after its first node.
         named: how many node ids were ever assigned. A removed node's id cannot be reused.
         balancers: the hosts of the load balancers.
         digests: by path, the SHA-256 of each shared file as it was last generated.
+        processes: by machine, its process count, if that was ever set.
+        retired: the additional nodes, such as n1-2, that have left the cluster.
     """
 
     name: str
@@ -46,6 +63,23 @@ class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     named: Annotated[int, msgspec.Meta(le=100_000)] = 0
     balancers: tuple[str, ...] = ()
     digests: dict[str, str] = {}
+    processes: dict[str, Annotated[int, msgspec.Meta(ge=1, le=PROCESSES_MAX)]] = {}
+    retired: tuple[str, ...] = ()
+
+    def process_count(self, machine: str) -> int:
+        """The number of processes that a machine starts."""
+        return self.processes.get(machine, 1)
+
+    @property
+    def members(self) -> list[Process]:
+        """All nodes. The machines alternate, so a retry on the next node avoids a dead machine."""
+        processes = [
+            Process(process_node_id(name, number), machine.host, number)
+            for name, machine in self.nodes.items()
+            for number in range(1, self.process_count(name) + 1)
+        ]
+        processes.sort(key=lambda process: process.number)
+        return [process for process in processes if process.node_id not in self.retired]
 
     @property
     def assigned_node_ids(self) -> set[str]:
@@ -57,13 +91,14 @@ class PrepareArguments(NamedTuple):
     """The arguments of one run.
 
     `fixed` has the partition count and the ports that the user gave. They cannot change after the
-    first run.
+    first run. `processes` applies to `machines`, or to every machine if none is listed.
     """
 
     machines: Sequence[Machine] = ()
     balancers: Sequence[str] = ()
     without: Sequence[str] = ()
     fixed: Mapping[str, int] = {}
+    processes: int | None = None
 
 
 def parse_host(text: str) -> str:
@@ -101,6 +136,10 @@ def validate_deployment(site: PreparedCluster) -> PreparedCluster:
         raise ConfigError(f"{highest} is not a valid port")
     if not site.nodes.keys() <= site.assigned_node_ids:
         raise ConfigError(f"it lists nodes outside the {site.named} assigned node IDs")
+    if not site.processes.keys() <= site.nodes.keys():
+        raise ConfigError("it has a process count for an unknown machine")
+    if site.nodes.keys() & site.retired:
+        raise ConfigError("it lists a machine's first node as retired")
     if not is_node_id(site.name):
         raise ConfigError(f"{site.name!r:.80} is not a valid cluster name")
     nodes = {
@@ -140,8 +179,7 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
         raise ConfigError(
             f"{site.name} was prepared with {_options_text(kept)}, which cannot be changed"
         )
-    if unknown := [node for node in wish.without if node not in site.assigned_node_ids]:
-        raise ConfigError(f"unknown node {unknown[0]!r:.80}; the nodes are {', '.join(site.nodes)}")
+    retired = _retired_processes(site, wish.without)
     nodes = {node: machine for node, machine in site.nodes.items() if node not in wish.without}
     if site.nodes and not nodes:
         raise ConfigError("cannot remove every node from the cluster")
@@ -177,7 +215,58 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
         raise ConfigError(
             f"{both[0]} cannot be both a node and a load balancer, because they use the same ports"
         )
-    return replace(site, nodes=nodes, named=named, balancers=balancers)
+    processes = _process_counts(site, nodes, wish)
+    _require_port_ranges(site, max(processes.values(), default=1))
+    return replace(
+        site, nodes=nodes, named=named, balancers=balancers, processes=processes, retired=retired
+    )
+
+
+def _retired_processes(site: PreparedCluster, without: Sequence[str]) -> tuple[str, ...]:
+    members = [process.node_id for process in site.members]
+    retired = list(site.retired)
+    for node in without:
+        if node in site.assigned_node_ids or node in retired:
+            continue
+        if node not in members:
+            raise ConfigError(f"unknown node {node!r:.80}; the nodes are {', '.join(members)}")
+        retired.append(node)
+    return tuple(retired)
+
+
+def _process_counts(
+    before: PreparedCluster, machines: Mapping[str, Machine], wish: PrepareArguments
+) -> dict[str, int]:
+    """The counts after this run. By default, a new machine has that of the newest existing one."""
+    listed_hosts = {machine.host for machine in wish.machines}
+    newest = next(reversed(before.nodes), "")
+    counts = {}
+    for name, machine in machines.items():
+        count = before.processes.get(name if name in before.nodes else newest)
+        if wish.processes and (machine.host in listed_hosts or not listed_hosts):
+            if wish.processes < before.process_count(name):
+                last = process_node_id(name, before.process_count(name))
+                raise ConfigError(
+                    f"{machine.host} has {count} processes, and --processes {wish.processes} would"
+                    " abandon the data of the others. To run fewer, retire them with `dynamo"
+                    f" cluster change --leave {last}`, then use --without {last} instead"
+                )
+            count = wish.processes
+        if count is not None:
+            counts[name] = count
+    return counts
+
+
+def _require_port_ranges(site: PreparedCluster, processes: int) -> None:
+    ports = {name: site.fixed[name] for name in PORTS}
+    starts = sorted({*ports.values(), 65536})
+    available = min(following - start for start, following in pairwise(starts))
+    if processes > available:
+        raise ConfigError(
+            f"{processes} processes require {processes} consecutive ports of each kind, but"
+            f" {_options_text(ports)} leave room for {available}. Use fewer processes, or choose"
+            " other ports for a new cluster"
+        )
 
 
 def _options_text(values: Mapping[str, int]) -> str:

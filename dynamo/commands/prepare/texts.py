@@ -10,6 +10,7 @@ from typing import Final
 from dynamo.commands.prepare.site import PORTS, PreparedCluster
 from dynamo.commands.samples import read_sample
 from dynamo.core.ids import Address
+from dynamo.errors import ConfigError
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import toml_value
 
@@ -17,6 +18,7 @@ INSTALL: Final = "install"
 """The script in each folder that puts its files in place."""
 
 SETTINGS_FILE: Final = "node.toml"
+UNIT_FILE: Final = "dynamo.service"
 ADMIN_FILE: Final = "admin.env"
 
 USERS: Final = ("admin", "app", "prometheus", "dump")
@@ -50,9 +52,34 @@ def render_node_files(
         lines += ["", f"[{title}]", *(f"{key} = {toml_value(it)}" for key, it in table.items())]
     return {
         SETTINGS_FILE: "\n".join(lines) + "\n",
-        "dynamo.service": read_sample("dynamo.service"),
+        UNIT_FILE: unit_with_processes(read_sample(UNIT_FILE), site.process_count(node)),
         INSTALL: read_sample("install/node.sh"),
     }
+
+
+def unit_with_processes(unit: str, processes: int) -> str:
+    """Set the process count in a systemd unit, preserving a user's other edits.
+
+    Raises:
+        ConfigError: the unit's command is not recognized, or it starts more processes.
+    """
+    commands = [*re.finditer(r"(?m)^[ \t]*ExecStart *=.*\bdynamo serve\b[^\r\n]*", unit)]
+    unrecognized = ConfigError(
+        "cannot set the process count; write the command as one line of the form"
+        " `ExecStart=/opt/dynamo/bin/dynamo serve ...`, without quotes or variables"
+    )
+    if len(commands) != 1:
+        raise unrecognized
+    (command,) = commands
+    option = re.search(r"\s+--processes[=\s]+([0-9]{1,9})(?!\S)", command[0])
+    remainder = command[0].replace(option[0], "", 1) if option else command[0]
+    if re.search(r"""--processes|[\\$"';]""", remainder):
+        raise unrecognized
+    if option and int(option[1]) > processes:
+        raise ConfigError(f"it already starts {option[1]} processes; specify at least that many")
+    if processes == 1:
+        return unit
+    return f"{unit[: command.start()]}{remainder} --processes {processes}{unit[command.end() :]}"
 
 
 def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str]:
@@ -60,7 +87,7 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
 
     The paths are relative to `directory`, which must be absolute.
     """
-    addresses = [str(_address(site, node, "http_port")) for node in site.nodes]
+    addresses = [str(process.address(site.fixed["http_port"])) for process in site.members]
     variables = {
         "DYNAMO_NODES": ",".join(f"https://{address}" for address in addresses),
         "DYNAMO_LOGIN_FILE": str(directory / "logins/admin.login"),
@@ -100,11 +127,15 @@ def _haproxy_config(site: PreparedCluster) -> str:
 
     def for_all(line: re.Match[str]) -> str:
         start, port, end = line.groups()
-        return "".join(
-            f"{start.replace('n1', node)}{Address(machine.host, int(port))}"
-            + end.replace("n1", node)
-            for node, machine in site.nodes.items()
-        )
+        lines = []
+        for process in site.members:
+            options = end.replace("n1", process.node_id)
+            if process.number > 1:  # `default-server` has the first process's health check port
+                check_port = process.address(site.fixed["http_port"]).port
+                options = options.replace(" check", f" check port {check_port}", 1)
+            server = start.replace("n1", process.node_id)
+            lines.append(f"{server}{process.address(int(port))}{options}")
+        return "".join(lines)
 
     return re.sub(r"( +server n1\S* )10\.0\.0\.1:(\d+)(.*\n)", for_all, text)
 
