@@ -11,6 +11,7 @@ from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.commands.key_options import help_examples
+from dynamo.commands.machine_names import expand_machine_names, has_machine_names, is_machine
 from dynamo.commands.moves_printing import print_move_status, print_plan_preview
 from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.upgrade import upgrade
@@ -40,7 +41,7 @@ def _split_commas(given: Sequence[str]) -> list[str]:
 
 
 def _parse_node(name: str) -> str:
-    if not is_node_id(name):
+    if not is_node_id(name) and not is_machine(name):
         raise click.BadParameter(f"{name!r} is not a valid node ID")
     return name
 
@@ -62,7 +63,13 @@ def _parse_pairs(
 def _parse_successors(
     ctx: click.Context, option: click.Parameter, given: Sequence[str]
 ) -> dict[str, str]:
-    return {old: _parse_node(new) for old, new in _parse_pairs(ctx, option, given).items()}
+    successors = {old: _parse_node(new) for old, new in _parse_pairs(ctx, option, given).items()}
+    for old, new in successors.items():
+        if is_machine(old) != is_machine(new):
+            raise click.BadParameter(
+                f"expected two nodes or machine:OLD=machine:NEW, got {old!r} and {new!r}"
+            )
+    return successors
 
 
 def _parse_weights(
@@ -87,6 +94,7 @@ cluster.add_command(upgrade)
 Examples:
   dynamo cluster change --leave n4,n5
   dynamo cluster change --replace n2=n6 --weight n3=2
+  dynamo cluster change --replace machine:n2=machine:n4
   dynamo cluster change --commit 8f3a02c1"""
 )
 @with_node_options
@@ -159,6 +167,9 @@ def change(
 
     Prints a plan that combines all the specified changes. No member is changed until you pass the
     plan's ID to --commit. If you do not specify any changes, the plan rebalances the ring.
+
+    In place of a node, specify machine:NAME for all nodes of a machine. A machine and its
+    replacement may run different numbers of nodes.
     """
     if quorum_unit is not None:
         if plan is not None or any(changes.values()):
@@ -167,6 +178,9 @@ def change(
             )
         answer = _ask(urls, lambda client: _switch_quorum_unit(client, quorum_unit))
     elif plan is None:
+        if has_machine_names(changes):
+            now = parse_report(_ask(urls, Client.cluster), MoveStatus)
+            changes = expand_machine_names(changes, now)
         answer = _ask(urls, lambda client: client.plan_changes(changes))
     elif any(changes.values()):
         raise click.UsageError(

@@ -1,4 +1,4 @@
-"""`dynamo remove`: removes a node from the cluster for good."""
+"""`dynamo remove`: removes a node or machine from the cluster for good."""
 
 import asyncio
 from collections.abc import Sequence
@@ -9,6 +9,7 @@ import msgspec
 
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
+from dynamo.commands.machine_names import is_machine, nodes_of_machine
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
@@ -22,7 +23,7 @@ class _RingReport(msgspec.Struct):
     ring_num_partitions: Annotated[int, msgspec.Meta(ge=1)]
 
 
-@click.command(epilog="\b\nExample:\n  dynamo remove n3")
+@click.command(epilog="\b\nExamples:\n  dynamo remove n3\n  dynamo remove machine:n3")
 @with_node_options
 @click.option(
     "--force",
@@ -37,38 +38,55 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
     The other nodes take over its partitions and copy the data from the remaining replicas. The name
     NODE cannot be reused: to rejoin, the machine needs a new node_id and an empty data directory.
     If the node is still running, use `dynamo cluster change --leave NODE` instead, which transfers
-    its data first.
+    its data first. Specify machine:NAME as NODE to remove all nodes of a machine.
 
     This command does not require a majority of the nodes. If the removal loses keys, it only prints
     a warning, whereas `dynamo cluster change --dead` fails.
     """
-    asyncio.run(_warn_of_loss(urls, node))
+    nodes = [node]
+    if is_machine(node):
+        nodes = asyncio.run(_removable_nodes(urls, node, even_if_up=force))
+    asyncio.run(_warn_of_loss(urls, node, nodes))
     if not yes:
-        click.confirm(f"Permanently remove {node}?", abort=True)
-    asyncio.run(_remove(urls, node, even_if_up=force))
-    click.echo(
-        f"removed {node}; other nodes will take over its partitions and rebuild them from the"
-        " remaining replicas"
-    )
+        click.confirm(f"Permanently remove {', '.join(nodes)}?", abort=True)
+    asyncio.run(_remove(urls, nodes, even_if_up=force))
 
 
-async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
-    """Warn if removing the node would lose keys or replicas, or if the cluster cannot tell."""
+async def _removable_nodes(urls: Sequence[str], machine: str, *, even_if_up: bool) -> list[str]:
+    """A machine's nodes. All are checked first, so that a live machine is not partly removed."""
+    async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
+        status = parse_report(await client.cluster(), MoveStatus)
+    nodes = nodes_of_machine(machine, status)
+    silent = {share.node for share in status.nodes if share.bytes_now is None}
+    running = [node for node in nodes if node not in silent]
+    if running and not even_if_up:
+        raise click.ClickException(
+            f"{machine} is still running {', '.join(running)}, and removing it would lose any data"
+            f" stored only there; use `dynamo cluster change --leave {machine}` to transfer its"
+            " data and then remove it"
+        )
+    return nodes
+
+
+async def _warn_of_loss(urls: Sequence[str], name: str, nodes: Sequence[str]) -> None:
+    """Warn if removing the nodes would lose keys or replicas, or if the cluster cannot tell."""
+    unknown = f"could not determine whether {name} holds the last replica of any keys"
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX, **given_credential_options()) as client:
             status = parse_report(await client.cluster(), MoveStatus)
             partitions = parse_report(await client.stats(), _RingReport).ring_num_partitions
     except DynamoError:
-        click.echo(
-            f"could not determine whether {node} holds the last replica of any keys", err=True
-        )
+        click.echo(unknown, err=True)
         return
-    if last := sum(share.last_copies for share in status.nodes if share.node == node):
-        message = f"in {pluralize(last, 'partition')}, {node} holds the last replica of the keys"
+    if last := sum(share.last_copies for share in status.nodes if share.node in nodes):
+        message = f"in {pluralize(last, 'partition')}, {name} holds the last replica of the keys"
         click.echo(f"{message} with the lowest n_val; removing it will lose those keys", err=True)
+    elif len(nodes) > 1 and _may_hide_last_copies(status, nodes):
+        click.echo(unknown, err=True)
     members = {share.node for share in status.nodes if share.state not in ("waiting", "dead")}
-    replicas, left = status.copies // partitions, len(members) - 1
-    if node in members and left < replicas:
+    replicas = status.copies // partitions
+    left = len(members.difference(nodes))
+    if not members.isdisjoint(nodes) and left < replicas:
         click.echo(
             f"{pluralize(left, 'member')} will remain, fewer than n_val: keys will lose a replica,"
             f" and requests that require {replicas} nodes will fail until you add a node",
@@ -76,6 +94,21 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
         )
 
 
-async def _remove(urls: Sequence[str], node: str, *, even_if_up: bool) -> None:
+def _may_hide_last_copies(status: MoveStatus, nodes: Sequence[str]) -> bool:
+    """Whether a machine's nodes may together hold all remaining replicas of a key.
+
+    `last_copies` counts only sole replicas. A key has a replica on another machine, unless that
+    replica was lost or has yet to move there.
+    """
+    others = [share for share in status.nodes if share.node not in nodes]
+    return bool(status.moves) or any(share.state == "dead" or share.refills for share in others)
+
+
+async def _remove(urls: Sequence[str], nodes: Sequence[str], *, even_if_up: bool) -> None:
     async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
-        await client.remove(node, even_if_up=even_if_up)
+        for node in nodes:
+            await client.remove(node, even_if_up=even_if_up)
+            click.echo(
+                f"removed {node}; other nodes will take over its partitions and rebuild them from"
+                " the remaining replicas"
+            )

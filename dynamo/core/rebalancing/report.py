@@ -112,6 +112,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         copies_moving: The number of copies that have yet to be transferred.
         copies_done: The number of copies that have been transferred.
         waiting: The nodes that have not been admitted yet.
+        waiting_machines: The machine of each waiting node that is not a member yet.
         waits: The nodes that are blocking the rebalance.
         zones_shared: The partitions that have two replicas in one zone and none in another.
         resize_due: Whether the placement has yet to be adjusted for a changed `n_val` or a new
@@ -133,6 +134,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     nodes: list[NodeShare]
     resize_due: bool = False
     notes: list[str] = []
+    waiting_machines: dict[NodeId, str] = {}
 
     @property
     def is_settled(self) -> bool:
@@ -190,6 +192,7 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         bytes_left=left.total() * each_bytes,
         left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
         waiting=sorted([*survey.non_members, *paused]),
+        waiting_machines={node: seat.machine or node for node, seat in survey.non_members.items()},
         waits=waits,
         majority=Majority(
             needed=min(majority, reached)
