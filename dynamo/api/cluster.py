@@ -32,6 +32,10 @@ class ClusterService:
                 " add nodes, or lower the bucket's n_val"
             )
 
+    def has_counted_machines(self, error: QuorumError) -> bool:
+        """Whether each response that a failed request needed had to come from another machine."""
+        return 1 < error.needed <= self._view.ring.units.machines_max
+
     async def check_upgrade(self) -> UpgradeStatus:
         """Report the obstacles to an upgrade, without changing anything."""
         level, level_max = self._view.level, self._upgrade.level_max

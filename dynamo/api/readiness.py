@@ -8,7 +8,7 @@ quorums for most keys. Asking for all keys would fail every node once two of fiv
 could not tell the larger side of a split from the other. A node that reaches most storing nodes
 passes if it can serve any key, since no other side can do better. A disconnected Redis client may
 find no other node, so it is sent away only by a node that reaches fewer than half of the storing
-nodes.
+nodes. If quorums count machines, so do these fractions.
 
 *Handicaps.* A node that lags, is being refilled or has an expired certificate still serves. It
 sends clients away only while a reachable storing peer has no such handicap, because all nodes can
@@ -117,7 +117,7 @@ class ReadinessCheck:
         """The fraction of the storing nodes that this node reaches."""
         view = self._view
         storing = {view.me, *view.peers()}.intersection(view.ring.nodes)
-        return len(storing & view.reachable) / max(len(storing), 1)
+        return view.ring.units.share_of(view.reachable, storing)
 
     def _why_not_served(self, front_end: FrontEnd, *, with_quorums: bool = True) -> str:
         if reason := self._admin.why_not_serving():
@@ -184,7 +184,8 @@ class ReadinessCheck:
         )
         if 2 * served > view.ring.partitions or (served and self._share_in_reach() > 1 / 2):
             return ""
+        unit = "; quorums count machines" if view.ring.units.are_machines else ""
         return (
             f"the node can reach {len(view.reachable) - 1} of its {len(view.peers())} peers, which"
-            f" meets the default quorums for {served} of {view.ring.partitions} partitions"
+            f" meets the default quorums for {served} of {view.ring.partitions} partitions{unit}"
         )

@@ -13,6 +13,7 @@ from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
+from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.hidden_writes import HiddenWrites
@@ -31,6 +32,13 @@ _EXITS: Final = {
 }
 _COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version", "zone")
 _UNKNOWN: Final = "?"
+_QUORUM_UNIT_NOTES: Final = {
+    "machine": "quorums count machines",
+    "machine_pending": "quorums count machines (pending): dumps and flushes count nodes until"
+    " earlier writes have reached their primaries",
+}
+_MACHINES_TO_RECOMMEND: Final = 3
+"""With fewer machines, default quorums that count them would tolerate no machine's failure."""
 
 
 class _StatusReports(NamedTuple):
@@ -163,6 +171,8 @@ def _print_json(seen: _StatusReports) -> None:
         "hidden_writes": seen.hidden_writes,
         "members": members,
     }
+    if health is not None and health.quorum_unit in _QUORUM_UNIT_NOTES:
+        report["quorum_unit"] = health.quorum_unit
     print_json(msgspec.to_builtins(report))
 
 
@@ -255,6 +265,21 @@ def _notes(seen: _StatusReports) -> Iterator[str]:
         yield f"up to {keys} awaiting collection on {list_nodes(stuck)}: {most.obstacle}"
     if seen.health is not None and seen.health.can_upgrade:
         yield "all nodes support a higher feature level; run `dynamo cluster upgrade` to enable it"
+    if seen.health is not None:
+        yield from _quorum_unit_notes(seen.health)
+
+
+def _quorum_unit_notes(health: Health) -> Iterator[str]:
+    """The quorum unit if it is not the default, or else the advice to change it."""
+    machines = [node.machine or node.node for node in health.nodes if node.partitions]
+    is_advisable = _MACHINES_TO_RECOMMEND <= len(set(machines)) < len(machines)
+    if health.quorum_unit in _QUORUM_UNIT_NOTES:
+        yield _QUORUM_UNIT_NOTES[health.quorum_unit]
+    elif health.quorum_unit == "node" and is_advisable:
+        remedy = "run `dynamo cluster change --quorum-unit machine`"
+        if (health.level or 1) < Feature.MACHINE_QUORUMS.level:
+            remedy = f"finish the upgrade, then {remedy}"
+        yield f"quorums count nodes, so one machine can acknowledge a write alone; {remedy}"
 
 
 def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:

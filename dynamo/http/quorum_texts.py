@@ -6,7 +6,12 @@ from dynamo.errors import OutOfSpace, QuorumError
 
 
 def quorum_explanation(
-    error: QuorumError, parameters: Container[str], *, is_consistent: bool, is_read: bool
+    error: QuorumError,
+    parameters: Container[str],
+    *,
+    is_consistent: bool,
+    is_read: bool,
+    counts_machines: bool = False,
 ) -> str:
     """One line of advice, which suggests only the `parameters` that the endpoint accepts."""
     name = error.what.lower()
@@ -19,7 +24,9 @@ def quorum_explanation(
         counted = "replicas on distinct machines"
     elif is_query or is_consistent or name in ("pr", "pw"):
         counted = "primaries"
-    remedies = ["retry when more nodes are reachable"]
+    if counts_machines and name != "node_confirms":
+        counted += " on distinct machines"
+    remedies = [f"retry when more {'machines' if counts_machines else 'nodes'} are reachable"]
     if name in parameters and not is_consistent:
         if name not in ("r", "w", "dw"):  # some operations require a primary regardless
             remedies.append(f"lower {name} if the request or its bucket sets it")

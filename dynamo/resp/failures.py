@@ -25,7 +25,7 @@ from dynamo.errors import (
 )
 
 
-def error_reply_for(error: DynamoError) -> Failure:
+def error_reply_for(error: DynamoError, *, counts_machines: bool = False) -> Failure:
     """The reply to a command that ended with `error`."""
     if isinstance(error, OutOfSpace):
         if not error.definite:
@@ -36,6 +36,8 @@ def error_reply_for(error: DynamoError) -> Failure:
     message = str(error)
     if isinstance(error, QuorumError):
         message = f"too few replicas ({message}){error.reason and '; '}{error.reason}"
+        if counts_machines:
+            message += "; quorums count machines"
     if not error.definite:
         return Failure(f"ERR outcome unknown: {message}")
     match error:

@@ -75,12 +75,14 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
     """The reply to a command that raised an error."""
     if isinstance(error, Failure):
         return error.with_traceback(None)
+    counts_machines = False
     if isinstance(error, QuorumError):
         client.api.cluster.explain_quorum_error(error)
+        counts_machines = client.api.cluster.has_counted_machines(error)
         if client.api.readiness.databases_without_quorum([client.database]):
             # A disconnect makes the client look for another node; see failover.py.
             client.is_closing = True
-    return error_reply_for(error)
+    return error_reply_for(error, counts_machines=counts_machines)
 
 
 def _key_requests(plan: CommandPlan) -> list[Step]:

@@ -19,8 +19,9 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.zones import spread_over_domains
 from dynamo.core.ids import TAG_BYTE, NodeId, without_generation_tag
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.quorums.requirements import Slots
+from dynamo.core.quorums.requirements import QuorumRequirement, Slots, require_machines
 from dynamo.core.quorums.tally import ReadTally, Tally
+from dynamo.core.quorums.units import QuorumUnits
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
@@ -82,6 +83,10 @@ class PreferenceList:
         """Like `new_tally`, with the rules for "not found" replies."""
         return ReadTally(quorum, slots, self.sets, self.machines, self.machines_max)
 
+    def machine_requirements(self, *requirements: QuorumRequirement) -> list[QuorumRequirement]:
+        """The same requirements in distinct machines; empty unless quorums count machines."""
+        return require_machines(requirements, self.machines, self.machines_max)
+
     def quorum_size_of(self, nodes: Collection[NodeId]) -> int:
         """The highest R or W that replies from these nodes could meet."""
         if self.machines_max:
@@ -98,7 +103,7 @@ class PreferenceList:
         """
         busy = [node for node in self.primaries if node in reachable]
         slots: list[Slot] = []
-        for slot in self.slots:
+        for slot in self._most_constrained_first(reachable) if self.machines_max else self.slots:
             if slot.node in reachable:
                 slots.append(slot)
                 continue
@@ -107,7 +112,19 @@ class PreferenceList:
             if (stand_in := self.best_stand_in(eligible, busy)) is not None:
                 slots.append(Slot(stand_in, slot.node))
                 busy.append(stand_in)
+        if self.machines_max:
+            slots.sort(key=lambda slot: self.primaries.index(slot.stands_in_for or slot.node))
         return tuple(slots)
+
+    def _most_constrained_first(self, reachable: Container[NodeId]) -> Sequence[Slot]:
+        """The slots, starting with those whose own machine cannot provide a stand-in.
+
+        Otherwise a single dead process could take the only machine that can replace a dead machine.
+        """
+        if sum(node not in reachable for node in self.primaries) < 2:
+            return self.slots
+        running = {self.machines[node] for node in self.stand_ins if node in reachable}
+        return sorted(self.slots, key=lambda slot: self.machines[slot.node] in running)
 
     def primaries_missing_from(self, slots: Iterable[tuple[NodeId, NodeId | None]]) -> list[NodeId]:
         """The primaries that are neither in `slots` nor replaced by a stand-in there."""
@@ -177,6 +194,7 @@ class Ring:
         placement: the assignment of partitions to nodes; None before the cluster has one.
         epoch: the placement's epoch; 0 without a placement.
         nodes: the nodes that hold partitions or will, sorted by id.
+        units: counts nodes or machines, as quorums do.
     """
 
     def __init__(self, partitions: int, placement: Placement | None = None) -> None:
@@ -195,12 +213,14 @@ class Ring:
         self._served_partitions: dict[tuple[NodeId, int], frozenset[int]] = {}
         self._staying_nodes: list[NodeId] = []
         self.nodes: tuple[NodeId, ...] = ()
+        self.units = QuorumUnits({}, 0)
         if placement is not None:
             assert len(placement.replicas) == partitions, (
                 "the placement belongs to a different ring"
             )
             self.nodes = tuple(sorted(placement.replica_nodes))
             self._staying_nodes = sorted(placement.staying_members)
+            self.units = QuorumUnits(placement.machines, placement.quorum_machines_max)
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""

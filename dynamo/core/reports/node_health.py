@@ -263,6 +263,7 @@ class ClusterHealthInput(Struct, frozen=True, kw_only=True):
         n_val: the default `n_val`.
         replica_sets: the replica sets for each `n_val` in use.
         quorums: the quorums in use, each with the bucket types and buckets that have them.
+        quorum_machines_max: see `Placement.quorum_machines_max`.
     """
 
     me: NodeId
@@ -271,3 +272,4 @@ class ClusterHealthInput(Struct, frozen=True, kw_only=True):
     replica_sets: Mapping[int, ReplicaSets]
     quorums: Mapping[Quorums, Sequence[str]]
     moving: MoveSummary = MoveSummary()
+    quorum_machines_max: int = 0

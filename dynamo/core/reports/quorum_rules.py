@@ -38,11 +38,18 @@ class _Machine(NamedTuple):
         refilling: primaries that lost their disks. Their answers do not count, yet they are asked,
             so no stand-in replaces them.
         spare: nodes that can stand in.
+        missing: primaries that need a stand-in.
     """
 
     primaries: int
     refilling: int
     spare: int
+    missing: int = 0
+
+    @property
+    def replicas(self) -> int:
+        """The number of all primaries on the machine, whether or not they are usable."""
+        return self.primaries + self.refilling + self.missing
 
 
 _UsableMachines = Sequence[_Machine]
@@ -56,15 +63,25 @@ Most partitions have the same layout, so each layout is evaluated once.
 
 def _after_a_failure(supply: _UsableMachines) -> list[_UsableMachines]:
     """Each distinct list of machines that can remain after one machine fails."""
-    return [[*supply[:i], *supply[i + 1 :]] for i in map(supply.index, {*supply})] or [supply]
+    return [
+        [*supply[:index], _Machine(0, 0, 0, supply[index].replicas), *supply[index + 1 :]]
+        for index in map(supply.index, set(supply))
+    ] or [supply]
 
 
-def _meets_quorum(supply: _UsableMachines, quorum: _Quorum) -> bool:
+def _meets_quorum(supply: _UsableMachines, quorum: _Quorum, machines_max: int) -> bool:
     if isinstance(quorum, ReadQuorum):
         # A stand-in lacks the keys that were written before the failure.
         primaries_min, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
     else:
         primaries_min, has_stand_ins = quorum.pw, quorum.sloppy
+    if machines_max:
+        needed = max(quorum.required_acks, quorum.node_confirms)
+        if not (
+            _fills_slots(supply, primaries_min, machines_max, has_stand_ins=False)
+            and _fills_slots(supply, needed, machines_max, has_stand_ins=has_stand_ins)
+        ):
+            return False
     primaries = sum(one.primaries for one in supply)
     open_slots = max(quorum.n - primaries - sum(one.refilling for one in supply), 0)
     stand_ins = min(open_slots, sum(one.spare for one in supply)) if has_stand_ins else 0
@@ -76,6 +93,28 @@ def _meets_quorum(supply: _UsableMachines, quorum: _Quorum) -> bool:
         and primaries + stand_ins >= quorum.required_acks
         and machines >= quorum.node_confirms
     )
+
+
+def _fills_slots(
+    supply: _UsableMachines, needed: int, machines_max: int, *, has_stand_ins: bool
+) -> bool:
+    """Whether `needed` primaries can reply or be replaced, on enough distinct machines.
+
+    As in `PreferenceList.eligible_stand_ins`, a stand-in is on its primary's machine, or is the
+    only one on a machine without a primary.
+    """
+    owners = [machine for machine in supply if machine.replicas]
+    filled = [machine.primaries for machine in owners]
+    substitutes = 0
+    if has_stand_ins:
+        filled = [machine.primaries + min(machine.missing, machine.spare) for machine in owners]
+        unfilled = sum(max(machine.missing - machine.spare, 0) for machine in owners)
+        others = [machine for machine in supply if machine.spare and not machine.replicas]
+        substitutes = min(unfilled, len(others))
+    spanned = len(filled) - filled.count(0) + substitutes
+    # Until the placement catches up with a higher `n_val`, other nodes hold the extra replicas.
+    slots = min(needed, sum(machine.replicas for machine in owners))
+    return sum(filled) + substitutes >= slots and spanned >= min(needed, machines_max, len(owners))
 
 
 def _supplies(
@@ -91,12 +130,20 @@ def _supplies(
     """
     sizes = Counter(machine_of[node] for node in staying & up)
 
-    def kind_of(live: Set[NodeId]) -> _MachineLayout:
-        found: dict[str, tuple[int, int, int]] = {}
-        for node in live:
-            machine, refills = machine_of[node], node in refilling
-            counted, others, spare = found.get(machine, (0, 0, sizes[machine]))
-            found[machine] = counted + 1 - refills, others + refills, spare - (node in staying)
+    def kind_of(primaries: Set[NodeId]) -> _MachineLayout:
+        found: dict[str, tuple[int, int, int, int]] = {}
+        for node in primaries:
+            machine = machine_of.get(node, node)
+            counted, uncounted, spare, missing = found.get(machine, (0, 0, sizes[machine], 0))
+            if node not in up:
+                missing += 1
+            elif node in refilling:
+                uncounted += 1
+            else:
+                counted += 1
+            if node in up and node in staying:
+                spare -= 1
+            found[machine] = counted, uncounted, spare, missing
         return tuple(sorted((sizes[name], _Machine(*one)) for name, one in found.items()))
 
     def supply_of(kind: _MachineLayout) -> _UsableMachines:
@@ -105,7 +152,7 @@ def _supplies(
 
     kinds, supplies = Counter[_MachineLayout](), Counter[_UsableMachines]()
     for nodes, partitions in sets.items():
-        kinds[kind_of(nodes & up)] += partitions
+        kinds[kind_of(nodes)] += partitions
     for kind, partitions in kinds.items():
         supplies[supply_of(kind)] += partitions
     return supplies
@@ -127,7 +174,8 @@ def count_served_partitions(
     return sum(
         partitions
         for supply, partitions in supplies.items()
-        if _meets_quorum(supply, quorums.read) and _meets_quorum(supply, quorums.write)
+        if _meets_quorum(supply, quorums.read, placement.quorum_machines_max)
+        and _meets_quorum(supply, quorums.write, placement.quorum_machines_max)
     )
 
 
@@ -138,10 +186,12 @@ class QuorumOutlook:
         now: the requests that fail now; empty if none does.
         after_a_failure: the requests that would fail if one more machine failed.
         working: the requests that work although others fail now; empty if none does.
+        counted: what quorums count: "nodes" or "machines".
     """
 
     def __init__(self, seen: HealthSummary) -> None:
         self._evidence = seen
+        self.counted = "machines" if seen.situation.quorum_machines_max > 1 else "nodes"
         # If only some links are broken, judge by the node that reaches the fewest others.
         cut_off = {node: {*vitals.unreached} - seen.away for node, vitals in seen.vitals.items()}
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
@@ -176,19 +226,21 @@ class QuorumOutlook:
 
     def _failing_requests(self, *, failures: int) -> _FailingRequests:
         by_quorums = self._evidence.situation.quorums
+        machines_max = self._evidence.situation.quorum_machines_max
         is_total: _FailingRequests = {}
         for quorums in by_quorums:
             both: dict[str, _Quorum] = {"reads": quorums.read, "writes": quorums.write}
             for kind, quorum in both.items():
                 met = [
-                    _meets_quorum(left, quorum)
+                    _meets_quorum(left, quorum, machines_max)
                     for supply in self._supplies[kind][quorum.n]
                     for left in (_after_a_failure(supply) if failures else [supply])
                 ]
                 if not all(met):
                     # A failure may hit only some partitions, unless too few nodes are left for any.
                     sizes = self._running_per_machine[failures:]
-                    too_few = sum(sizes) < quorum.required_acks or len(sizes) < quorum.node_confirms
+                    machines = max(quorum.node_confirms, min(quorum.required_acks, machines_max))
+                    too_few = sum(sizes) < quorum.required_acks or len(sizes) < machines
                     is_total[kind, quorums] = too_few or not (failures or any(met))
         return is_total
 
@@ -219,9 +271,10 @@ def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
         yield Finding(
             Severity.BAD,
             "Requests are failing",
-            f"Too few nodes are available: {outlook.now} fail.",
+            f"Too few {outlook.counted} are available: {outlook.now} fail.",
             "No. Clients receive 503 errors.",
-            "Bring nodes back online, add nodes, or lower the buckets' quorums (r, w, dw, pr, pw).",
+            f"Bring {outlook.counted} back online, add {outlook.counted}, or lower the buckets'"
+            " quorums (r, w, dw, pr, pw).",
             presses=True,
         )
 

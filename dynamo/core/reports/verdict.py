@@ -54,6 +54,8 @@ class Health(Struct, frozen=True, kw_only=True):
         level: The cluster's feature level, or null if the node runs version 0.1.0.
         can_upgrade: Whether all members support a higher feature level, which
             `dynamo cluster upgrade` enables.
+        quorum_unit: What quorums count: `node`, `machine`, or `machine_pending` while earlier
+            writes may still be on one machine. Null before version 0.10.0.
     """
 
     node: NodeId
@@ -62,6 +64,7 @@ class Health(Struct, frozen=True, kw_only=True):
     epoch: int
     level: int | None = None
     can_upgrade: bool = False
+    quorum_unit: str | None = None
     verdict: Verdict
     nodes: Sequence[NodeHealth]
     moving: MoveSummary

@@ -19,5 +19,9 @@ def explain_quorum_error(
         api.buckets.is_type_active(bucket) and api.buckets.properties(*bucket).consistent
     )
     error.explanation = quorum_explanation(
-        error, parameters, is_consistent=is_consistent, is_read=is_read
+        error,
+        parameters,
+        is_consistent=is_consistent,
+        is_read=is_read,
+        counts_machines=api.cluster.has_counted_machines(error),
     )

@@ -146,7 +146,9 @@ class ClusterReports(Part):
             },
             quorums=quorums_in_use(buckets_in_use(view.properties, vitals.values())),
             moving=moving,
+            quorum_machines_max=view.ring.units.machines_max,
         )
+        placement = view.ring.placement
         return Health(
             node=view.me,
             cluster=self._cluster_name,
@@ -154,6 +156,7 @@ class ClusterReports(Part):
             epoch=view.ring.epoch,
             level=view.level,
             can_upgrade=all(one is not None and one.can > view.level for one in programs.values()),
+            quorum_unit="node" if placement is None else placement.quorum_unit.name.lower(),
             verdict=judge_health(situation),
             nodes=situation.nodes,
             moving=moving,

@@ -172,3 +172,28 @@ async def test_hidden_writes_are_counted_even_if_report_fails(node):
     is_in(node, situation(3, n2={"hidden_writes": 7}))
     node.says("GET /admin/hidden-writes", status=403, body=b"no\n")
     assert "7 concurrent writes" in (await run("status", node.url)).stdout
+
+
+@pytest.mark.parametrize(
+    ("layout", "unit", "is_recommended"),
+    [
+        ("abcabc", "node", True),
+        ("abab", "node", False),
+        ("abc", "node", False),
+        ("abcabc", None, False),
+        ("abcabc", "machine", False),
+        ("abcabc", "machine_pending", False),
+    ],
+)
+async def test_quorum_unit_is_reported_without_failing_check(node, layout, unit, is_recommended):
+    machines = {f"n{number}": machine for number, machine in enumerate(layout, 1)}
+    now = situation(len(layout), machines=machines)
+    now = replace(now, nodes=[replace(member, partitions=4) for member in now.nodes])
+    is_in(node, now, quorum_unit=unit)
+    done = await run("status --check", node.url)
+    shown = None if unit == "node" else unit
+    assert done.exit_code == 0
+    assert ("--quorum-unit machine" in done.stdout) == is_recommended
+    assert ("quorums count machines" in done.stdout) == bool(shown)
+    assert ("pending" in done.stdout) == (unit == "machine_pending")
+    assert json.loads((await run("status --json", node.url)).stdout).get("quorum_unit") == shown

@@ -1,13 +1,18 @@
 """The health report predicts which requests fail, now and after the next failure."""
 
-from hypothesis import given
+from dataclasses import replace
+
+import msgspec
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.placement import PlacementMember, first_placement
+from dynamo.core.cluster.placement import PlacementMember, QuorumUnit, first_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
+from dynamo.core.rebalancing.transitions import founding_placement
 from dynamo.core.reports.health_summary import HealthSummary
-from dynamo.core.reports.quorum_rules import QuorumOutlook
+from dynamo.core.reports.partitions import partitions_per_replica_set
+from dynamo.core.reports.quorum_rules import QuorumOutlook, count_served_partitions
 from dynamo.core.reports.verdict import judge_health
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
@@ -142,3 +147,47 @@ def test_predicted_quorum_failures_match_request_outcomes_on_shared_machines(
             fails = [fails for case in cases for fails in case[kind]]
             assert (kind in prediction) == any(fails)
             assert all(fails) or not (kind in prediction and prediction.startswith("all"))
+
+
+def count_writable_partitions(ring, quorum, up):
+    verdicts = []
+    for partition in range(ring.partitions):
+        preference = ring.preference_list(partition, quorum.n)
+        slots = preference.sloppy_slots_among(up)
+        slots = [slot for slot in slots if quorum.sloppy or not slot.stands_in_for]
+        verdicts.append(preference.new_tally(quorum, slots).verdict)
+    return verdicts.count(QuorumVerdict.PENDING)
+
+
+@given(
+    layout=st.text("abcde", min_size=4, max_size=10),
+    stopped=st.sets(st.integers(2, 10)),
+    n=st.integers(1, 4),
+    counts=st.tuples(st.integers(1, 4), st.integers(0, 2), st.integers(0, 2)),
+    sloppy=st.booleans(),
+)
+@example(layout="aabbcc", stopped={3, 4, 5, 6}, n=3, counts=(2, 0, 0), sloppy=True)
+@example(layout="aabbccdd", stopped={2, 4, 5, 6, 7, 8}, n=3, counts=(2, 0, 0), sloppy=True)
+def test_predictions_match_requests_if_quorums_count_machines(layout, stopped, n, counts, sloppy):
+    machines = {f"n{number}": machine for number, machine in enumerate(layout, 1)}
+    members = {node: PlacementMember(machine=machine) for node, machine in machines.items()}
+    placement = founding_placement(members, 8, {b"type": n}, born_ms=1)
+    ring = Ring(8, replace(placement, quorum_unit=QuorumUnit.MACHINE))
+    up = frozenset(machines) - {f"n{number}" for number in stopped}
+    w, pw, confirms = (min(count, n) for count in counts)
+    quorums = needing(n, w, pw, sloppy=sloppy, machines=confirms)
+    writable = count_writable_partitions(ring, quorums.write, up)
+    assert count_served_partitions(ring, None, quorums, up) == writable
+
+    now = msgspec.structs.replace(
+        situation(len(layout), machines=machines, down=sorted(machines.keys() - up), ns=(n,)),
+        quorums={quorums: ["t"]},
+        replica_sets={n: partitions_per_replica_set(ring, n, None)},
+        quorum_machines_max=ring.units.machines_max,
+    )
+    outlook = QuorumOutlook(HealthSummary(now))
+    assert bool(outlook.now) == (writable < 8)
+    assert outlook.now.startswith("all") == (writable == 0)
+    survivors = [{node for node in up if machines[node] != lost} for lost in set(layout)]
+    fewest = min(count_writable_partitions(ring, quorums.write, nodes) for nodes in survivors)
+    assert bool(outlook.after_a_failure) == (fewest < 8)
