@@ -1,0 +1,71 @@
+"""Debian systems that systemd boots, and the commands that the manual runs on them."""
+
+import os
+import re
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+from tests.deployment.hosts import ROOT, container, first_process, network, run, until
+
+FRONTS = {"front": "10.0.0.10", "second front": "10.1.0.10"}
+
+_SHELL = "cd; touch .exports; . ./.exports\n{}\nexport -p > .exports"
+_ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
+
+
+class Machine:
+    def __init__(self, nspawn, namespace):
+        self.namespace = namespace
+        self._init = first_process(nspawn, "systemd")
+
+    def do(self, commands):
+        """Run commands as root. Exported variables last, as in one shell."""
+        shell = ("bash", "-euo", "pipefail", "-c", _SHELL.format(commands))
+        return run("nsenter", "-a", "-t", self._init, *shell, env=_ENVIRONMENT, input="")
+
+    def drop_packets_to(self, address):
+        """Packets for a wrong hardware address vanish without an error."""
+        entry = (address, "dev", "eth0", "lladdr", "02:00:00:00:00:01")
+        run("ip", "-n", self.namespace, "neighbour", "replace", *entry)
+
+    def destroy(self):
+        """Disconnect the machine and kill it. Its disk is in memory, and is lost too."""
+        run("ip", "-n", self.namespace, "link", "set", "eth0", "down")
+        os.kill(int(self._init), signal.SIGKILL)
+
+
+def blocks(page, heading, marked):
+    """What follows `marked` in the comment above each block of a section, and its commands."""
+    text = (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")[2]
+    pattern = rf"<!-- not run: {marked}(.*?) -->\n```sh\n(.*?)```"
+    found = re.findall(pattern, text.partition("\n## ")[0], re.S)
+    assert found
+    return found
+
+
+def follow(machines, page, heading):
+    """Run the blocks of one section of the manual, and return what they print."""
+    steps = blocks(page, heading, "as root on the ")
+    return "".join(machines[FRONTS[front]].do(commands) for front, commands in steps)
+
+
+@contextmanager
+def booted(addresses, debian, tmp_path):
+    """By address, after the manual's step of installing. Debian's packages are there already."""
+    with ExitStack() as stack:
+        made = {}
+        for address, name in stack.enter_context(network(addresses)).items():
+            nspawn = container(
+                *(name, debian, "--boot", "--console=passive", "--volatile=overlay"),
+                f"--bind-ro={ROOT}:/root/dynamo",
+                log=tmp_path / f"{address}.log",
+            )
+            made[address] = Machine(stack.enter_context(nspawn), name)
+        for machine in made.values():
+            until(partial(machine.do, "systemctl is-active ssh"))
+        ((_, install),) = blocks("operate/deployment.md", "Three machines", "installs packages")
+        with ThreadPoolExecutor(2) as threads:
+            list(threads.map(lambda machine: machine.do(install), made.values()))
+        yield made
