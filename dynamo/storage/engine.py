@@ -9,6 +9,7 @@ from typing import ClassVar, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from dynamo.core.rebalancing.shared_disks import DiskSpace
 from dynamo.errors import StorageError
 from dynamo.storage.steps import PageCache, RestartableReadRunner
 from dynamo.storage.tables import Table
@@ -230,6 +231,11 @@ class Engine(PageCache, Protocol):
     @property
     def has_open_snapshot(self) -> bool:
         """Whether a backup is reading the store. Freed space cannot be reused until it ends."""
+        ...
+
+    @property
+    def disk_space(self) -> DiskSpace | None:
+        """The disk that other stores may share, ignoring this store's size limit; None if none."""
         ...
 
     @property

@@ -331,6 +331,10 @@ class MemoryEngine:
         """Return at once, because `size` is always exact."""
 
     @property
+    def disk_space(self) -> None:
+        return None
+
+    @property
     def has_open_snapshot(self) -> bool:
         return False
 

@@ -15,15 +15,16 @@ from dynamo.core.cluster.placement import (
 )
 from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, estimate_replica_bytes
 from dynamo.core.rebalancing.next_placement import (
     has_avoidable_shared_machine,
     with_enough_staying_members,
 )
 from dynamo.core.rebalancing.quorum_unit import UnitName, switched_placement
 from dynamo.core.rebalancing.report import node_shares_of, partitions_without_live_copy
+from dynamo.core.rebalancing.shared_disks import shared_disk_shortages
+from dynamo.core.rebalancing.votes import voters_needed
 from dynamo.errors import BadRequest
 
 
@@ -111,13 +112,14 @@ def check_voter_quorum(survey: ClusterMoveProgress) -> None:
     if not survey.has_voter_quorum:
         silent = sorted(voters - survey.progress_by_node.keys() - survey.removed)
         wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
+        needed = voters_needed(survey.placement, survey.remembers_votes.keys() - wiped)
         besides = (
             f" (not counting {', '.join(wiped)}, whose votes were lost with a disk)"
             if wiped
             else ""
         )
         raise BadRequest(
-            f"a membership change requires votes from {majority(len(voters))} of {len(voters)}"
+            f"a membership change requires votes from {needed} of {len(voters)}"
             f" members, but only {sum(survey.remembers_votes.values())} responded{besides}. Start"
             f" {', '.join(silent)}, or run `dynamo remove` for nodes that are permanently gone"
         )
@@ -237,3 +239,16 @@ def _check_free_space(after: Placement, survey: ClusterMoveProgress) -> None:
                 f"{load.node} needs about {load.incoming_bytes:,} bytes of free space, but has only"
                 f" {load.room_bytes:,}"
             )
+    reports = survey.progress_by_node
+    each_bytes = estimate_replica_bytes(after, reports)
+    incoming_bytes = Counter[NodeId]()
+    for partition in after.targets:
+        for node in after.incoming_replicas(partition):
+            if node in reports and partition not in reports[node].copied:
+                incoming_bytes[node] += each_bytes
+    if shortages := shared_disk_shortages(incoming_bytes, survey.disks):
+        nodes, needed_bytes, free_bytes = shortages[0]
+        raise BadRequest(
+            f"{', '.join(nodes)} share a disk and need about {needed_bytes:,} bytes of free space,"
+            f" but it has only {free_bytes:,}: add disk space or another machine"
+        )

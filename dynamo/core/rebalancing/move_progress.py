@@ -14,6 +14,8 @@ from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.balance import fair_loads
 from dynamo.core.rebalancing.paxos import is_quorum
+from dynamo.core.rebalancing.shared_disks import DiskSpace, SpaceShortage, shared_disk_shortages
+from dynamo.core.rebalancing.votes import vote_shares
 from dynamo.errors import CodecError
 
 OBSTACLE_CHARS_MAX: Final = 200
@@ -62,6 +64,7 @@ class MoveProgress:
         facts: the hash of all gossiped cluster metadata that it knows.
         held_bytes: the size of its data.
         room_bytes: the free space on its disk.
+        disk_space: the disk that it may share; None without a `machine`, or below feature level 10.
     """
 
     epoch: int
@@ -80,12 +83,15 @@ class MoveProgress:
     facts: bytes = b""
     held_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     room_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    disk_space: DiskSpace | None = None
 
 
 def encode_progress(progress: MoveProgress) -> bytes:
     """Encode a node's progress as msgpack."""
     told = {field.name: getattr(progress, field.name) for field in fields(progress)}
     told |= {"seat": progress.seat.msgpack_fields(), "failing": sorted(progress.failing)}
+    if progress.disk_space is None:
+        del told["disk_space"]
     return msgspec.msgpack.encode(told)
 
 
@@ -181,25 +187,54 @@ class ClusterMoveProgress:
         return {node: seat for node, seat in self._applicants.items() if node not in too_small}
 
     @property
-    def nodes_lacking_space(self) -> dict[NodeId, int]:
-        """The new nodes that lack the free space to be admitted, with the bytes that each needs."""
-        placement, found = self.placement, dict[NodeId, int]()
+    def disks(self) -> dict[NodeId, tuple[str, DiskSpace]]:
+        """The machine and disk of each node that may share its disk."""
+        return {
+            node: (progress.seat.machine, progress.disk_space)
+            for node, progress in self.progress_by_node.items()
+            if progress.disk_space is not None
+        }
+
+    @property
+    def nodes_lacking_space(self) -> dict[NodeId, SpaceShortage]:
+        """The new nodes that lack the free space to be admitted."""
+        found: dict[NodeId, SpaceShortage] = {}
         applicants = {
             node: seat for node, seat in self._applicants.items() if seat.takes_partitions
         }
         staying = {n: seat for n, seat in self.members.items() if seat.takes_partitions}
         while applicants:  # rejecting one applicant enlarges the loads of the others
-            each_bytes = estimate_replica_bytes(placement, self.progress_by_node)
-            loads = _fair_copies(placement, staying | applicants)
-            needed = {node: math.ceil(loads[node]) * each_bytes for node in applicants}
-            short = [
-                node for node in applicants if needed[node] > self.progress_by_node[node].room_bytes
-            ]
+            loads = _fair_copies(self.placement, staying | applicants)
+            short = self._space_shortages(applicants.keys(), loads)
             if not short:
                 break
-            found |= {node: needed[node] for node in short}
+            found |= short
             applicants = {node: seat for node, seat in applicants.items() if node not in found}
         return found
+
+    def _space_shortages(
+        self, applicants: Set[NodeId], loads: Mapping[NodeId, float]
+    ) -> dict[NodeId, SpaceShortage]:
+        """The applicants whose load does not fit; if there are none, those on overfull disks."""
+        reports = self.progress_by_node
+        each_bytes = estimate_replica_bytes(self.placement, reports)
+        short = {}
+        for node in applicants:
+            needed_bytes = math.ceil(loads[node]) * each_bytes
+            if needed_bytes > reports[node].room_bytes:
+                short[node] = SpaceShortage([node], needed_bytes, reports[node].room_bytes)
+        if short:
+            return short
+        incoming_bytes = {
+            node: int(loads[node] * each_bytes) - reports[node].held_bytes
+            for node in loads.keys() & reports.keys()
+        }
+        return {
+            node: shortage
+            for shortage in shared_disk_shortages(incoming_bytes, self.disks)
+            for node in shortage.nodes
+            if node in applicants
+        }
 
     @property
     def _applicants(self) -> dict[NodeId, PlacementMember]:
@@ -232,7 +267,8 @@ class ClusterMoveProgress:
     @property
     def has_voter_quorum(self) -> bool:
         """Whether enough voters have replied to decide the next placement."""
-        return is_quorum(self.remembers_votes, self.placement.voters, self.removed)
+        shares = vote_shares(self.placement)
+        return is_quorum(self.remembers_votes, self.placement.voters, self.removed, shares)
 
     def incomplete_replicas(self, partition: int) -> list[NodeId]:
         """The new replicas of a moving partition that are not known to have all of it."""

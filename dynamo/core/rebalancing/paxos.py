@@ -21,6 +21,7 @@ The proof relies on three guarantees from the caller:
   Before asking other nodes, it votes on its own request and stores that vote on disk, even if it is
   not one of the voters.
 * All proposers of an epoch know the same voters: those in the placement of the previous epoch.
+  That placement also determines how much each vote counts towards a majority (`votes.py`).
 
 A voter that has lost its disk does not count towards a majority. To let a cluster survive the loss
 of half its machines, the set of all voters that have not been removed also forms a quorum. This set
@@ -28,11 +29,14 @@ intersects every majority, unless all voters in that majority were removed or ha
 """
 
 from collections.abc import Collection, Mapping, Set
+from fractions import Fraction
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 import msgpack
 
 from dynamo.core.ids import NodeId, is_node_id
+from dynamo.core.rebalancing.votes import is_majority
 from dynamo.errors import CodecError
 
 NUMBER_MAX: Final = 2**48
@@ -167,12 +171,18 @@ def _is_ballot_or_none(ballot: Ballot) -> bool:
     return ballot.is_valid or ballot == NO_BALLOT
 
 
-def is_quorum(answered: Mapping[NodeId, bool], voters: Set[NodeId], removed: Set[NodeId]) -> bool:
+def is_quorum(
+    answered: Mapping[NodeId, bool],
+    voters: Set[NodeId],
+    removed: Set[NodeId],
+    shares: Mapping[NodeId, Fraction] = MappingProxyType({}),
+) -> bool:
     """Whether the voters that replied form a quorum.
 
     `answered` maps a voter to False if it has lost its disk, and with it its earlier votes.
     """
-    if 2 * sum(answered.values()) > len(voters):
+    remembering = {node for node, remembers in answered.items() if remembers}
+    if is_majority(remembering, voters, shares):
         return True
     return bool(answered) and answered.keys() >= voters - removed
 
@@ -198,6 +208,7 @@ class Proposal:
         value: bytes,
         voters: Collection[NodeId],
         removed: Set[NodeId] = frozenset(),
+        shares: Mapping[NodeId, Fraction] = MappingProxyType({}),
     ) -> None:
         self.request = VoteRequest(epoch, ballot, None)
         self.decided: bytes | None = None
@@ -205,13 +216,14 @@ class Proposal:
         self._value = value
         self._voters = frozenset(voters)
         self._removed = removed
+        self._shares = shares
         self._remembers_votes: dict[NodeId, bool] = {}
         self._votes: dict[NodeId, Vote] = {}  # the votes in favour of `request`
 
     @property
-    def yes_vote_count(self) -> int:
-        """How many voters have voted in favour of `request`."""
-        return len(self._votes)
+    def yes_voters(self) -> Set[NodeId]:
+        """The voters that have voted in favour of `request`."""
+        return self._votes.keys()
 
     def count_vote(
         self, voter: NodeId, request: VoteRequest, vote: Vote, *, remembers: bool = True
@@ -227,7 +239,7 @@ class Proposal:
             return
         self._votes[voter] = vote
         self._remembers_votes[voter] = remembers
-        if not is_quorum(self._remembers_votes, self._voters, self._removed):
+        if not is_quorum(self._remembers_votes, self._voters, self._removed, self._shares):
             return
         if request.value is None:
             latest = max(self._votes.values(), key=lambda vote: vote.accepted)

@@ -21,6 +21,7 @@ from dynamo.core.rebalancing.move_progress import (
     estimate_replica_bytes,
     median_copy_bytes_per_s,
 )
+from dynamo.core.rebalancing.votes import voters_needed
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
 """The copy rate per node that a preview assumes until a node has measured its own."""
@@ -182,7 +183,8 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
     earlier_s = each_bytes / pace if pace else 0.0
     paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
     is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
-    reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
+    reached = len(placement.voters & told.keys())
+    majority = voters_needed(placement, told.keys())
     paused = [node for node, seat in placement.members.items() if seat.state is PlacementRole.WAITS]
     return MoveStatus(
         epoch=placement.epoch,
@@ -317,10 +319,13 @@ def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> l
             for node, progress in survey.progress_by_node.items()
             if progress.obstacle
         }
-    for node, needed_bytes in survey.nodes_lacking_space.items():
+    for node, shortage in survey.nodes_lacking_space.items():
+        purpose = "for its share"
+        if len(shortage.nodes) > 1:
+            purpose = f"on the disk shared by {', '.join(shortage.nodes)}"
         reasons[node] = (
-            f"needs about {needed_bytes:,} bytes of free space for its share, but has only"
-            f" {survey.progress_by_node[node].room_bytes:,}: add disk space, or lower its weight"
+            f"needs about {shortage.needed_bytes:,} bytes of free space {purpose}, but has only"
+            f" {shortage.free_bytes:,}: add disk space, or lower its weight"
         )
     return [
         MoveBlocker(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())

@@ -131,6 +131,7 @@ class RebalancingParts:
         seat, copying, size = self._seat, self.incoming_moves, self._engine.size
         if self._awaits_level:
             seat = PlacementMember(max(seat.weight, 1), seat.zone, state=PlacementRole.WAITS)
+        may_share_disk = seat.machine and self._view.level >= Feature.MACHINE_QUORUMS.level
         return MoveProgress(
             epoch=self._view.ring.epoch,
             seat=seat._replace(voter=self.voter.disk_id),
@@ -148,6 +149,7 @@ class RebalancingParts:
             facts=self._view.facts.hash,
             held_bytes=size.held_bytes,
             room_bytes=max(size.room_bytes, 0),
+            disk_space=self._engine.disk_space if may_share_disk else None,
         )
 
     def _obstacle(self) -> str:

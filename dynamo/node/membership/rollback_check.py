@@ -15,6 +15,7 @@ continued without it. Until then the node serves requests, with two restrictions
   rolled-back node may since have been deleted.
 
 In a three-node cluster, both peers are required. A node that will not return must be declared dead.
+If quorums count machines, the voters on this machine are assumed to share a rollback of its disk.
 """
 
 from collections.abc import Set
@@ -22,6 +23,7 @@ from typing import Any
 
 from dynamo.core.cluster.peer_admission import knows_peer_epoch_and_removals
 from dynamo.core.ids import NodeId
+from dynamo.core.rebalancing.votes import is_majority, vote_shares, voting_machines
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
@@ -71,7 +73,11 @@ class RollbackCheck:
                 n for n in met if knows_peer_epoch_and_removals(mine, answers.get(n, mine))
             }
         awaited = self.unconfirmed_voters
-        self.has_passed = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
+        own_machine = placement.machines.get(view.me)
+        machines = voting_machines(placement)
+        local = {node for node in machines if machines[node] == own_machine} or {view.me}
+        could_decide = is_majority(local.union(awaited), placement.voters, vote_shares(placement))
+        self.has_passed = not awaited or not could_decide
 
     def must_refuse_until_confirmed(self, request: Request[Any], *, is_taken: bool) -> bool:
         """Whether a request must be rejected until enough peers have confirmed this node's disk.

@@ -7,8 +7,8 @@ from typing import Final
 from dynamo.core.cluster.facts import decode_fact, encode_fact
 from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing.paxos import Ballot, Proposal, Vote
+from dynamo.core.rebalancing.votes import vote_shares, voters_needed
 from dynamo.errors import DynamoError, OutcomeUnknown, StaleEpoch
 from dynamo.node.calls import Send, await_commit, fan_out
 from dynamo.node.context import NodeContext
@@ -75,7 +75,7 @@ class Proposer:
             ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
             # The vote does not wait for nodes that the proposed placement itself declares dead.
             dead = view.removed_members() | wanted.departed_members
-            proposal = Proposal(wanted.epoch, ballot, value, now.voters, dead)
+            proposal = Proposal(wanted.epoch, ballot, value, now.voters, dead, vote_shares(now))
             await self._ask_all(now, proposal)
             if proposal.request.value is not None:
                 await self._ask_all(now, proposal)
@@ -87,12 +87,13 @@ class Proposer:
                 return view.placement
             if outbid is None:
                 break
-        needed = majority(len(now.voters))
+        needed = voters_needed(now, proposal.yes_voters)
+        received = len(proposal.yes_voters)
         message = f"the change requires votes from {needed} of {len(now.voters)} members"
-        if proposal.yes_vote_count < needed:
-            raise OutcomeUnknown(f"{message}, got {proposal.yes_vote_count}")
+        if received < needed:
+            raise OutcomeUnknown(f"{message}, got {received}")
         raise OutcomeUnknown(
-            f"{message}, and some of the {proposal.yes_vote_count} votes received do not count yet"
+            f"{message}, and some of the {received} votes received do not count yet"
             " because the voter restarted; start the members that are down, or declare them dead"
         )
 

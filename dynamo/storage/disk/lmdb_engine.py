@@ -19,6 +19,7 @@ from typing import Final, Literal, TypeVar
 
 import lmdb
 
+from dynamo.core.rebalancing.shared_disks import DiskSpace
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.settings.schema import MAP_BYTES_UNLIMITED
@@ -217,6 +218,10 @@ class LmdbEngine:
     @property
     def has_open_snapshot(self) -> bool:
         return self._lmdb.space.has_open_snapshot
+
+    @property
+    def disk_space(self) -> DiskSpace:
+        return self._lmdb.space.disk_space(self.size.held_bytes)
 
     @property
     def spare_bytes(self) -> int:

@@ -18,10 +18,12 @@ from typing import Final, NamedTuple
 
 import lmdb
 
+from dynamo.core.rebalancing.shared_disks import DiskSpace
 from dynamo.errors import NoDiskSpace
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES
+from dynamo.system.disk_identity import disk_identity
 from dynamo.system.files import allocate_blocks
 
 _STEP_BYTES: Final = 2**20
@@ -106,6 +108,7 @@ class LmdbSpace:
         self._reserved_end = 0
         self._allocated_end = 0
         self._file = os.open(data, os.O_RDWR)
+        self._disk_identity = disk_identity(self._file)
         self.measure(used)
 
     def measure(self, used: UsedSpace) -> None:
@@ -150,6 +153,13 @@ class LmdbSpace:
         """
         half_bytes = min(self._map_reserve_bytes // 2, reserve.BYTES_MIN)
         return max(self._end_of_data + half_bytes - self.used_bytes, 0)
+
+    def disk_space(self, held_bytes: int) -> DiskSpace:
+        """The free space on the disk, and in the file once it holds `held_bytes`."""
+        disk = os.fstatvfs(self._file)
+        free_bytes = disk.f_bavail * disk.f_frsize - reserve.reserved_disk_bytes(self.partitions)
+        unused_bytes = max(self.file_bytes, self._allocated_end) - held_bytes
+        return DiskSpace(self._disk_identity, max(free_bytes, 0), max(unused_bytes, 0))
 
     @property
     def _end_of_data(self) -> int:

@@ -325,3 +325,14 @@ async def test_chunk_replacement_on_full_store_is_atomic(tmp_path, root_bytes, f
     stored = engine.keys(Table.CHUNKS, b"", None, len(keys))
     assert stored == sorted(keys[600:] if fits else keys[:1600])
     await engine.close()
+
+
+async def test_stores_report_shared_disk_regardless_of_size_limit(tmp_path):
+    spaces = []
+    for name in ("a", "b"):
+        (tmp_path / name).mkdir()
+        engine = LmdbEngine(tmp_path / name, durability="os", map_bytes_max=2**22)
+        spaces.append(engine.disk_space)
+        await engine.close()
+    assert spaces[0].disk == spaces[1].disk
+    assert spaces[0].free_bytes > 2**22
