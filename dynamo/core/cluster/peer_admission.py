@@ -78,8 +78,8 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
             neither send nor read it.
         reached: the reachable nodes that hold partitions, starting with the sender if it holds any.
             Empty if the sender does not know of any removed node.
-        side_size: the number of reachable nodes, that is, the size of the sender's side of a
-            network partition.
+        side_size: the size of the sender's side of a network partition: the number of reachable
+            nodes, or of their machines if quorums count machines.
         side_lowest: the lowest node id on that side.
         your_disk: the id of the peer's disk in the sender's placement.
         your_marks: the points that the sender remembers in the history of the peer's data directory

@@ -171,6 +171,7 @@ class MembershipGate(Part):
         seat = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
         points = (LineagePoint(record.start) if record else None, self._tracker.seen.get(peer))
+        machines = placement.machines if placement and placement.quorum_machines_max else {}
         return MembershipStatement(
             born_ms=self._born_ms(),
             level=self._level_lock.level,
@@ -179,7 +180,7 @@ class MembershipGate(Part):
             removed=encode_node_id_set(removed),
             removal_summary=summarize_removals(removed),
             reached=encode_node_id_set(sorted(reached, key=view.me.__ne__)),
-            side_size=len(view.reachable),
+            side_size=len({machines.get(node, node) for node in view.reachable}),
             side_lowest=min(view.reachable, default=view.me),
             your_disk=seat.voter if seat else b"",
             your_marks=tuple(filter(None, points)),

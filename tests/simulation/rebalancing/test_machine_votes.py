@@ -15,6 +15,7 @@ from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import RESOLVED_S_MAX, remove, split
 
 pytestmark = pytest.mark.simulation
 
@@ -66,10 +67,7 @@ def test_one_command_recovers_from_loss_of_largest_machine(command):
         status = await world.call("n1", lambda node: node.plans.status())
         assert status.majority.reached >= status.majority.needed
         if command == "remove":
-            for lost in LARGE:
-                await world.call(
-                    "n1", lambda node, lost=lost: node.removal.remove(lost, even_if_up=False)
-                )
+            await remove(world, "n1", LARGE)
         else:
             expanded = expand_machine_names(NO_CHANGES | options, status)
             await changed(world, MembershipChanges(**expanded))
@@ -102,6 +100,22 @@ def test_nodes_of_restarted_machine_do_not_confirm_each_other():
         await asyncio.sleep(5)
         with pytest.raises(OutcomeUnknown, match="restarted"):
             await changed(world, MembershipChanges(weight={"n4": 2}), at="n2")
+
+    in_uneven_cluster(scenario)
+
+
+@pytest.mark.thorough
+def test_side_with_fewer_machines_stops_after_mutual_removal():
+    async def scenario(world):
+        def serving():
+            return {name for name in world.names if world.machines[name].is_serving}
+
+        split(world, OTHERS, LARGE)
+        await remove(world, "n4", OTHERS)
+        await remove(world, "n1", LARGE)
+        await asyncio.sleep(3)
+        world.network.heal_all()
+        await until(lambda: serving() == set(OTHERS), within_s=RESOLVED_S_MAX, every_s=0.5)
 
     in_uneven_cluster(scenario)
 
