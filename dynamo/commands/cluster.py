@@ -151,6 +151,12 @@ Examples:
     help="Accept the loss of keys that are stored only on dead nodes, in this many partitions.",
 )
 @click.option(
+    "--align",
+    is_flag=True,
+    help="Align the nodes of different machines, so that each replicates with few peers. This can"
+    " move most of the data.",
+)
+@click.option(
     "--quorum-unit",
     type=click.Choice(["machine", "node"]),
     help="Make R, W and DW count distinct machines, or nodes. This moves no data, and takes effect"
@@ -181,7 +187,9 @@ def change(
         if has_machine_names(changes):
             now = parse_report(_ask(urls, Client.cluster), MoveStatus)
             changes = expand_machine_names(changes, now)
-        answer = _ask(urls, lambda client: client.plan_changes(changes))
+        if not changes["align"]:
+            del changes["align"]  # releases up to 0.9.0 reject the field
+        answer = _ask(urls, lambda client: _plan_changes(client, changes))
     elif any(changes.values()):
         raise click.UsageError(
             "--commit cannot be combined with other changes; the plan already lists them"
@@ -245,16 +253,22 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
     return asyncio.run(asked())
 
 
-async def _switch_quorum_unit(client: Client, quorum_unit: str) -> JsonObject:
+async def _plan_changes(client: Client, changes: dict[str, object]) -> JsonObject:
     try:
-        answer = await client.plan_changes({"quorum_unit": quorum_unit})
+        return await client.plan_changes(changes)
     except Refused as error:
-        if "unknown field" not in str(error):
+        unknown = [field for field in changes if f"unknown field `{field}`" in str(error)]
+        if not unknown:
             raise
+        option = unknown[0].replace("_", "-")
         raise click.ClickException(
-            "this node's release does not support --quorum-unit; upgrade all nodes, then run"
+            f"this node's release does not support --{option}; upgrade all nodes, then run"
             f" `{_suggested_command('upgrade')}`"
         ) from error
+
+
+async def _switch_quorum_unit(client: Client, quorum_unit: str) -> JsonObject:
+    answer = await _plan_changes(client, {"quorum_unit": quorum_unit})
     return await client.commit_plan(parse_report(answer, PlanPreview).plan)
 
 

@@ -56,6 +56,7 @@ class Feature(enum.Enum):
 
     PREFERRED_ACKS = 9, "a forwarded write that can do without the built-in `dw`"
 
+    LANES = 10, "an aligned placement"
     MACHINE_QUORUMS = 10, "a quorum that counts machines"
 
     def __init__(self, level: int, title: str) -> None:

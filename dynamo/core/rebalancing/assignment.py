@@ -7,7 +7,8 @@ was previewed.
 1. Each node has a fair share of the copies. Its load may be that share rounded up or down.
 2. A copy on a node that left, or that breaks the spread over machines and zones, leaves an empty
    slot.
-3. Nodes with too few copies take empty slots first, then slots of nodes with too many.
+3. Nodes with too few copies take empty slots first, then slots of nodes with too many. Nodes that
+   share a machine try the slots in their lanes first (`lanes.py`).
 4. Where no single transfer of a slot helps, a chain of them may: A takes a slot from B, which takes
    one from C. Breadth-first search finds the shortest chain, or shows that there is none.
 5. The same search reorders the lists until the first k slots are shared fairly too, for each k.
@@ -31,6 +32,7 @@ from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import failure_domains_of, spread_over_domains
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.balance import ReplicaSlotTable
+from dynamo.core.rebalancing.lanes import Alignment, Lane, can_align, choose_lanes, mean_peer_count
 
 _CANDIDATE_SLOTS_MAX = 12
 """How many replica slots an underloaded node compares before it takes one.
@@ -45,6 +47,9 @@ _OWNED_MIN = 32
 It has at least `_PERIOD_MIN` partitions, and the node with the lowest weight owns at least
 `_OWNED_MIN` of them. That node's load is then within 1% of its share with three replicas.
 """
+
+_ALIGNED_PEERS_RATIO_MAX = 0.9
+"""Aligning all copies is worth the transfers only if it leaves under this share of the peers."""
 
 _ReplicaSlot = tuple[int, int]
 """A replica slot: (partition, index in the partition's replica list)."""
@@ -65,7 +70,10 @@ class MemberWeightAndDomains(NamedTuple):
 
 
 def assign_partitions(
-    now: Sequence[Replicas], members: Mapping[NodeId, MemberWeightAndDomains], copies: int
+    now: Sequence[Replicas],
+    members: Mapping[NodeId, MemberWeightAndDomains],
+    copies: int,
+    alignment: Alignment = Alignment.MOVING,
 ) -> list[Replicas]:
     """Compute the replicas of each partition, starting from the current assignment.
 
@@ -77,7 +85,25 @@ def assign_partitions(
             former members.
         members: the nodes that may hold partitions.
         copies: the number of replicas of each partition, at least 1.
+        alignment: which copies to place in lanes. It has no effect with one node per machine.
     """
+    if alignment is not Alignment.ALL:
+        return _assign(now, members, copies, alignment)
+    best = _assign(now, members, copies, Alignment.MOVING)
+    # Repeat until there is no gain, so that aligning the result again moves nothing.
+    while True:
+        aligned = _assign(best, members, copies, Alignment.ALL)
+        if mean_peer_count(aligned) >= _ALIGNED_PEERS_RATIO_MAX * mean_peer_count(best):
+            return best
+        best = aligned
+
+
+def _assign(
+    now: Sequence[Replicas],
+    members: Mapping[NodeId, MemberWeightAndDomains],
+    copies: int,
+    alignment: Alignment,
+) -> list[Replicas]:
     ids = sorted(members)
     copies = min(copies, len(ids))
     if not copies:
@@ -89,9 +115,17 @@ def assign_partitions(
     period = _repeating_period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
     rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
 
+    lanes: Sequence[Lane] = ()
+    if alignment is not Alignment.NONE and can_align(sites, copies):
+        lanes = choose_lanes(ids, weights, sites, rows)
+        for partition, row in enumerate(rows):
+            machines = [sites[node] for node in row[:copies] if node != nobody]
+            # Copies share a machine while a cluster forms, when there is little data to move.
+            if alignment is Alignment.ALL or len(set(machines)) < len(machines):
+                row[:] = [node if _is_in_lane(lanes, node, partition) else nobody for node in row]
     _vacate_slots(rows, ReplicaSlotTable(rows, weights, sites, copies))
     table = ReplicaSlotTable(rows, weights, sites, copies)
-    _assign_slots(table)
+    _assign_slots(table, lanes)
     table.balance()
     assert not table.loads[nobody], "every slot has a node"
     for row in rows:
@@ -137,7 +171,12 @@ def _staying_nodes(nodes: Iterable[int], table: ReplicaSlotTable) -> list[int]:
     return staying
 
 
-def _assign_slots(table: ReplicaSlotTable) -> None:
+def _is_in_lane(lanes: Sequence[Lane], holder: int, partition: int) -> bool:
+    """Whether a slot is occupied by a node whose lane includes the partition."""
+    return holder < len(lanes) and partition in lanes[holder]
+
+
+def _assign_slots(table: ReplicaSlotTable, lanes: Sequence[Lane]) -> None:
     """Give underloaded nodes the empty slots, and then slots of overloaded nodes."""
     company = _PairCounts(table)
     only_nobody = [len(table.rows)] * table.nobody + [0]
@@ -149,6 +188,8 @@ def _assign_slots(table: ReplicaSlotTable) -> None:
         (table.most, table.most),
         (table.least, table.least),
     ):
+        if lanes:
+            _take_slots_in_lanes(table, company, lanes, above, below)
         takers = _underloaded_nodes(table, below)
         offered = _surplus_slots(table, above) if takers else deque()
         unserved: set[int] = set()
@@ -159,6 +200,41 @@ def _assign_slots(table: ReplicaSlotTable) -> None:
                 best = min(choices, key=partial(company.cost, taker))
                 offered.extend(slot for slot in choices if slot != best)
                 company.give_slot(taker, best)
+            else:
+                unserved.add(taker)
+
+
+def _take_slots_in_lanes(
+    table: ReplicaSlotTable,
+    company: "_PairCounts",
+    lanes: Sequence[Lane],
+    above: Sequence[int],
+    below: Sequence[int],
+) -> None:
+    """Run a round of `_assign_slots` in which nodes take only slots in their own lanes.
+
+    Slots that are empty or outside their holder's lane are offered first.
+    """
+    surplus = _surplus_slots(table, above)
+    misplaced = [
+        (partition, slot)
+        for partition, slot in surplus
+        if not _is_in_lane(lanes, table.rows[partition][slot], partition)
+    ]
+    for slots in (misplaced, surplus):
+        takers = _underloaded_nodes(table, below)
+        offered = {
+            lane: deque(where for where in slots if where[0] in lane)
+            for lane in {lanes[taker] for taker in takers}
+        }
+        unserved: set[int] = set()
+        for taker in takers:
+            if taker in unserved:
+                continue
+            if choices := _candidate_slots(table, taker, offered[lanes[taker]], above):
+                company.give_slot(taker, min(choices, key=partial(company.cost, taker)))
+                # The chosen slot may still be empty, since a row is filled from the front.
+                offered[lanes[taker]].extend(choices)
             else:
                 unserved.add(taker)
 

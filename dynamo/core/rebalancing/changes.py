@@ -16,6 +16,7 @@ from dynamo.core.cluster.placement import (
 from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.lanes import Alignment, can_align, default_alignment
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, estimate_replica_bytes
 from dynamo.core.rebalancing.next_placement import (
     has_avoidable_shared_machine,
@@ -43,6 +44,8 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
             replicas are all on dead members.
         quorum_unit: Whether R, W and DW count nodes or distinct machines. This moves no data, and
             cannot be combined with other changes. Requires feature level 10.
+        align: Whether to move partitions so that each node replicates with few nodes of other
+            machines. This can move most of the data. Requires feature level 10.
     """
 
     join: Sequence[NodeId] = ()
@@ -54,6 +57,7 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     accept_loss: Annotated[int, msgspec.Meta(ge=0)] = 0
     # Releases up to 0.9.0 reject unknown fields. An unset field is neither sent nor in a plan's ID.
     quorum_unit: UnitName | msgspec.UnsetType = msgspec.UNSET
+    align: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -66,8 +70,10 @@ class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     plan: str
 
 
-def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -> Placement:
-    """Compute the next placement, which starts to apply these changes.
+def planned_placement(
+    changes: MembershipChanges, survey: ClusterMoveProgress, level: int = 1
+) -> Placement:
+    """Compute the next placement, which starts to apply these changes at feature level `level`.
 
     Raises:
         BadRequest: the changes are invalid, or would lose data.
@@ -90,12 +96,16 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
         )
     members = _members_after(changes, survey, dead)
     wanted = transitions.replicas_after_replacement(placement.target_replicas, changes.replace)
-    if _only_replaces(changes, placement, members) and not has_avoidable_shared_machine(
+    if changes.align is True:
+        _check_alignable(members, placement.n_max)
+        after = transitions.begin_rebalance(placement, members, changes.replace, Alignment.ALL)
+    elif _only_replaces(changes, placement, members) and not has_avoidable_shared_machine(
         wanted, members
     ):
         after = transitions.begin_moves(placement, members, wanted)
     else:
-        after = transitions.begin_rebalance(placement, members, changes.replace)
+        alignment = default_alignment(survey, level)
+        after = transitions.begin_rebalance(placement, members, changes.replace, alignment)
     if dead:
         _check_loss(after, survey, changes.accept_loss)
     _check_free_space(after, survey)
@@ -220,6 +230,22 @@ def _only_replaces(
         and (members[new].weight, members[new].zone) == (members[old].weight, members[old].zone)
         for old, new in changes.replace.items()
     )
+
+
+def _check_alignable(members: Mapping[NodeId, PlacementMember], n: int) -> None:
+    staying = {node: seat for node, seat in members.items() if seat.takes_partitions}
+    sites = list(failure_domains_of(staying).values())
+    machines = len(set(sites))
+    if machines == len(sites):
+        raise BadRequest(
+            "there is nothing to align, because no two nodes share a machine: run nodes with"
+            " --processes, or set `machine` for nodes that share a host"
+        )
+    if not can_align(sites, n):
+        raise BadRequest(
+            f"aligning buckets with n_val {n} requires {n} machines, but the cluster would have"
+            f" {machines}: add machines, or lower n_val first"
+        )
 
 
 def _check_loss(after: Placement, survey: ClusterMoveProgress, accepted: int) -> None:

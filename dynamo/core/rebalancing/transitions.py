@@ -24,15 +24,22 @@ from dynamo.core.cluster.placement import (
 from dynamo.core.cluster.replica_counts import Counts, unchanging_replica_counts
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.assignment import MemberWeightAndDomains, assign_partitions
+from dynamo.core.rebalancing.lanes import Alignment
 
 Members = Mapping[NodeId, PlacementMember]
 
 
 def founding_placement(
-    members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int
+    members: Members,
+    partitions: int,
+    ns: Mapping[bytes, int],
+    born_ms: int,
+    alignment: Alignment = Alignment.NONE,
 ) -> Placement:
     """The first placement of a new cluster, with the replication factors in `ns`."""
-    replicas = assign_partitions([()] * partitions, _member_loads(members), max(ns.values()))
+    replicas = assign_partitions(
+        [()] * partitions, _member_loads(members), max(ns.values()), alignment
+    )
     return replace(
         first_placement(members, replicas, born_ms=born_ms), counts=unchanging_replica_counts(ns)
     )
@@ -63,6 +70,7 @@ def begin_rebalance(
     placement: Placement,
     members: Members,
     successors: Mapping[NodeId, NodeId] = MappingProxyType({}),
+    alignment: Alignment = Alignment.NONE,
 ) -> Placement:
     """The next placement, in which partitions start moving to give each member its fair load.
 
@@ -70,6 +78,7 @@ def begin_rebalance(
         placement: the current placement.
         members: all members from now on, including those that must hand over their partitions.
         successors: for each replaced member, the node that takes its replica slots.
+        alignment: which copies to place in lanes.
     """
     loads, wanted = _member_loads(members), [*placement.target_replicas]
     # Cancel a running move if a target node no longer takes partitions, or now replaces another
@@ -84,7 +93,9 @@ def begin_rebalance(
     return begin_moves(
         placement,
         members,
-        assign_partitions(replicas_after_replacement(wanted, empty), loads, placement.n_max),
+        assign_partitions(
+            replicas_after_replacement(wanted, empty), loads, placement.n_max, alignment
+        ),
     )
 
 
@@ -116,7 +127,9 @@ def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replica
     )
 
 
-def begin_n_val_change(placement: Placement, members: Members, counts: Counts) -> Placement:
+def begin_n_val_change(
+    placement: Placement, members: Members, counts: Counts, alignment: Alignment = Alignment.NONE
+) -> Placement:
     """The next placement, which starts to apply changed `n_val`s and adds new bucket types."""
     assert not placement.resizing, "the former counts are still needed"
     before = replace(placement, counts=counts)
@@ -125,7 +138,7 @@ def begin_n_val_change(placement: Placement, members: Members, counts: Counts) -
         changed = [placement.epoch + 1] * partitions
         before = replace(before, resizing=frozenset(range(partitions)), changed=changed)
     if before.n_max > placement.n_max:
-        return begin_rebalance(before, members)
+        return begin_rebalance(before, members, {}, alignment)
     return begin_moves(before, members, [nodes[: before.n_max] for nodes in before.target_replicas])
 
 

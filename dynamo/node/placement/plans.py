@@ -85,6 +85,9 @@ class MembershipPlanner(Part):
             LevelTooLow: the cluster's feature level does not support them.
             Overloaded: too many plans are being computed.
         """
+        if changes.align is False:
+            # A node of an earlier release may commit the plan, and would reject the field.
+            changes = msgspec.structs.replace(changes, align=msgspec.UNSET)
         survey = await self._progress_poller.poll_cluster()
         _, preview = await self._compute_plan(changes, survey)
         self._plans[preview.plan] = msgspec.json.encode(changes)
@@ -130,11 +133,12 @@ class MembershipPlanner(Part):
         self, changes: MembershipChanges, survey: ClusterMoveProgress
     ) -> tuple[Placement, PlanPreview]:
         """The placement that starts the membership changes, and a preview of their effect."""
+        level = self._view.level
 
         def compute() -> tuple[Placement, PlanPreview]:
-            after = planned_placement(changes, survey)
+            after = planned_placement(changes, survey, level)
             preview = preview_of(
-                _id_of(changes, survey.placement, after), after, survey.progress_by_node
+                _id_of(changes, survey.placement, after, level), after, survey.progress_by_node
             )
             return split_into_waves(after, survey, self._wave_bytes_max), preview
 
@@ -142,6 +146,8 @@ class MembershipPlanner(Part):
             self._view.require_feature(Feature.MACHINES)
         if changes.quorum_unit == "machine":
             self._view.require_feature(Feature.MACHINE_QUORUMS)
+        if changes.align is True:
+            self._view.require_feature(Feature.LANES)
         if self._planning_count >= PLANNING_MAX:
             raise Overloaded(
                 f"{self._view.me} is already computing {PLANNING_MAX} plans; try again later"
@@ -170,13 +176,15 @@ class MembershipPlanner(Part):
             raise BadRequest(f"{error}; check the cluster status and try again") from error
 
 
-def _id_of(changes: MembershipChanges, now: Placement, after: Placement) -> str:
+def _id_of(changes: MembershipChanges, now: Placement, after: Placement, level: int) -> str:
     seats = [
         (placement is now, node, seat.weight, seat.zone, seat.state, *filter(None, [seat.machine]))
         for placement in (now, after)
         for node, seat in sorted(placement.members.items())
         if seat.state is not PlacementRole.GONE
     ]
-    return hashlib.blake2b(
-        msgspec.json.encode((changes, seats, now.n_max)), digest_size=4
-    ).hexdigest()
+    inputs: list[object] = [changes, seats, now.n_max]
+    if after.machines and level >= Feature.LANES.level:
+        # The same changes move different partitions at lower levels.
+        inputs.append("lanes")
+    return hashlib.blake2b(msgspec.json.encode(inputs), digest_size=4).hexdigest()

@@ -52,6 +52,13 @@ async def test_change_previews_all_options_in_one_plan(node):
     assert f"dynamo cluster change --commit 8f3a02c1 --node {node.url}" in done.output
 
 
+async def test_align_is_sent_only_if_requested(node):
+    answers(node, PLANS, PREVIEW)
+    await run(node, "change")
+    await run(node, "change --align")
+    assert [json.loads(body).get("align") for *_, body in node.asked] == [None, True]
+
+
 async def test_change_commits_plan_by_id(node):
     answers(node, COMMIT, PREVIEW)
     done = await run(node, "change --commit 8f3a02c1 --json")
