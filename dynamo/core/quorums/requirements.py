@@ -112,9 +112,14 @@ def choose_primaries(
     """Choose the primaries to ask: for each requirement, the first ones that satisfy it."""
     chosen: list[NodeId] = []
     for requirement in requirements:
-        chosen += [node for node in primaries if requirement.count_acks({node})][
-            : requirement.count
-        ]
+        if requirement.machines is None:
+            counted = [node for node in primaries if requirement.count_acks({node})]
+            chosen += counted[: requirement.count]
+            continue
+        for node in primaries:
+            spanned = requirement.count_acks(set(chosen))
+            if spanned < requirement.count_acks({*chosen, node}) <= requirement.count:
+                chosen.append(node)
     return [*dict.fromkeys(chosen)]
 
 

@@ -23,6 +23,9 @@ class QuorumUnits:
         self.machines_max = machines_max
         self.are_machines = machines_max > 1
         self._machines = machines if self.are_machines else {}
+        self._colocated: dict[NodeId, frozenset[NodeId]] = {}
+        for nodes in self.group(self._machines):
+            self._colocated.update(dict.fromkeys(nodes, frozenset(nodes)))
 
     def unit_of(self, node: NodeId) -> str:
         """The name of a node's unit."""
@@ -41,10 +44,7 @@ class QuorumUnits:
 
     def outside_unit_of(self, node: NodeId, nodes: Set[NodeId]) -> Set[NodeId]:
         """The subset of `nodes` that does not fail together with `node`."""
-        if not self.are_machines:
-            return nodes - {node}
-        own = self.unit_of(node)
-        return {other for other in nodes if self.unit_of(other) != own}
+        return nodes - self._colocated.get(node, {node})
 
     def interleave(self, nodes: Sequence[NodeId]) -> Sequence[NodeId]:
         """Reorder nodes so that the first few span as many units as possible."""

@@ -10,7 +10,7 @@ peer distinguishes the two.
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
 from dynamo.core.cluster.cluster_time import ClockAgreement, ClockOffset, compute_clock_agreement
@@ -175,9 +175,13 @@ class ClusterTime(Part):
 
     def _due(self, asked: set[NodeId]) -> list[NodeId]:
         view, now_s, has_jumped = self._view, self._stopwatch_s(), self._has_jumped(self._own_ms)
+        voters: Set[NodeId] = self._voters().keys()
+        if view.me in voters:
+            # A node on this machine shares its clock, so it would confirm any jump.
+            voters = view.ring.units.outside_unit_of(view.me, voters)
         heard_s = {
             node: self._peer_offsets[node].at_s if node in self._peer_offsets else -math.inf
-            for node in sorted(self._voters().keys() & view.reachable - asked - {view.me})
+            for node in sorted(voters & view.reachable - asked)
         }
         due = [
             node

@@ -416,7 +416,7 @@ class ClusterView:
         if not self.lagging:
             return set()
         storing = self.reachable_storage_nodes()
-        if 2 * len(storing - self.lagging) >= len(storing):
+        if self.ring.units.share_of(self.lagging, storing) <= 1 / 2:
             return self.lagging
         return {self.me} if self.is_slow else set()
 

@@ -48,7 +48,7 @@ class Heartbeats(Part):
     Attributes:
         changes: how often a peer's status (up, suspect or down) has changed.
         fastest_peer_s: the longest recent round trip to each peer, minimized over the reachable
-            peers.
+            peers. If quorums count machines, the peers on this machine are excluded.
         on_opinion: called with the peer and its new status after each such change.
         on_too_slow_to_dial_back: called after each heartbeat to a peer that is too slow to open its
             own connection to this node.
@@ -154,7 +154,12 @@ class Heartbeats(Part):
 
     def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
-        times_s = [*map(self.round_trip_s, self._view.reachable - {self._view.me})]
+        units = self._view.ring.units
+        peers = units.outside_unit_of(self._view.me, self._view.reachable)
+        if units.are_machines:
+            times_s = [median_low(map(self.round_trip_s, nodes)) for nodes in units.group(peers)]
+        else:
+            times_s = list(map(self.round_trip_s, peers))
         return median_low(times_s or [0.0])
 
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -167,7 +172,8 @@ class Heartbeats(Part):
             recent_s = self._answered_in_s.setdefault(node, deque(maxlen=ROUND_TRIPS_KEPT))
             recent_s.append(self._round_trips_s[node])
             self._usual[node].record(self._round_trips_s[node], self._clock_s())
-            of_peers = filter(None, map(self._answered_in_s.get, self._view.reachable))
+            peers = self._view.ring.units.outside_unit_of(self._view.me, self._view.reachable)
+            of_peers = filter(None, map(self._answered_in_s.get, peers))
             self.fastest_peer_s = min(map(max, of_peers), default=0.0)
             self._detector.on_heartbeat(node, self._clock_s())
             self._update(node)

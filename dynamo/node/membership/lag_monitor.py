@@ -16,6 +16,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Mapping, Sequence
+from statistics import median_low
 from typing import Final
 
 from dynamo.core.cluster.lag import CHECK_INTERVAL_S, DELAY_S_MAX, LagDetector, is_lag_evident
@@ -105,11 +106,11 @@ class LagMonitor(Part):
             return
         peers = sorted(view.reachable - {view.me})
         # Compare with storage nodes only: a gateway writes no data, so its delay is not typical.
-        storing = sorted(view.reachable_storage_nodes() - {view.me})
+        storing = sorted(view.ring.units.outside_unit_of(view.me, view.reachable_storage_nodes()))
         step = 1 if was_lagging else self._heartbeats.intervals_per_rotation
         sample = storing[self._comparisons // _CHECKS_PER_SAMPLE % step :: step]
         self._comparisons += 1
-        delays_s = [*map(self._delays_s.get, sample)]
+        delays_s = [self._typical_delay_s(nodes) for nodes in view.ring.units.group(sample)]
         detector.check(
             delay_s, delays_s, now_s, is_needed=view.me not in view.lagging_nodes_to_avoid()
         )
@@ -124,6 +125,11 @@ class LagMonitor(Part):
     def _delay_s(self) -> float:
         disk_delay_s = max(self._engine.commit_delay_s, self._engine.read_delay_s)
         return self._heartbeats.median_round_trip_s() + disk_delay_s
+
+    def _typical_delay_s(self, nodes: Sequence[NodeId]) -> float | None:
+        """The median of the delays that these peers have reported; None if none has."""
+        reported_s = [delay_s for delay_s in map(self._delays_s.get, nodes) if delay_s is not None]
+        return median_low(reported_s) if reported_s else None
 
     def _placement_wait_s(self, now_s: float) -> float:
         """How long a placement that a peer uses has been waiting for the disk; 0 if none is.

@@ -221,7 +221,12 @@ class StragglerDetector:
         return replies
 
     def _suffice(self, witnesses: Set[NodeId], needed: int, overdue_s: float) -> bool:
-        """Whether there are enough witnesses. During the grace period, a machine counts once."""
+        """Whether there are enough witnesses.
+
+        A machine counts once: always if quorums count machines, and otherwise in the grace period.
+        """
+        if self._view.ring.units.are_machines:
+            return self._view.ring.units.could_meet_quorum(witnesses, needed)
         if len(witnesses) < needed:
             return False
         placement, reachable = self._view.ring.placement, self._view.reachable
@@ -262,7 +267,11 @@ class StragglerDetector:
             is_late = overdue is not None and overdue.probed_s < now_s - interval_s / 2
             return node in view.reachable and not is_late
 
-        nodes = chain(preference.primaries, preference.stand_ins) if preference else view.ring.nodes
+        nodes: Iterable[NodeId]
+        if preference is None:
+            nodes = view.ring.units.interleave(view.ring.nodes)
+        else:
+            nodes = chain(preference.primaries, preference.stand_ins)
         for node in islice(filter(is_promising, nodes), needed + SPARE_WITNESSES):
             if self._probes_left and self._probe(prober, node, now_s):
                 self._probes_left -= 1

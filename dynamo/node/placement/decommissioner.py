@@ -37,7 +37,7 @@ CHECK_S: Final = 0.25
 HINTS_AT_ONCE: Final = 16
 
 KEEPERS: Final = 2
-"""A leaving node hands each hint to this many nodes.
+"""A leaving node hands each hint to this many nodes, or machines if quorums count those.
 
 One would be too few: it may already hold the write's only other copy.
 """
@@ -132,8 +132,14 @@ class Decommissioner(Part):
         target, key = row.target, row.key
         read = partial(self._hints.steps.run, self._hints.get, target, key)
         state, keepers = await read(), self._hint_recipients(target, key)
-        missing = min(KEEPERS, len(self._view.placement.staying_members - {target})) or 1
+        units = self._view.ring.units
+        missing = (
+            min(KEEPERS, len(units.group(self._view.placement.staying_members - {target}))) or 1
+        )
+        holding_units: set[str] = set()
         for node in keepers:
+            if units.unit_of(node) in holding_units:
+                continue
             # Read again: if the hint is gone, the key's tombstone may have been purged, and sending
             # the old state would resurrect the value.
             if state is None or await read() != state:
@@ -144,6 +150,7 @@ class Decommissioner(Part):
             with contextlib.suppress(DynamoError):  # the next node is asked
                 await call(self._send, node, request, self._call_timeout_s)
                 missing = 0 if node == target else missing - 1
+                holding_units.add(units.unit_of(node))
             if not missing:
                 self._hints.remove_delivered(
                     target, key, state, lambda _error: None
@@ -157,7 +164,11 @@ class Decommissioner(Part):
         These are its target if that is still a primary, the stand-ins, and the other primaries.
         """
         primaries = self._view.primaries(key)
-        stand_ins = self._view.preference_list(key, len(primaries) or 1).stand_ins
+        preference = self._view.preference_list(key, len(primaries) or 1)
+        stand_ins = list(preference.stand_ins)
+        if target in preference.primaries:
+            eligible = set(preference.eligible_stand_ins(target, stand_ins, ()))
+            stand_ins.sort(key=lambda node: node not in eligible)
         others = [node for node in (*stand_ins, *primaries) if node != target]
         nodes = [target, *others] if target in primaries else others
         return [node for node in nodes if node in self._view.reachable and node != self._view.me]

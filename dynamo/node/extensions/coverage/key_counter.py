@@ -118,6 +118,7 @@ class KeyCounter(Part):
         replicas = view.ring.preference_list(
             partition, quorum.n, view.replica_count_overrides.override_for(bucket, quorum.n)
         )
+        needs = [*needs, *replicas.machine_requirements(*needs)]
         request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
         while view.level >= CountKeys.level and not replicas.sets:
             askable = view.reachable - failed

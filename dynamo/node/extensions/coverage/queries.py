@@ -145,6 +145,7 @@ class IndexSearch:
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
         needs = [*require_in_each_replica_set([need], coverage.quorum.n, preference.sets), need]
+        needs += preference.machine_requirements(need)
         if shortfall := first_unmet_requirement(needs, {*usable}):
             self._mark_partial_or_raise(coverage.quorum_error(*shortfall))
         return choose_primaries(needs, view.sort_lagging_last(usable))

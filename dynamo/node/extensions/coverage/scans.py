@@ -301,7 +301,8 @@ class PartitionScan:
         in_sets = require_in_each_replica_set(
             [need], self.coverage.quorum.n, self._preference.sets, sloppy_slots
         )
-        return first_unmet_requirement([need, *in_sets], scanning.keys(), scanning)
+        on_machines = self._preference.machine_requirements(need)
+        return first_unmet_requirement([need, *in_sets, *on_machines], scanning.keys(), scanning)
 
     def _add(self, slot: Slot) -> None:
         self._tried_nodes.add(slot.node)

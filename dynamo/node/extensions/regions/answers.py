@@ -179,12 +179,13 @@ class RegionRequestHandler(Part):
         if shares and ctx.clock_s() >= self._asked_s.get(region, 0.0):
             self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
+        members = {self._view.me, *self._view.peers()}
         return messages.RegionPingReply(
             [share.origin for share in shares],
             [self._local.share_settings_hash(share) for share in shares],
             self._delivered_ms.get(region, 0),
             self._view.regions.rollback_counters.stored.get(region_config.me, 0),
-            2 * len(self._view.reachable) <= len(self._view.peers()),
+            self._view.ring.units.share_of(self._view.reachable, members) < 1 / 2,
             self._time.now_ms(),
             blake2b(msgspec.msgpack.encode(self._answer_shares(region)), digest_size=8).digest(),
         )

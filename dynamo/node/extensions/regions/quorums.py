@@ -48,9 +48,11 @@ class KeyWriteQuorum(NamedTuple):
 
 
 def _quorum(preference: PreferenceList, w: int, n: int) -> KeyWriteQuorum:
-    return KeyWriteQuorum(
-        preference.primaries, majority_requirements(preference.replica_sets, w, n)
-    )
+    needs = majority_requirements(preference.replica_sets, w, n)
+    if preference.has_shared_machine:
+        count = min(need.count for need in needs)
+        needs += preference.machine_requirements(QuorumRequirement("PW", count))
+    return KeyWriteQuorum(preference.primaries, needs)
 
 
 def too_few_primaries_error(region: str) -> NotReady:

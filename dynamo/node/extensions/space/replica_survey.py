@@ -17,9 +17,11 @@ reach are enough, even if this node reaches none.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.eviction import EvictionPolicy
+from dynamo.core.cluster.placement import QuorumUnit
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.quorums.requirements import first_unmet_requirement, majority_requirements
@@ -66,6 +68,9 @@ def nodes_have_all_ttl_extensions(view: ClusterView, key: bytes, nodes: Set[Node
     # The bucket's W exceeds its n_val, so each write has chosen its own W, which may be 1.
     except BadRequest:
         return False
+    if view.placement.quorum_unit is QuorumUnit.MACHINE_PENDING:
+        # An earlier extension may have been acknowledged by the nodes of one machine.
+        preference = replace(preference, machines_max=0)
     others = {*preference.primaries, *(preference.stand_ins if quorum.sloppy else ())} - nodes
     tally = preference.new_tally(quorum, preference.sloppy_slots_among(others))
     return tally.verdict is QuorumVerdict.LOST

@@ -6,7 +6,7 @@ node has stopped working. A write therefore skips a reachable node only if all o
 1. The connection to that node has not recently carried a large value, which delays other messages.
 2. The node has sent nothing on any connection for the write's *patience*, or it is lagging.
 3. Unless it is lagging, another peer has answered a later ping. Otherwise this node may be the slow
-   one.
+   one. If quorums count machines, a peer on this machine says nothing about a node on another.
 
 An unreachable node is skipped immediately, unless it is still sending requests and has only just
 been disconnected: the failure detector resets a connection that a large value blocks for too long.
@@ -155,7 +155,10 @@ class TakeoverGuard:
     def _find_witness(self, suspect: NodeId, since_s: float) -> bool:
         """Whether another peer has answered a ping sent since then. If not, ping some peers."""
         log = self._pings.log
-        peers = sorted(self._view.reachable - {self._view.me, suspect})
+        view = self._view
+        remote = view.ring.units.outside_unit_of(view.me, view.reachable)
+        comparable = remote if suspect in remote else view.reachable
+        peers = view.ring.units.interleave(sorted(comparable - {view.me, suspect}))
         if any(log.responsive_at_s(peer) >= since_s for peer in peers):
             return True
         unasked = (peer for peer in peers if log.may_probe(peer, since_s))
