@@ -43,7 +43,7 @@ afterwards and ends at stage b.
 
 import enum
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Annotated, Final, NamedTuple
@@ -220,15 +220,29 @@ class Placement:
 
     @cached_property
     def quorum_machines_max(self) -> int:
-        """The most machines that a quorum must span; 0 if it is enough to count nodes.
-
-        This is the number of machines that hold data, before or after the current moves.
-        """
+        """The most machines that a quorum must span; 0 if it is enough to count nodes."""
         if self.quorum_unit is QuorumUnit.NODE or not self.machines:
             return 0
-        serving = {self.machines[node] for node in self.voters}
-        staying = {self.machines[node] for node in self.staying_members}
+        return self.data_machine_count
+
+    @cached_property
+    def data_machine_count(self) -> int:
+        """The number of machines that hold data before or after the current moves, if fewer."""
+        serving = {self.failure_domains[node].machine for node in self.voters}
+        staying = {self.failure_domains[node].machine for node in self.staying_members}
         return min(len(serving), len(staying))
+
+    def largest_quorum_among(self, nodes: Collection[NodeId]) -> int:
+        """The highest R or W that these nodes can have met on their own, now or earlier.
+
+        A write with a higher W therefore has a copy on another node. Nodes that span as many
+        machines as any quorum must are counted individually.
+        """
+        if self.quorum_unit is QuorumUnit.MACHINE:
+            spanned = len({self.machines.get(node, node) for node in nodes})
+            if spanned < self.quorum_machines_max:
+                return spanned
+        return len(nodes)
 
     @cached_property
     def departed_members(self) -> frozenset[NodeId]:

@@ -3,6 +3,9 @@
 Each absent node hides at most one copy of a write. A bucket may therefore lack writes once as many
 nodes are absent as its writes require. A bucket with W=1 has accepted the loss of recent writes
 with a single node, so it does not have to prevent the backup of everything else.
+
+If quorums count machines, the absent nodes of a machine count once
+(`Placement.largest_quorum_among`).
 """
 
 from collections.abc import Mapping

@@ -97,7 +97,10 @@ def do_quorums_overlap(read: ReadQuorum, write: WriteQuorum) -> bool:
 
 
 def could_acknowledge(write: WriteQuorum, *, primaries: int, others: int) -> bool:
-    """Whether this many primaries of a key and other nodes are enough to acknowledge a write."""
+    """Whether this many primaries of a key and other nodes are enough to acknowledge a write.
+
+    If quorums count machines, both numbers are machines, and none is counted twice.
+    """
     usable = primaries + others if write.sloppy else primaries
     return usable >= write.required_acks and primaries >= write.pw
 

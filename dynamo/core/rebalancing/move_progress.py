@@ -1,5 +1,6 @@
 """The nodes' latest progress reports, and what they imply for the next placement."""
 
+import enum
 import math
 from collections import Counter
 from collections.abc import Mapping, Set
@@ -39,6 +40,15 @@ class ChunkProgress(NamedTuple):
 NO_CHUNKS: Final = ChunkProgress()
 
 
+class SpreadStage(enum.IntEnum):
+    """How far a node has verified that earlier writes span enough machines (`quorum_unit.py`)."""
+
+    NONE = 0
+    WRITES_ENDED = 1
+    HINTS_DELIVERED = 2
+    COMPARED = 3
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveProgress:
     """One node's report on its part in moving partitions.
@@ -64,6 +74,8 @@ class MoveProgress:
         facts: the hash of all gossiped cluster metadata that it knows.
         held_bytes: the size of its data.
         room_bytes: the free space on its disk.
+        wants_machine_quorums: its configuration sets `quorum_unit` to `machine`.
+        spread_stage: its stage in this epoch, while the quorum unit is MACHINE_PENDING.
         disk_space: the disk that it may share; None without a `machine`, or below feature level 10.
     """
 
@@ -83,6 +95,8 @@ class MoveProgress:
     facts: bytes = b""
     held_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     room_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    wants_machine_quorums: bool = False
+    spread_stage: SpreadStage = SpreadStage.NONE
     disk_space: DiskSpace | None = None
 
 
@@ -92,6 +106,9 @@ def encode_progress(progress: MoveProgress) -> bytes:
     told |= {"seat": progress.seat.msgpack_fields(), "failing": sorted(progress.failing)}
     if progress.disk_space is None:
         del told["disk_space"]
+    for name in ("wants_machine_quorums", "spread_stage"):
+        if not told[name]:  # only clusters that use machine quorums send these
+            del told[name]
     return msgspec.msgpack.encode(told)
 
 

@@ -2,12 +2,19 @@
 
 from collections.abc import Collection, Iterable, Mapping
 
-from dynamo.core.cluster.placement import Placement, PlacementMember, PlacementRole, Replicas
+from dynamo.core.cluster.placement import (
+    Placement,
+    PlacementMember,
+    PlacementRole,
+    QuorumUnit,
+    Replicas,
+)
 from dynamo.core.cluster.replica_counts import NVals, counts_during_resize
 from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, SpreadStage
+from dynamo.core.rebalancing.quorum_unit import have_all_reached, with_quorum_unit
 from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, split_into_waves
 
 
@@ -94,6 +101,10 @@ def _next_placement(
     # could take effect at the next change.
     if members != placement.members or survey.is_undecided:
         return transitions.with_members(placement, members)
+
+    is_pending = placement.quorum_unit is QuorumUnit.MACHINE_PENDING
+    if is_pending and have_all_reached(survey, SpreadStage.COMPARED):
+        return with_quorum_unit(placement, QuorumUnit.MACHINE)
     return None
 
 

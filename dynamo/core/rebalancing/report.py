@@ -21,6 +21,7 @@ from dynamo.core.rebalancing.move_progress import (
     estimate_replica_bytes,
     median_copy_bytes_per_s,
 )
+from dynamo.core.rebalancing.quorum_unit import overridden_setting_notes
 from dynamo.core.rebalancing.votes import voters_needed
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
@@ -208,7 +209,7 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         ],
         nodes=_expected_loads(survey),
         resize_due=resize_due,
-        notes=_notes(placement),
+        notes=[*_notes(placement), *overridden_setting_notes(survey)],
     )
 
 

@@ -30,6 +30,7 @@ from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.plans import MembershipPlanner
 from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
+from dynamo.node.placement.spread_verifier import SpreadVerifier
 from dynamo.node.placement.voter import Voter
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
@@ -86,7 +87,9 @@ class RebalancingParts:
         self._chunk_progress = chunk_progress
         self._on_founding = on_founding
         self._founding_tries = 0
-        self._quorum_unit = ctx.cluster.quorum_unit
+        self._wants_machine_quorums = ctx.cluster.quorum_unit == "machine"
+        self._is_setting_overridden = False
+        view.on_placement.append(self._warn_if_setting_is_overridden)
         self._planner = planner
         state = PlacementRole.WAITS if ctx.config.join == "ask" else PlacementRole.STAYS
         self._seat = PlacementMember(
@@ -108,6 +111,9 @@ class RebalancingParts:
         proposer = Proposer(ctx, view, send, publisher, self.voter)
         self.plans = MembershipPlanner(ctx, view, self.progress_poller, proposer, planner)
         self._move_driver = MoveDriver(ctx, view, self.progress_poller, proposer, planner)
+        self._spread_verifier = SpreadVerifier(
+            ctx, view, stores.hints, self.progress_poller, copier
+        )
         self._orphans = orphans
         self.parts: list[Part] = [
             self.voter,
@@ -116,6 +122,7 @@ class RebalancingParts:
             self.progress_poller,
             self.plans,
             self._move_driver,
+            self._spread_verifier,
             streaming,
             refiller,
             PartitionInventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
@@ -149,8 +156,20 @@ class RebalancingParts:
             facts=self._view.facts.hash,
             held_bytes=size.held_bytes,
             room_bytes=max(size.room_bytes, 0),
+            wants_machine_quorums=self._wants_machine_quorums,
+            spread_stage=self._spread_verifier.stage,
             disk_space=self._engine.disk_space if may_share_disk else None,
         )
+
+    def _warn_if_setting_is_overridden(self) -> None:
+        counts_nodes = self._view.placement.quorum_unit is QuorumUnit.NODE
+        is_overridden = self._wants_machine_quorums and counts_nodes
+        if is_overridden and not self._is_setting_overridden:
+            log.warning(
+                "quorums count nodes, because [cluster] quorum_unit applies only when a cluster is"
+                " created; run `dynamo cluster change --quorum-unit machine`, or remove the setting"
+            )
+        self._is_setting_overridden = is_overridden
 
     def _obstacle(self) -> str:
         """Why this node cannot make progress in a membership change; "" if nothing has failed."""
@@ -189,7 +208,15 @@ class RebalancingParts:
             ready = {view.me: ready[view.me]}
         born_ms = max(self._wall_ms(), 1)
         awaiting = {node for node, progress in ready.items() if progress.awaits_level}
-        await self._on_founding(born_ms, bool(awaiting))
+        counts_machines = any(progress.wants_machine_quorums for progress in ready.values())
+        await self._on_founding(born_ms, bool(awaiting) or counts_machines)
+        if counts_machines and view.level < Feature.MACHINE_QUORUMS.level:
+            if self._founding_tries == FOUNDING_TRIES + 1:
+                log.warning(
+                    "cluster creation is waiting: with machine quorums, all nodes must support"
+                    " feature level 10, and a second seed node must be reachable"
+                )
+            return
         members = {
             node: progress.seat._replace(state=PlacementRole.STAYS)
             for node, progress in ready.items()
@@ -209,7 +236,7 @@ class RebalancingParts:
             return
         deal = partial(founding_placement, members, view.ring.partitions, view.n_vals.now, born_ms)
         placement = await self._planner.run(deal)
-        if self._quorum_unit == "machine" and view.level >= Feature.MACHINE_QUORUMS.level:
+        if counts_machines:
             placement = replace(placement, quorum_unit=QuorumUnit.MACHINE)
         if not (view.ring.placement or view.facts.get(NAME)):
             with suppress(OutcomeUnknown):

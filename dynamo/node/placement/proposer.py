@@ -8,6 +8,7 @@ from dynamo.core.cluster.facts import decode_fact, encode_fact
 from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.paxos import Ballot, Proposal, Vote
+from dynamo.core.rebalancing.quorum_unit import with_justified_unit
 from dynamo.core.rebalancing.votes import vote_shares, voters_needed
 from dynamo.errors import DynamoError, OutcomeUnknown, StaleEpoch
 from dynamo.node.calls import Send, await_commit, fan_out
@@ -58,6 +59,7 @@ class Proposer:
         """
         if self._view.placement is not now:
             raise StaleEpoch(f"epoch {wanted.epoch} has already been decided")
+        wanted = with_justified_unit(now, wanted)
         try:
             decided = await self._run_ballots(now, wanted)
         except DynamoError as error:

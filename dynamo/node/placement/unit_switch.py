@@ -9,9 +9,9 @@ from dynamo.core.dumps.absences import absence_limits
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.quorum_unit import (
     UnitName,
+    fencing_placement,
     nodes_blocking_node_quorums,
     switched_placement,
-    with_quorum_unit,
 )
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import BadRequest, StaleEpoch
@@ -19,7 +19,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
 
-TRIES: Final = 5
+TRIES: Final = 8
 RETRY_S: Final = 0.25
 
 
@@ -40,35 +40,38 @@ class QuorumUnitSwitch:
             BadRequest: too few machines responded, or other changes kept winning the vote.
             OutcomeUnknown: the majority was lost during a vote.
         """
+        fenced_epoch = 0
         blocking: set[NodeId] = set()
         for _ in range(TRIES):
             with suppress(StaleEpoch):
-                blocking = await self._try_switch(name)
-                if not blocking:
+                now = self._view.placement
+                if name == "machine" or now.quorum_unit is QuorumUnit.NODE:
+                    await self._proposer.run_placement_vote(now, switched_placement(now, name))
                     return
+                # Checked before the first vote too, so that a refusal normally changes nothing.
+                blocking = await self._blocking_nodes(fenced_epoch)
+                if not blocking:
+                    if fenced_epoch and now.quorum_unit is QuorumUnit.MACHINE_PENDING:
+                        await self._proposer.run_placement_vote(now, switched_placement(now, name))
+                        return
+                    await self._proposer.run_placement_vote(now, fencing_placement(now))
+                    fenced_epoch = now.epoch + 1
             await asyncio.sleep(RETRY_S)
         if blocking:
             raise BadRequest(
                 f"quorums still count machines: {list_nodes(blocking)} did not confirm the change,"
-                " and could report an incomplete dump as complete. Start them, or run"
-                " `dynamo remove` for nodes that are permanently gone"
+                " and could take an incomplete dump or serve flushed keys. Try again when they are"
+                " up, or run `dynamo remove` for nodes that are permanently gone"
             )
         raise BadRequest("other changes were committed concurrently; try again")
 
-    async def _try_switch(self, name: UnitName) -> set[NodeId]:
-        """Returns the nodes that prevented the switch, if any."""
-        now = self._view.placement
-        if name == "node" and now.quorum_unit is not QuorumUnit.NODE:
-            survey = await self._progress_poller.poll_cluster()
-            now = survey.placement
-            if blocking := nodes_blocking_node_quorums(survey, self._copies_max()):
-                return blocking
-            if now.quorum_unit is QuorumUnit.MACHINE:
-                pending = with_quorum_unit(now, QuorumUnit.MACHINE_PENDING)
-                await self._proposer.run_placement_vote(now, pending)
-                raise StaleEpoch("the nodes have yet to confirm the intermediate placement")
-        await self._proposer.run_placement_vote(now, switched_placement(now, name))
-        return set()
+    async def _blocking_nodes(self, since_epoch: int) -> set[NodeId]:
+        return nodes_blocking_node_quorums(
+            await self._progress_poller.poll_cluster(),
+            since_epoch=since_epoch,
+            copies_max=self._copies_max(),
+            has_flushed=bool(self._view.generations.known),
+        )
 
     def _copies_max(self) -> int:
         buckets = self._view.properties.properties_in_use()

@@ -14,6 +14,8 @@ former replica. So a dump relies on a counting argument:
    For example, with W = 2 one node may be down, because another has each write. With two nodes
    down, the page is refused: they may hold both copies of a write.
 
+If quorums count machines, the same holds for each machine (`Placement.largest_quorum_among`).
+
 A request can lower its W, so a page names every node that it was read without. Unless the dump is
 strict, it also names a bucket with W = 1 instead of being refused (`core/dumps/absences.py`).
 """
@@ -25,6 +27,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
 from dynamo.core.dumps.buckets import selected_bucket_properties
@@ -150,6 +153,7 @@ class DumpReader:
             limits = self._absence_limits(KeySelection(bucket_type), strict=True)
             partition = 0
             while candidates and partition < self._view.ring.partitions:
+                placement = self._view.placement
                 try:
                     unheard = await self._drop_occupied(candidates, bucket_type, partition, until_s)
                 except StaleEpoch:
@@ -158,8 +162,9 @@ class DumpReader:
                 if self._clock_s() >= until_s:
                     candidates.clear()
                 if absent := unheard.union(behind):
+                    hidden_copies = placement.largest_quorum_among(absent)
                     candidates = {
-                        name for name in candidates if len(absent) < limits.copies_in(name)
+                        name for name in candidates if hidden_copies < limits.copies_in(name)
                     }
                 partition += 1
             empty |= candidates
@@ -219,6 +224,7 @@ class DumpReader:
         Each node lists a page of its keys. The result ends where the first of these pages ends,
         because all nodes have listed that far.
         """
+        placement = self._view.placement  # a later one says nothing about these listings
         ring, generations = self._view.ring, self._view.generations
         prefix = generations.add_generation_tag(wanted.selection.encoded_key_prefix())
         listings = await self._listings(cursor, prefix)
@@ -264,10 +270,12 @@ class DumpReader:
         unread = [
             {*holders} - {*copies.clocks} for copies in found if len(copies.clocks) < len(holders)
         ]
-        worst = max((unheard | nodes for nodes in unread), key=len, default=unheard)
-        if len(worst) >= limits.fails_at and not wanted.best_effort:
-            raise _too_few_nodes_error(worst, min(limits.copies.values(), default=1))
-        at_risk = limits.buckets_at_risk(len(worst))
+        absences = (unheard | nodes for nodes in unread)
+        worst = max(absences, key=placement.largest_quorum_among, default=unheard)
+        hidden_copies = placement.largest_quorum_among(worst)
+        if hidden_copies >= limits.fails_at and not wanted.best_effort:
+            raise _too_few_nodes_error(worst, min(limits.copies.values(), default=1), placement)
+        at_risk = limits.buckets_at_risk(hidden_copies)
         gaps = DumpGaps(tuple(unheard.union(*unread)), tuple(at_risk))
         now_ms = self._cluster_ms()
         live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
@@ -323,9 +331,15 @@ def _is_valid(page: KeysPage) -> bool:
     return all(page.keys)
 
 
-def _too_few_nodes_error(nodes: Set[NodeId], needed: int) -> NotReady:
+def _too_few_nodes_error(nodes: Set[NodeId], needed: int, placement: Placement) -> NotReady:
+    writes = "writes require"
+    unit = "node"
+    if placement.quorum_machines_max and placement.quorum_unit is QuorumUnit.MACHINE_PENDING:
+        writes = "until the switch to machine quorums completes, earlier writes may be on"
+    elif placement.quorum_machines_max >= needed:
+        unit = "machine"
     return NotReady(
-        f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or out of date, and writes require"
-        f" only {pluralize(needed, 'node')}, so acknowledged writes could be missing (see `dynamo"
+        f"{subject_and_verb(nodes, 'is', 'are')} down, damaged or out of date, and {writes}"
+        f" only {pluralize(needed, unit)}, so acknowledged writes could be missing (see `dynamo"
         " status`)"
     )

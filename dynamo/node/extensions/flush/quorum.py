@@ -7,11 +7,7 @@ from typing import Final
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.ids import NodeId, decode_bucket
 from dynamo.core.objects.generations import Generation
-from dynamo.core.quorums.requirements import (
-    QuorumRequirement,
-    first_unmet_requirement,
-    scaled_quorum,
-)
+from dynamo.core.quorums.requirements import scaled_quorum
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import DynamoError, NotReady, StaleEpoch, UnknownBucketType
 from dynamo.node.calls import Send, call
@@ -50,9 +46,14 @@ def can_flush_without(view: ClusterView, bucket: bytes, missing: Set[NodeId]) ->
             # The `missing` nodes must be too few to form a read or write quorum on their own, and
             # fewer than half of the replicas. In a sloppy quorum, any node can stand in for a
             # replica.
-            too_many = min(scaled_quorum(needed, len(replicas), write.n), (len(replicas) + 1) // 2)
-            need = QuorumRequirement("R or W", too_many, among=None if write.sloppy else replicas)
-            if first_unmet_requirement([need], missing) is None:
+            half = (len(replicas) + 1) // 2
+            too_many = min(scaled_quorum(needed, len(replicas), write.n), half)
+            missing_replicas = missing & replicas
+            usable = missing if write.sloppy else missing_replicas
+            if (
+                len(missing_replicas) >= half
+                or view.placement.largest_quorum_among(usable) >= too_many
+            ):
                 return False
     return True
 
@@ -97,13 +98,14 @@ class FlushQuorum:
     def _quorum_advice(self, buckets: Sequence[bytes], missing: Set[NodeId]) -> str:
         """The properties that would let a flush do without the `missing` nodes, if any."""
         too_low = set()
+        missing_count = self._view.placement.largest_quorum_among(missing)
         for bucket in buckets:
             properties = self._view.properties.properties_of(decode_bucket(bucket))
-            if properties is None or 2 * len(missing) >= properties.n_val:
+            if properties is None or 2 * missing_count >= properties.n_val:
                 return ""
-            if properties.write_quorum().required_acks <= len(missing):
+            if properties.write_quorum().required_acks <= missing_count:
                 too_low.add('dw = "quorum"')
-            if properties.read_quorum().required_acks <= len(missing):
+            if properties.read_quorum().required_acks <= missing_count:
                 too_low.add('r = "quorum"')
         if not too_low:
             return ""

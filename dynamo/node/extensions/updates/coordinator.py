@@ -377,8 +377,9 @@ class DataTypeCoordinator(Coordinator):
         if (properties := view.properties.properties_of(key[:2])) is not None:
             with suppress(QuorumTooLarge):
                 quorums.append(properties.write_quorum())
-        primaries = len(absent.intersection(view.primaries(self._encode_key(key))))
-        others = len(absent) - primaries
+        absent_primaries = absent.intersection(view.primaries(self._encode_key(key)))
+        primaries = view.placement.largest_quorum_among(absent_primaries)
+        others = view.placement.largest_quorum_among(absent) - primaries
         return any(could_acknowledge(one, primaries=primaries, others=others) for one in quorums)
 
     def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
