@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+from collections.abc import Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -37,13 +38,17 @@ def _nginx(text, home, port):
     return text, ("nginx", "-p", home, "-e", "stderr", "-c")
 
 
-def _haproxy(_home, port, *, is_http):
-    text = re.sub(r"    (user|group) haproxy\n| port 8098", "", read_sample("haproxy.cfg"))
+def _local_haproxy(sample, port, connections_max):
+    text = re.sub(r" +(user|group) haproxy| port 8098", "", read_sample(sample))
     text = re.sub(r"(?m)^(frontend|backend) redis\n.*?\n\n", "", text, flags=re.DOTALL)
     text = text.replace("bind :8098", f"bind 127.0.0.1:{port}")
-    text = text.replace("global\n", "global\n    maxconn 200\n    nbthread 1\n")
+    text = text.replace("global\n", f"global\n    maxconn {connections_max}\n    nbthread 1\n")
     # A busy machine must not fail the health checks.
-    text = text.replace("defaults\n", "defaults\n    timeout check 30s\n")
+    return text.replace("defaults\n", "defaults\n    timeout check 30s\n")
+
+
+def _haproxy(_home, port, *, is_http):
+    text = _local_haproxy("haproxy.cfg", port, 200)
     if is_http:
         tuning = "\n    ".join(re.findall(r"`(tune\.\S+ \d+)`", MANUAL.read_text()))
         text = text.replace("global\n", f"global\n    {tuning}\n")
@@ -51,10 +56,19 @@ def _haproxy(_home, port, *, is_http):
     return text, ("haproxy", "-db", "-f")
 
 
+def _haproxy_by_key(home, port):
+    (home / "route-by-key.lua").write_text(read_sample("route-by-key.lua"))
+    text = _local_haproxy("haproxy-by-key.cfg", port, 4000)
+    text = re.sub(r" ssl .*|setenv DYNAMO_PLACEMENT_LOGIN_FILE .*", "", text)
+    text = re.sub(r"unix@\S+", f"abns@dynamo-placement-{port}", text)
+    return text.replace("/etc/haproxy/dynamo", str(home)), ("haproxy", "-db", "-f")
+
+
 PROXIES = {
     "nginx": partial(_nginx, read_sample("nginx.conf")),
     "haproxy-tcp": partial(_haproxy, is_http=False),
     "haproxy-http": partial(_haproxy, is_http=True),
+    "haproxy-by-key": _haproxy_by_key,
     "nginx-defaults": partial(_nginx, _NGINX_DEFAULTS),
 }
 """The last one is not recommended by the manual: it resends PUT and DELETE, and drops headers."""
@@ -69,14 +83,27 @@ async def _responds(url):
     return True
 
 
+def with_servers(text, node_urls):
+    """Replace a sample's servers. `node_urls` maps node IDs to URLs, or lists those of n1, n2..."""
+    if not isinstance(node_urls, Mapping):
+        node_urls = {f"n{number}": url for number, url in enumerate(node_urls, start=1)}
+
+    def repeat_for_nodes(line):
+        return "".join(
+            line[0].replace("n1", node).replace("10.0.0.1:8098", url.removeprefix("http://"))
+            for node, url in node_urls.items()
+        )
+
+    text = re.sub(r" +server .*10\.0\.0\.[23]:8098.*\n", "", text)
+    return re.sub(r" +server .*10\.0\.0\.1:8098.*\n", repeat_for_nodes, text)
+
+
 @asynccontextmanager
 async def running_proxy(name, home, node_urls):
-    """Run one of `PROXIES` in front of three nodes, and yield its URL."""
+    """Run one of `PROXIES` in front of the nodes (see `with_servers`), and yield its URL."""
     port = free_base_port(1)
     text, (program, *options) = PROXIES[name](home, port)
-    for number, url in enumerate(node_urls, start=1):
-        text = text.replace(f"10.0.0.{number}:8098", url.removeprefix("http://"))
-    (config := home / f"{name}.conf").write_text(text)
+    (config := home / f"{name}.conf").write_text(with_servers(text, node_urls))
     path = shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin")
     assert path, f"{program} is not installed: apt-get install {program}"
     process = await asyncio.create_subprocess_exec(path, *options, config, stdin=subprocess.DEVNULL)

@@ -1,0 +1,196 @@
+-- Finds the primaries of a request's key for haproxy-by-key.cfg. Any node can serve any key, so a
+-- missing or outdated result only costs a forwarded request.
+--
+-- Each HAProxy thread runs its own copy of this script, so requests never wait for a lock.
+
+local BACKEND = "http"
+local PLACEMENT_SOCKET = os.getenv("DYNAMO_PLACEMENT_SOCKET")
+local LOGIN_FILE = os.getenv("DYNAMO_PLACEMENT_LOGIN_FILE")
+local REFRESH_S = 2
+local TIMEOUT_S = 5
+local FAILURES_MAX = 3 -- consecutive failed refreshes before the placement is discarded
+
+local find, gsub, match = string.find, string.gsub, string.match
+local pack, unpack = string.pack, string.unpack
+
+-- For each partition, the comma-separated names of its servers. Empty while they are unknown.
+local primaries = {}
+
+-- Hashing
+
+local C1 = 0x87c37b91114253d5
+local C2 = 0x4cf5ad432745937f
+local PADDING = string.rep("\0", 15)
+
+local function rotate(word, bits)
+  return (word << bits) | (word >> (64 - bits))
+end
+
+local function finalize(word)
+  word = (word ~ (word >> 33)) * 0xff51afd7ed558ccd
+  word = (word ~ (word >> 33)) * 0xc4ceb9fe1a85ec53
+  return word ~ (word >> 33)
+end
+
+-- The first half of MurmurHash3_x64_128, with seed 0.
+local function murmur3(bytes)
+  local length = #bytes
+  local padded = bytes .. PADDING
+  local h1 = 0
+  local h2 = 0
+  for offset = 1, length, 16 do
+    local k1, k2 = unpack("<i8i8", padded, offset)
+    local is_full_block = offset + 15 <= length
+    h1 = h1 ~ (rotate(k1 * C1, 31) * C2)
+    if is_full_block then
+      h1 = (rotate(h1, 27) + h2) * 5 + 0x52dce729
+    end
+    h2 = h2 ~ (rotate(k2 * C2, 33) * C1)
+    if is_full_block then
+      h2 = (rotate(h2, 31) + h1) * 5 + 0x38495ab5
+    end
+  end
+  h2 = h2 ~ length
+  h1 = (h1 ~ length) + h2
+  return finalize(h1) + finalize(h1 + h2)
+end
+
+-- Paths
+
+local KEY_RESOURCES = { keys = true, datatypes = true, counters = true, redis = true }
+local PATH_BYTES_MAX = 32768 -- enough for the longest names, fully escaped
+
+local BYTE_OF_ESCAPE = {}
+for high in string.gmatch("0123456789abcdefABCDEF", ".") do
+  for low in string.gmatch("0123456789abcdefABCDEF", ".") do
+    BYTE_OF_ESCAPE[high .. low] = string.char(tonumber(high .. low, 16))
+  end
+end
+
+local function decode(segment)
+  local spaced = gsub(segment, "%+", " ")
+  return (gsub(spaced, "%%(%x%x)", BYTE_OF_ESCAPE))
+end
+
+-- The bucket type, bucket and key in a path, still escaped. The key is nil if there is none.
+local function split_path(path)
+  local bucket_type = "default"
+  local bucket, resource, key = match(path, "^/+buckets/+([^/]+)/+(%l+)/+([^/]+)")
+  if not key then
+    bucket_type, bucket, resource, key =
+      match(path, "^/+types/+([^/]+)/+buckets/+([^/]+)/+(%l+)/+([^/]+)")
+  end
+  if KEY_RESOURCES[resource] then
+    return bucket_type, bucket, key
+  end
+  return "default", match(path, "^/+riak/+([^/]+)/+([^/]+)")
+end
+
+-- The servers for a path, best first, or "" for round robin.
+local function find_primaries(path)
+  if #primaries == 0 or #path > PATH_BYTES_MAX then
+    return ""
+  end
+  local bucket_type, bucket, key = split_path(path)
+  if not key then
+    return ""
+  end
+  if find(path, "%", 1, true) or find(path, "+", 1, true) then
+    bucket_type = decode(bucket_type)
+    bucket = decode(bucket)
+    key = decode(key)
+  end
+  if #bucket_type > 255 then -- its length must fit in one byte
+    return ""
+  end
+  local hash = murmur3(pack(">s1s2", bucket_type, bucket) .. key)
+  local partition = ((hash >> 32) * #primaries) >> 32
+  return primaries[partition + 1]
+end
+
+-- The placement
+
+-- HAProxy allows file access only at startup.
+local function read_login()
+  if not LOGIN_FILE then
+    return ""
+  end
+  local file, problem = io.open(LOGIN_FILE)
+  if not file then
+    core.Warning("route-by-key: cannot read the login file " .. problem)
+    return ""
+  end
+  local line = file:read("l") or ""
+  file:close()
+  return match(gsub(line, "^\u{FEFF}", ""), "^[^\r]*", 1)
+end
+
+local LOGIN = read_login()
+
+local function fetch_placement(socket)
+  socket:settimeout(TIMEOUT_S)
+  if not socket:connect(PLACEMENT_SOCKET) then
+    error("cannot connect to " .. PLACEMENT_SOCKET, 0)
+  end
+  socket:send("GET /admin/placement HTTP/1.0\r\nHost: localhost\r\n\r\n")
+  local response = socket:receive("*a") or ""
+  local status = match(response, "^HTTP/%S+ (%d+)")
+  if status ~= "200" then
+    error(status and "status " .. status or "no response", 0)
+  end
+  return match(response, '"replicas"%s*:%s*(%b[])') or error("malformed response", 0)
+end
+
+-- Nodes without a server line are omitted, so that the next primary is used instead.
+local function parse_replicas(json)
+  local servers = core.backends[BACKEND].servers
+  local partitions = {}
+  for row in string.gmatch(string.sub(json, 2), "%b[]") do
+    local names = {}
+    for node in string.gmatch(row, '"([^"]*)"') do
+      if servers[node] then
+        names[#names + 1] = node
+      end
+    end
+    partitions[#partitions + 1] = table.concat(names, ",")
+  end
+  return partitions
+end
+
+local function follow_placement()
+  local current_json = nil
+  local failures = 0
+  while true do
+    local socket = core.tcp()
+    local is_fetched, result = pcall(fetch_placement, socket)
+    socket:close()
+    if is_fetched then
+      if failures >= FAILURES_MAX then
+        core.Warning("route-by-key: the placement is available again")
+      end
+      failures = 0
+      if result ~= current_json then
+        primaries = parse_replicas(result)
+        current_json = result
+      end
+    else
+      failures = failures + 1
+      if failures == FAILURES_MAX then
+        primaries = {}
+        current_json = nil
+        core.Warning(
+          "route-by-key: using round robin, because GET /admin/placement failed ("
+            .. tostring(result)
+            .. "); check the nodes and HAProxy's login"
+        )
+      end
+    end
+    core.sleep(REFRESH_S)
+  end
+end
+
+core.register_converters("primaries", find_primaries)
+core.register_fetches("placement_login", function()
+  return LOGIN
+end)
+core.register_task(follow_placement)

@@ -1,0 +1,200 @@
+"""Where the real HAProxy sends requests with route-by-key.lua. Stubs play the nodes."""
+
+import asyncio
+import json
+import random
+import re
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from urllib.parse import quote, quote_plus
+
+import pytest
+
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX, Key, encode_key
+from dynamo.http.paths import DATA_PATHS, PathTable, split_query
+from dynamo.http.routes.table import ROUTES
+from tests.support.http_proxies import PROXIES, running_proxy
+from tests.support.processes import eventually
+
+pytestmark = [pytest.mark.cluster, pytest.mark.linux]
+
+NODES = ["n1", "n2", "n3", "n1-2", "n2-2", "db_3.example-2"]
+KEY_ROUTES = sorted(
+    {route.path for route in ROUTES if "{key}" in route.path and route.path.startswith(DATA_PATHS)}
+)
+PATH = "/buckets/b/keys/k"
+
+
+class StubCluster:
+    """Each node responds with its name and the request target that it received."""
+
+    def __init__(self, partitions):
+        rng = random.Random(0)
+        self.replicas = [rng.sample(NODES, 3) for _ in range(partitions)]
+        self.placement_response = None
+        self.unready = set()
+        self.data_connections = set()
+        self.proxy_port = None
+        self._ring = Ring(partitions)
+        self._paths = PathTable(dict.fromkeys(KEY_ROUTES))
+
+    def primaries_of(self, target):
+        _, names = self._paths.resolve(split_query(target)[0])
+        key = Key(names.bucket_type, names.bucket, names.key)
+        return self.replicas[self._ring.partition_of(encode_key(key))]
+
+    async def serve(self, node, reader, writer):
+        with suppress(OSError, asyncio.IncompleteReadError):
+            while True:
+                target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+                if target.startswith(DATA_PATHS):
+                    self.data_connections.add(writer)
+                status, body = self._response(node, target)
+                head = f"HTTP/1.1 {status} Stub\r\nContent-Length: {len(body)}\r\n\r\n"
+                writer.write((head + body).encode())
+        writer.close()
+
+    def _response(self, node, target):
+        if target == "/admin/placement":
+            return self.placement_response or (200, json.dumps({"replicas": self.replicas}))
+        if target.startswith("/ready") and node in self.unready:
+            return 503, ""
+        return 200, json.dumps({"node": node, "target": target})
+
+    async def receiver_of(self, target):
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.proxy_port)
+        writer.write(f"GET {target} HTTP/1.1\r\nHost: db\r\nConnection: close\r\n\r\n".encode())
+        response = await reader.read()
+        writer.close()
+        assert response.startswith(b"HTTP/1.1 200")
+        echo = json.loads(response.partition(b"\r\n\r\n")[2])
+        assert echo["target"] == target
+        return echo["node"]
+
+    async def wait_for_receivers(self, target, expected):
+        async def has_receivers():
+            return {await self.receiver_of(target) for _ in range(20)} == set(expected)
+
+        await eventually(has_receivers, within_s=30, what=f"requests reach {expected}")
+
+
+def with_short_intervals(configure, home, port):
+    text, command = configure(home, port)
+    script = home / "route-by-key.lua"
+    script.write_text(script.read_text().replace("core.sleep(REFRESH_S)", "core.msleep(100)"))
+    text = text.replace("inter 1s", "inter 1s fastinter 100ms")
+    return text.replace("nbthread 1", "nbthread 2"), command
+
+
+@pytest.fixture(autouse=True)
+def _short_intervals(monkeypatch):
+    configure = partial(with_short_intervals, PROXIES["haproxy-by-key"])
+    monkeypatch.setitem(PROXIES, "haproxy-by-key", configure)
+
+
+@asynccontextmanager
+async def routed_cluster(home, partitions=256):
+    cluster = StubCluster(partitions)
+    async with AsyncExitStack() as stack:
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+
+        def accept(node, *streams):
+            tasks.create_task(cluster.serve(node, *streams))
+
+        urls = {}
+        for node in NODES:
+            server = await asyncio.start_server(partial(accept, node), "127.0.0.1", limit=2**20)
+            stack.callback(server.close)
+            urls[node] = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        url = await stack.enter_async_context(running_proxy("haproxy-by-key", home, urls))
+        cluster.proxy_port = int(url.rpartition(":")[2])
+        await cluster.wait_for_receivers(PATH, cluster.primaries_of(PATH)[:1])
+        yield cluster
+
+
+def random_segment(rng, bytes_max):
+    length = bytes_max if rng.random() < 0.1 else rng.randint(1, 40)
+    name = rng.choice([rng.randbytes(length), bytes(rng.choices(b"aF2 +%/?#.\0", k=length))])
+    lower_case_escapes = "%" + name.hex("%")
+    with_malformed_escapes = "".join(rng.choices("aF2g%+.;:", k=length))
+    spellings = [quote(name, safe=""), quote_plus(name), lower_case_escapes, with_malformed_escapes]
+    return rng.choice([*spellings, "keys", "delete", "default"])
+
+
+def random_target(rng, route):
+    path = route.format(
+        bucket_type=random_segment(rng, BUCKET_TYPE_BYTES_MAX),
+        bucket=random_segment(rng, BUCKET_BYTES_MAX),
+        key=random_segment(rng, KEY_BYTES_MAX),
+    )
+    path = re.sub("/", lambda _: rng.choice(["/", "/", "//"]), path)
+    return rng.choice(["", "", "http://db"]) + path + rng.choice(["", "/", "?r=1&x=/a"])
+
+
+async def test_seeded_keys_reach_their_first_primary_on_every_route(tmp_path):
+    rng = random.Random(1)
+    targets = [random_target(rng, KEY_ROUTES[number % len(KEY_ROUTES)]) for number in range(1000)]
+    longest = ["%FF" * size for size in (BUCKET_TYPE_BYTES_MAX, BUCKET_BYTES_MAX, KEY_BYTES_MAX)]
+    targets.append("/types/{}/buckets/{}/keys/{}".format(*longest))
+    async with routed_cluster(tmp_path, partitions=4096) as cluster:
+        for target in targets:
+            assert await cluster.receiver_of(target) == cluster.primaries_of(target)[0], target
+        assert len(cluster.data_connections) < 50
+
+
+async def test_paths_without_a_valid_key_use_round_robin(tmp_path, capfd):
+    async with routed_cluster(tmp_path) as cluster:
+        for target in (
+            "/",
+            "/riak/b",
+            "/buckets/b/keys/",
+            "/buckets/b/index/age_int/1",
+            "/admin/local/buckets/b/keys/k",
+            f"/types/{'t' * 256}/buckets/b/keys/k",
+            f"/buckets/{'b' * 70_000}/keys/k",
+            f"{'/' * 10_000}buckets{'/' * 10_000}{'b' * 10_000}",
+        ):
+            await cluster.wait_for_receivers(target, NODES)
+    assert "Lua" not in capfd.readouterr().err
+
+
+async def test_routing_follows_the_placement_and_skips_unlisted_nodes(tmp_path):
+    async with routed_cluster(tmp_path) as cluster:
+        primaries = cluster.primaries_of(PATH)
+        primaries.reverse()
+        await cluster.wait_for_receivers(PATH, [primaries[0]])
+        primaries[0] = "unlisted"
+        await cluster.wait_for_receivers(PATH, [primaries[1]])
+
+
+async def test_routing_skips_primaries_that_fail_their_health_check(tmp_path):
+    async with routed_cluster(tmp_path) as cluster:
+        first, second, third = cluster.primaries_of(PATH)
+        for unready, expected in (
+            ({first}, {second}),
+            ({first, second}, {third}),
+            ({first, second, third}, set(NODES) - {first, second, third}),
+            (set(), {first}),
+        ):
+            cluster.unready = unready
+            # HAProxy aborts the requests in flight when it marks a node as down.
+            await eventually(
+                partial(reaches_only, cluster, expected), within_s=30, what=f"{expected} are used"
+            )
+
+
+async def reaches_only(cluster, expected):
+    with suppress(AssertionError, ConnectionError):
+        return {await cluster.receiver_of(PATH) for _ in range(20)} == expected
+    return False
+
+
+async def test_round_robin_is_used_while_the_placement_is_unreadable(tmp_path, capfd):
+    async with routed_cluster(tmp_path) as cluster:
+        for response in ((401, ""), (200, '{"replicas": [["n1"'), (200, '{"replicas": [[], 7]}')):
+            cluster.placement_response = response
+            await cluster.wait_for_receivers(PATH, NODES)
+            cluster.placement_response = None
+            await cluster.wait_for_receivers(PATH, cluster.primaries_of(PATH)[:1])
+    assert "status 401" in capfd.readouterr().err
