@@ -13,6 +13,7 @@ from threading import Thread
 import pytest
 
 from dynamo.commands.samples import read_sample
+from tests.support.http_proxies import PROXIES
 from tests.support.processes import START_S_MAX, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
@@ -33,6 +34,20 @@ def connect(port):
     pytest.fail("HAProxy did not start")
 
 
+def config_without_checks(home, port, sample_port, mode):
+    if mode == "by-key":
+        text, _ = PROXIES["haproxy-by-key"](home, port)
+        text = re.sub(r"deny unless .*", "deny if TRUE", text)  # no placement requests
+        text = re.sub(r"server n[23].*", "", text)
+    else:
+        text = read_sample("haproxy.cfg")
+        text = text.replace("global\n", "global\n    maxconn 20\n    nbthread 1\n")
+        text = text.replace("mode tcp", f"mode {mode}")
+        text = text.replace(f"bind :{sample_port}", f"bind 127.0.0.1:{port}")
+        text = re.sub(r"bind :\d+", "disabled", text)
+    return re.sub(r"(?m)^ +(user|group) .*| check$| track .*", "", text)
+
+
 @contextmanager
 def proxied_connection(home, sample_port, mode="tcp"):
     """Yield the client's and the node's socket, after the node has received one request."""
@@ -40,11 +55,7 @@ def proxied_connection(home, sample_port, mode="tcp"):
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         listener.settimeout(START_S_MAX)
         port = free_base_port(1)
-        text = re.sub(r"(?m)^ +(user|group) .*| check$| track .*", "", read_sample("haproxy.cfg"))
-        text = text.replace("global\n", "global\n    maxconn 20\n    nbthread 1\n")
-        text = text.replace("mode tcp", f"mode {mode}")
-        text = text.replace(f"bind :{sample_port}", f"bind 127.0.0.1:{port}")
-        text = re.sub(r"bind :\d+", "disabled", text)
+        text = config_without_checks(home, port, sample_port, mode)
         text = re.sub(r"10\.0\.0\.\d:\d+", f"127.0.0.1:{listener.getsockname()[1]}", text)
         config = home / "haproxy.cfg"
         config.write_text(text)
@@ -77,6 +88,26 @@ def test_abandoned_write_is_not_delivered_after_an_outage(tmp_path, sample_port)
             client.close()
             time.sleep(1)
         node.settimeout(1.5)  # longer than the pause before the next retransmission
+        with pytest.raises((TimeoutError, ConnectionResetError)):
+            node.recv(1000)
+
+
+@pytest.mark.parametrize("is_reset", [True, False])
+def test_abandoned_write_is_not_delivered_on_a_shared_connection(tmp_path, is_reset):
+    with proxied_connection(tmp_path, 8098, "by-key") as (client, node):
+        node.sendall(RESPONSE)
+        assert client.recv(1000).startswith(b"HTTP/1.1 204")
+        client.sendall(REQUEST)
+        assert node.recv(1000).startswith(b"DELETE"), "the connection is reused"
+        node.sendall(RESPONSE)
+        assert client.recv(1000).startswith(b"HTTP/1.1 204")
+        with dropping_packets(node):
+            client.sendall(REQUEST)
+            time.sleep(0.1)
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_reset, 0))
+            client.close()
+            time.sleep(1)
+        node.settimeout(1.5)
         with pytest.raises((TimeoutError, ConnectionResetError)):
             node.recv(1000)
 

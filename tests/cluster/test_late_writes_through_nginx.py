@@ -1,4 +1,4 @@
-"""The nginx sample does not forward resets, so only its deadline stops an abandoned write."""
+"""Where a reset is not forwarded, as by nginx, only its deadline stops an abandoned write."""
 
 import time
 
@@ -16,8 +16,9 @@ pytestmark = [pytest.mark.cluster]
 PATH = "/buckets/b/keys/k"
 
 
+@pytest.mark.parametrize("proxy", ["nginx", "haproxy-by-key"])
 @pytest.mark.parametrize("skew_s", [-3600, 3600])
-async def test_timed_out_put_does_not_replace_a_newer_value(tmp_path, skew_s):
+async def test_timed_out_put_does_not_replace_a_newer_value(tmp_path, skew_s, proxy):
     async def has_late_response():
         return bool(relay.late_responses)
 
@@ -29,7 +30,7 @@ async def test_timed_out_put_does_not_replace_a_newer_value(tmp_path, skew_s):
         relay = DelayingRelay("127.0.0.1", server.port)
         async with (
             relay.serving() as relay_url,
-            running_proxy("nginx", tmp_path, [relay_url] * 3) as url,
+            running_proxy(proxy, tmp_path, [relay_url] * 3) as url,
             Client(url) as client,
         ):
             await client.bucket("b").put("k", bytes(2**21))  # may be rejected during its upload
