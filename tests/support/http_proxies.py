@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from dynamo import Client, DynamoError
 from dynamo.commands.samples import read_sample
@@ -48,7 +49,7 @@ def _local_haproxy(sample, port, connections_max):
 
 
 def _haproxy(_home, port, *, is_http):
-    text = _local_haproxy("haproxy.cfg", port, 200)
+    text = _local_haproxy("haproxy.cfg", port, 450)
     if is_http:
         tuning = "\n    ".join(re.findall(r"`(tune\.\S+ \d+)`", MANUAL.read_text()))
         text = text.replace("global\n", f"global\n    {tuning}\n")
@@ -98,9 +99,22 @@ def with_servers(text, node_urls):
     return re.sub(r" +server .*10\.0\.0\.1:8098.*\n", repeat_for_nodes, text)
 
 
+class ProxyProcess(NamedTuple):
+    url: str
+    port: int
+    pid: int
+
+
 @asynccontextmanager
 async def running_proxy(name, home, node_urls):
     """Run one of `PROXIES` in front of the nodes (see `with_servers`), and yield its URL."""
+    async with proxy_process(name, home, node_urls) as proxy:
+        yield proxy.url
+
+
+@asynccontextmanager
+async def proxy_process(name, home, node_urls):
+    """Like `running_proxy`, but yield a `ProxyProcess`."""
     port = free_base_port(1)
     text, (program, *options) = PROXIES[name](home, port)
     (config := home / f"{name}.conf").write_text(with_servers(text, node_urls))
@@ -110,7 +124,7 @@ async def running_proxy(name, home, node_urls):
     try:
         url = f"http://127.0.0.1:{port}"
         await eventually(partial(_responds, url), within_s=START_S_MAX, what=f"{name} responds")
-        yield url
+        yield ProxyProcess(url, port, process.pid)
     finally:
         if process.returncode is None:
             process.kill()
