@@ -30,7 +30,7 @@ _PUT = b"PUT %bContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % (
     _TARGET,
     VALUE_BYTES,
 )
-_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")
+_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)", re.IGNORECASE)
 
 _PAGE_KEYS = 256
 _COMPACT_S_MAX = 900
@@ -40,10 +40,10 @@ class HttpStore:
     """Uses a bucket with the default properties: N=3, R=W=2, and no siblings."""
 
     def __init__(self, ports):
-        self._ports = ports
+        self.ports = ports
 
     def connect(self, node):
-        return socket.create_connection(("127.0.0.1", self._ports[node]), REPLY_S_MAX)
+        return socket.create_connection(("127.0.0.1", self.ports[node]), REPLY_S_MAX)
 
     def encode(self, request):
         is_write, key = request
@@ -81,7 +81,7 @@ class DynamoStore(HttpStore):
 
     def load(self, keys):
         """Write each key, in bulk requests to all nodes."""
-        with ThreadPoolExecutor(len(self._ports)) as threads:
+        with ThreadPoolExecutor(len(self.ports)) as threads:
             [*threads.map(partial(self._load_page, keys), range(0, keys, _PAGE_KEYS))]
 
     def flush(self):
@@ -112,7 +112,7 @@ class DynamoStore(HttpStore):
             {"key": f"k{key}", "value": value_of(key).decode(), "content_type": "application/json"}
             for key in range(first, min(keys, first + _PAGE_KEYS))
         ]
-        port = self._ports[first // _PAGE_KEYS % len(self._ports)]
+        port = self.ports[first // _PAGE_KEYS % len(self.ports)]
         for pause_s in range(LOAD_TRIES_MAX):
             time.sleep(pause_s)
             with closing(HTTPConnection("127.0.0.1", port, REPLY_S_MAX)) as link:
@@ -130,9 +130,9 @@ def _log_generation(path):
 
 
 @contextmanager
-def dynamo_cluster(directory, base_port, command, nodes):
-    """Runs the nodes on consecutive ports from `base_port`."""
-    cluster = LocalCluster(directory, nodes=nodes, base_port=base_port, command=command)
+def dynamo_cluster(directory, base_port, command, nodes, **options):
+    """Runs the nodes on consecutive ports from `base_port`, with `LocalCluster`'s options."""
+    cluster = LocalCluster(directory, nodes=nodes, base_port=base_port, command=command, **options)
     with asyncio.Runner() as runner:
         runner.run(cluster.start())
         try:
