@@ -34,7 +34,6 @@ from typing import Literal
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, SpreadStage
-from dynamo.core.reports.wording import list_nodes
 
 UnitName = Literal["node", "machine"]
 
@@ -128,8 +127,9 @@ def overridden_setting_notes(survey: ClusterMoveProgress) -> list[str]:
     nodes = {node for node, progress in reports.items() if progress.wants_machine_quorums}
     if not nodes or survey.placement.quorum_unit is not QuorumUnit.NODE:
         return []
+    names = min(nodes) if len(nodes) == 1 else f"{min(nodes)} and {len(nodes) - 1} more"
     return [
-        f"quorums count nodes: the quorum_unit setting of {list_nodes(nodes)} applies only to a"
+        f"quorums count nodes: the quorum_unit setting of {names} applies only to a"
         " new cluster. Run `dynamo cluster change --quorum-unit machine`, or remove the setting"
     ]
 

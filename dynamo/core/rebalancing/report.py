@@ -119,7 +119,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         zones_shared: The partitions that have two replicas in one zone and none in another.
         resize_due: Whether the placement has yet to be adjusted for a changed `n_val` or a new
             bucket type.
-        notes: Warnings that the new nodes take load from only some zones or machines.
+        notes: Warnings, such as that the new nodes take load from only some zones or machines.
     """
 
     epoch: int

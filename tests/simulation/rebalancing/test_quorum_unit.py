@@ -98,6 +98,7 @@ def test_switch_requires_feature_level():
     in_world(1, WorldOptions(partitions=8), scenario)
 
 
+@pytest.mark.slow
 def test_dump_counts_machines_only_after_earlier_hints_are_delivered():
     async def scenario(world):
         await world.start_all()
@@ -164,6 +165,7 @@ def test_absent_machine_counts_once():
     in_world(1, BY_MACHINE, scenario)
 
 
+@pytest.mark.slow
 def test_switch_works_both_ways_during_a_move_with_a_machine_cut_off():
     async def scenario(world):
         await world.start_all()

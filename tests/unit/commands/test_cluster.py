@@ -66,6 +66,15 @@ async def test_change_commits_plan_by_id(node):
     assert json.loads(done.output) == msgspec.to_builtins(PREVIEW)
 
 
+async def test_quorum_unit_is_planned_and_committed_by_one_command(node):
+    answers(node, PLANS, PREVIEW)
+    answers(node, COMMIT, PREVIEW)
+    assert (await run(node, "change --quorum-unit machine --leave n1")).exit_code == 2
+    assert (await run(node, "change --quorum-unit machine")).exit_code == 0
+    bodies = [json.loads(body) for *_, body in node.asked]
+    assert bodies == [{"quorum_unit": "machine"}, {"plan": PREVIEW.plan}]
+
+
 async def test_abort_cancels_rebalance(node):
     answers(node, ABORT, move_status_of(surveyed(FOUR)))
     assert (await run(node, "abort")).exit_code == 0

@@ -9,6 +9,7 @@ from dynamo.core.cluster.placement import PlacementMember, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, MoveProgress, SpreadStage
 from dynamo.core.rebalancing.quorum_unit import have_all_reached, with_justified_unit
+from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.transitions import founding_placement
 
 
@@ -72,3 +73,11 @@ def test_stage_needs_every_member_including_gateways(lag):
 
 def test_plan_omits_unset_quorum_unit_for_older_nodes():
     assert b"quorum_unit" not in msgspec.json.encode(MembershipChanges(leave=["n1"]))
+
+
+@pytest.mark.parametrize("unit", QuorumUnit)
+def test_status_notes_a_setting_that_has_no_effect(unit):
+    placement = replace(placement_on("aabc"), quorum_unit=unit)
+    reports = {"n2": MoveProgress(epoch=1, seat=PlacementMember(), wants_machine_quorums=True)}
+    notes = move_status_of(ClusterMoveProgress(placement, reports)).notes
+    assert any("n2" in note for note in notes) == (unit is QuorumUnit.NODE)
