@@ -23,7 +23,8 @@ single fault (`onset/`). With `--only onset`, every seed does. One in 32 checks 
 than the grace period cause no wrong results (`grace/`, or `--only grace`). Another one in 32
 checks the guarantees of retried writes (`retries/`, or `--only retries`). One in 64 checks that
 nodes resume their actors safely (`actors/`, or `--only actors`). Another one in 64 races
-conditional writes over slow links (`conditions/slow_races.py`, or `--only winners`).
+conditional writes over slow links (`conditions/slow_races.py`, or `--only winners`). One in 32
+runs several nodes per machine, with quorums that count machines (`machines/`, `--only machines`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -63,6 +64,8 @@ from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
 from tests.simulation.swarm.late import trial as of_late
 from tests.simulation.swarm.late.plans import draw as draw_late
+from tests.simulation.swarm.machines import trial as of_machines
+from tests.simulation.swarm.machines.plans import draw as draw_machines
 from tests.simulation.swarm.onset import trial as of_onset
 from tests.simulation.swarm.onset.plans import draw as draw_onset
 from tests.simulation.swarm.ordering import trial as of_ordering
@@ -76,6 +79,7 @@ from tests.simulation.swarm.retries.plans import draw as draw_retries
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
 RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
 WINNERS = "winners"
+MACHINES = "machines"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -86,6 +90,7 @@ SEEDS_BY_KIND = {
     RETRIES: (NAMED_SEEDS, 32, {2}),
     ACTORS: (NAMED_SEEDS, 64, {50}),
     WINNERS: (NAMED_SEEDS, 64, {53}),
+    MACHINES: (NAMED_SEEDS, 32, {29}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -144,6 +149,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_conditions.follow(seed, of_conditions.draw(seed), **how)
     if kind == WINNERS:
         return slow_races.follow(seed, slow_races.draw(seed), keep_all=keep_all)
+    if kind == MACHINES:
+        return of_machines.follow(seed, draw_machines(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.follow(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -256,6 +263,7 @@ def main() -> None:
             ACTORS,
             LATE,
             WINNERS,
+            MACHINES,
             *FEATURES,
         ],
         help="the clients of this feature alone",
