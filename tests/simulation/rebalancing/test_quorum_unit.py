@@ -191,10 +191,11 @@ def test_switch_to_nodes_is_refused_while_an_uninformed_machine_could_dump_alone
     async def scenario(world):
         await world.start_all()
         await crash(world, ["n2"])
-        with pytest.raises(BadRequest, match="n2"):
+        with pytest.raises(BadRequest, match="n2 did not confirm"):
             await switch(world, "node")
 
-    in_world(1, replace(BY_MACHINE, nodes=3, shared=2), scenario)
+    cluster = replace(BY_MACHINE.cluster, bucket_defaults={"w": 3})
+    in_world(1, replace(BY_MACHINE, nodes=4, cluster=cluster), scenario)
 
 
 def test_growth_from_one_machine_passes_through_pending():
