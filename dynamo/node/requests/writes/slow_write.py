@@ -509,6 +509,11 @@ class SlowPathWrite:
         free = (node for node in self._stand_ins_left if among is None or node in among)
         asked = self._stands_in_for.items()
         eligible = self._preference.eligible_stand_ins(self._primary_of(failed), free, asked)
+        if among is not None and (machines := self._preference.machines):
+            # A primary gets only one hedge, so wait for a node that helps to meet `node_confirms`.
+            used = {machines[node] for node in busy}
+            if len(used) < self._quorum.node_confirms:
+                eligible = [node for node in eligible if machines[node] not in used]
         stand_in = self._preference.best_stand_in(eligible, busy)
         if stand_in is not None:
             self._stand_ins_left.remove(stand_in)
