@@ -24,6 +24,7 @@ need, only the first ones are assigned, and the others repeat that pattern.
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from operator import gt
 from typing import NamedTuple
 
 from mmh3 import hash64
@@ -50,6 +51,13 @@ It has at least `_PERIOD_MIN` partitions, and the node with the lowest weight ow
 
 _ALIGNED_PEERS_RATIO_MAX = 0.9
 """Aligning all copies is worth the transfers only if it leaves under this share of the peers."""
+
+_LANE_ROUNDING_SLOTS = 1
+"""The imbalance that is ignored for a lower `n_val`, because lanes round a load twice.
+
+For example, two copies of a lane of 86 partitions give one of its three nodes 58, although a ninth
+of two copies of 256 partitions rounds up to 57.
+"""
 
 _ReplicaSlot = tuple[int, int]
 """A replica slot: (partition, index in the partition's replica list)."""
@@ -87,15 +95,35 @@ def assign_partitions(
         copies: the number of replicas of each partition, at least 1.
         alignment: which copies to place in lanes. It has no effect with one node per machine.
     """
-    if alignment is not Alignment.ALL:
-        return _assign(now, members, copies, alignment)
+    sites = list(failure_domains_of(members).values())
+    if alignment is Alignment.NONE or not can_align(sites, copies):
+        return _assign(now, members, copies, Alignment.NONE).replicas
     best = _assign(now, members, copies, Alignment.MOVING)
+    if any(best.imbalances):
+        unaligned = _assign(now, members, copies, Alignment.NONE)
+        if best.is_less_balanced_than(unaligned):
+            best = unaligned
     # Repeat until there is no gain, so that aligning the result again moves nothing.
-    while True:
-        aligned = _assign(best, members, copies, Alignment.ALL)
-        if mean_peer_count(aligned) >= _ALIGNED_PEERS_RATIO_MAX * mean_peer_count(best):
-            return best
+    while alignment is Alignment.ALL:
+        aligned = _assign(best.replicas, members, copies, Alignment.ALL)
+        peers_max = _ALIGNED_PEERS_RATIO_MAX * mean_peer_count(best.replicas)
+        if aligned.is_less_balanced_than(best) or mean_peer_count(aligned.replicas) >= peers_max:
+            break
         best = aligned
+    return best.replicas
+
+
+class _Assignment(NamedTuple):
+    """The replicas of each partition, and the imbalance of their first k for each lower `n_val` k.
+
+    Complete replica lists are always balanced.
+    """
+
+    replicas: list[Replicas]
+    imbalances: list[int]
+
+    def is_less_balanced_than(self, other: "_Assignment") -> bool:
+        return any(map(gt, self.imbalances, other.imbalances))
 
 
 def _assign(
@@ -103,11 +131,11 @@ def _assign(
     members: Mapping[NodeId, MemberWeightAndDomains],
     copies: int,
     alignment: Alignment,
-) -> list[Replicas]:
+) -> _Assignment:
     ids = sorted(members)
     copies = min(copies, len(ids))
     if not copies:
-        return [()] * len(now)
+        return _Assignment([()] * len(now), [])
     weights = [members[node].weight for node in ids]
     sites = [*failure_domains_of(members).values()]
     numbers = {node: number for number, node in enumerate(ids)}
@@ -116,7 +144,7 @@ def _assign(
     rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
 
     lanes: Sequence[Lane] = ()
-    if alignment is not Alignment.NONE and can_align(sites, copies):
+    if alignment is not Alignment.NONE:
         lanes = choose_lanes(ids, weights, sites, rows)
         for partition, row in enumerate(rows):
             machines = [sites[node] for node in row[:copies] if node != nobody]
@@ -130,9 +158,13 @@ def _assign(
     assert not table.loads[nobody], "every slot has a node"
     for row in rows:
         row[:] = spread_over_domains(row, sites.__getitem__)
+    imbalances = []
     for k in range(copies - 1, 0, -1):
-        ReplicaSlotTable(rows, weights, sites, k).balance()
-    return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
+        table = ReplicaSlotTable(rows, weights, sites, k)
+        table.balance()
+        imbalances.append(max(table.imbalance - _LANE_ROUNDING_SLOTS, 0))
+    replicas = [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
+    return _Assignment(replicas, imbalances)
 
 
 def _repeating_period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:

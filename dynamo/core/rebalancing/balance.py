@@ -130,6 +130,14 @@ class ReplicaSlotTable:
         self._sites = sites
         self._rule = ReplicaSpreadRule(sites, k)
 
+    @property
+    def imbalance(self) -> int:
+        """The most slots by which any node's load is outside its bounds."""
+        return max(
+            max(least - load, load - most, 0)
+            for least, load, most in zip(self.least, self.loads, self.most, strict=True)
+        )
+
     def can_share_partition_with(self, node: int, others: Sequence[int]) -> bool:
         """Whether `node` may hold a partition together with `others`, given machines and zones."""
         sites = self._sites

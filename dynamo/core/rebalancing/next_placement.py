@@ -13,6 +13,7 @@ from dynamo.core.cluster.replica_counts import NVals, counts_during_resize
 from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing import transitions
+from dynamo.core.rebalancing.lanes import default_alignment
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, SpreadStage
 from dynamo.core.rebalancing.quorum_unit import have_all_reached, with_quorum_unit
 from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, split_into_waves
@@ -26,6 +27,7 @@ def next_automatic_placement(
     may_switch_some: bool,
     overdue: Collection[NodeId] = (),
     wave_bytes_max: int = WAVE_BYTES_MAX,
+    level: int = 1,
 ) -> Placement | None:
     """The placement that the cluster should propose next; None if no change is needed.
 
@@ -38,10 +40,11 @@ def next_automatic_placement(
         overdue: joining nodes that have been unreachable for too long. They are set to wait, and
             get no partitions.
         wave_bytes_max: the maximum amount of data that one node copies in one wave.
+        level: the cluster's feature level.
     """
     placement = survey.placement
     after = _next_placement(
-        survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some
+        survey, n_vals, overdue, level, may_admit=may_admit, may_switch_some=may_switch_some
     )
     if after is not None:
         return split_into_waves(after, survey, wave_bytes_max)
@@ -58,6 +61,7 @@ def _next_placement(
     survey: ClusterMoveProgress,
     n_vals: NVals,
     overdue: Collection[NodeId],
+    level: int,
     *,
     may_admit: bool,
     may_switch_some: bool,
@@ -77,7 +81,10 @@ def _next_placement(
     members |= joining
     if _staying_nodes(joining) or _is_misassigned(placement, members):
         return transitions.begin_rebalance(
-            placement, with_enough_staying_members(members, placement)
+            placement,
+            with_enough_staying_members(members, placement),
+            {},
+            default_alignment(survey, level),
         )
 
     copied = [
@@ -94,7 +101,10 @@ def _next_placement(
         and lacks_replica_counts(placement, n_vals)
     ):
         return transitions.begin_n_val_change(
-            placement, members, counts_during_resize(placement.counts, n_vals)
+            placement,
+            members,
+            counts_during_resize(placement.counts, n_vals),
+            default_alignment(survey, level),
         )
 
     # If a Paxos proposal was abandoned half way, decide that epoch now. Otherwise the proposal

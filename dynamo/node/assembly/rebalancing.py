@@ -16,6 +16,7 @@ from typing import Final
 
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole, QuorumUnit
+from dynamo.core.rebalancing.lanes import alignment_at
 from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
 from dynamo.core.rebalancing.transitions import founding_placement
 from dynamo.errors import OutcomeUnknown
@@ -234,7 +235,14 @@ class RebalancingParts:
                     " second seed node must be reachable"
                 )
             return
-        deal = partial(founding_placement, members, view.ring.partitions, view.n_vals.now, born_ms)
+        deal = partial(
+            founding_placement,
+            members,
+            view.ring.partitions,
+            view.n_vals.now,
+            born_ms,
+            alignment_at(view.level),
+        )
         placement = await self._planner.run(deal)
         if counts_machines:
             placement = replace(placement, quorum_unit=QuorumUnit.MACHINE)

@@ -1,0 +1,73 @@
+"""New clusters are aligned, and upgraded ones only on request."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.core.rebalancing.lanes import mean_peer_count
+from dynamo.errors import BadRequest, LevelTooLow
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import install, upgrade
+
+pytestmark = pytest.mark.simulation
+
+OPTIONS = WorldOptions(nodes=6, seeds=3, shared=3, partitions=16)
+KEYS = [key_of(f"k{number}") for number in range(24)]
+ALIGN = MembershipChanges(align=True)
+
+
+def placement_of(world):
+    return world.node("n1").view.placement
+
+
+@pytest.mark.parametrize("early", [(), (("n1", "n4"), ("n2", "n5"))], ids=["together", "in turn"])
+def test_new_cluster_is_aligned(early):
+    async def scenario(world):
+        for machine in early:
+            await asyncio.gather(*map(world.start, machine))
+            await asyncio.sleep(10)
+        await world.start_all()
+        assert mean_peer_count(placement_of(world).replicas) == 2
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_upgraded_cluster_moves_data_only_when_aligned_by_plan():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 9
+        await world.start_all()
+        before = placement_of(world).replicas
+        assert mean_peer_count(before) > 3
+        for key in KEYS:
+            await put(world, "n1", key, "v", WriteQuorum(n=3, w=2))
+        for name in world.names:
+            await install(world, name, LEVEL_MAX)
+        with pytest.raises(LevelTooLow):
+            await changed(world, ALIGN)
+        stale = await world.call("n1", lambda node: node.plans.plan(MembershipChanges()))
+
+        await upgrade(world)
+        await asyncio.sleep(12)
+        with pytest.raises(BadRequest, match="has changed"):
+            await world.call("n1", lambda node: node.plans.commit(stale.plan))
+        await changed(world, MembershipChanges())
+        assert placement_of(world).target_replicas == before
+
+        await changed(world, ALIGN)
+        await world.call("n1", lambda node: node.plans.abort())
+        assert placement_of(world).target_replicas == before
+
+        await changed(world, ALIGN)
+        await until(lambda: not placement_of(world).targets, within_s=60)
+        assert mean_peer_count(placement_of(world).replicas) == 2
+        for key in KEYS:
+            assert seen_in(await get(world, "n2", key, ReadQuorum(n=3, r=2))).values == {"v"}
+
+    in_world(1, OPTIONS, scenario)
