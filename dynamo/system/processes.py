@@ -98,6 +98,17 @@ def read_machine_memory() -> tuple[int, int]:
     return 0, 0
 
 
+def count_available_cores(quota_file: Path = Path("/sys/fs/cgroup/cpu.max")) -> int:
+    """The whole cores that this process may use, given its affinity and its container's quota."""
+    cores = os.cpu_count() or 1
+    if hasattr(os, "sched_getaffinity"):
+        cores = len(os.sched_getaffinity(0))
+    with suppress(OSError, ValueError):  # without a quota, the file is missing or says "max"
+        quota_us, period_us = map(int, quota_file.read_bytes().split())
+        cores = min(cores, quota_us // period_us)
+    return max(cores, 1)
+
+
 def count_major_faults(*, of_thread: bool = False) -> int:
     """How often this process has waited for the disk to supply a page.
 

@@ -34,6 +34,7 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     Attributes:
         http_shed: The number of requests rejected because of overload. These are not counted as
             gets or puts.
+        coord_redirs: The number of writes forwarded to a primary. It is 0 before version 0.10.0.
     """
 
     node_gets: Whole = 0
@@ -46,6 +47,7 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     corrupted_records: Whole = 0
     redis_errors_unsupported: Whole = 0
     redis_errors_noperm: Whole = 0
+    coord_redirs: Whole = 0
 
     @property
     def refused_commands(self) -> int:
@@ -97,6 +99,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         requests_s: Requests per second over the last minute.
         cpu_cores: The process's CPU usage over the last minute, in cores. Null before version
             0.3.0.
+        available_cores: The number of cores that the process may use. Null before version 0.10.0.
         event_loop_lag_ms: The median event loop lag over the last 30 seconds, which rises with
             load. Null before version 0.9.0.
         is_saturated: Whether that lag shows that the node has little spare capacity.
@@ -147,6 +150,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
     cpu_cores: Amount | None = None
+    available_cores: Whole | None = None
     event_loop_lag_ms: Amount | None = None
     is_saturated: bool = False
     memory_bytes: Whole | None = None

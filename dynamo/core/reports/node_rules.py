@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
 from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport, NodeHealth
+from dynamo.core.reports.saturation_remedy import saturation_remedy
 from dynamo.core.reports.wording import list_nodes, pluralize, pronoun_for, subject_and_verb
 
 LATELY: Final = f"in the last {RECENT_MIN} min"
@@ -395,8 +396,7 @@ def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"node-saturated: CPU time is running short on {list_nodes(nodes)}, with a sustained"
             f" event loop lag of up to {lag_ms:,.0f} ms.",
             "Yes, but requests may be rejected if the load grows or a node fails.",
-            "Add nodes or reduce the load. If only some nodes are affected, check for unevenly"
-            " distributed clients, hot keys, and other processes that compete for the CPU.",
+            saturation_remedy(seen, nodes),
         )
 
 

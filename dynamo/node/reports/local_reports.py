@@ -86,6 +86,7 @@ class LocalReports:
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
             cpu_cores=recorder.cpu_cores(60),
+            available_cores=int(recorder.read_metric("available_cores")) or None,
             event_loop_lag_ms=round(1000 * recorder.read_metric("event_loop_lag_seconds"), 2),
             is_saturated=bool(recorder.read_metric("saturated")),
             memory_bytes=int(recorder.read_metric("memory_own_bytes")) or None,

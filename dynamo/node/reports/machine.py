@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
-from dynamo.system.processes import read_machine_memory, read_resident_memory
+from dynamo.system.processes import count_available_cores, read_machine_memory, read_resident_memory
 
 _LOAD_UNIT: Final = 256
 
@@ -51,6 +51,7 @@ def process_metrics() -> list[Metric]:
         CounterMetric(
             "cpu_seconds", "CPU time of the process", lambda: time.process_time() - before_s
         ),
+        Gauge("available_cores", "CPU cores that the process may use", count_available_cores),
         Gauge(
             "memory_own_bytes",
             "resident memory of the process, without the cached pages of files",
