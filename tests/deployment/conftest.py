@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.deployment.guide import install
 from tests.deployment.hosts import ROOT, run
 
 _PACKAGES = (
@@ -42,3 +43,12 @@ def debian(pytestconfig):
         "hatchling",
     )
     return root
+
+
+@pytest.fixture(scope="session")
+def software(debian, tmp_path_factory):
+    """The contents of /opt/dynamo after the manual's installation step."""
+    directory = tmp_path_factory.mktemp("software")
+    directory.chmod(0o755)
+    install(debian, directory, tmp_path_factory.mktemp("installation"))
+    return directory

@@ -3,7 +3,6 @@
 import os
 import re
 import signal
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
@@ -51,21 +50,33 @@ def follow(machines, page, heading):
     return "".join(machines[FRONTS[front]].do(commands) for front, commands in steps)
 
 
+def install(debian, software, logs):
+    """Follow the manual's installation step on a machine whose /opt/dynamo is `software`."""
+    ((_, commands),) = blocks("operate/deployment.md", "Three machines", "installs packages")
+    mounts = (f"--bind-ro={ROOT}:/root/dynamo", f"--bind={software}:/opt/dynamo")
+    with _booted([FRONTS["front"]], debian, mounts, logs) as machines:
+        (machine,) = machines.values()
+        machine.do(commands)
+        machine.do("command -v dynamo; /opt/dynamo/bin/pip install -q redis")
+
+
 @contextmanager
-def booted(addresses, debian, tmp_path):
-    """By address, after the manual's step of installing. Debian's packages are there already."""
+def booted(addresses, debian, software, logs):
+    """Machines by address. They share one installation, because installing is slow."""
+    with _booted(addresses, debian, [f"--bind-ro={software}:/opt/dynamo"], logs) as machines:
+        for machine in machines.values():
+            machine.do("ln -s /opt/dynamo/bin/dynamo /usr/local/bin/")
+        yield machines
+
+
+@contextmanager
+def _booted(addresses, debian, mounts, logs):
     with ExitStack() as stack:
-        made = {}
+        machines = {}
         for address, name in stack.enter_context(network(addresses)).items():
-            nspawn = container(
-                *(name, debian, "--boot", "--console=passive", "--volatile=overlay"),
-                f"--bind-ro={ROOT}:/root/dynamo",
-                log=tmp_path / f"{address}.log",
-            )
-            made[address] = Machine(stack.enter_context(nspawn), name)
-        for machine in made.values():
+            options = ("--boot", "--console=passive", "--volatile=overlay", *mounts)
+            nspawn = container(name, debian, *options, log=logs / f"{address}.log")
+            machines[address] = Machine(stack.enter_context(nspawn), name)
+        for machine in machines.values():
             until(partial(machine.do, "systemctl is-active ssh"))
-        ((_, install),) = blocks("operate/deployment.md", "Three machines", "installs packages")
-        with ThreadPoolExecutor(2) as threads:
-            list(threads.map(lambda machine: machine.do(install), made.values()))
-        yield made
+        yield machines

@@ -102,8 +102,8 @@ def assert_victim_has_no_quorum(application, port):
         assert application.write(connection) == 503
 
 
-def test_losing_isolated_machine_loses_no_acknowledged_write(debian, tmp_path):
-    with booted([FRONT, VICTIM, *SURVIVORS, REPLACEMENT], debian, tmp_path) as machines:
+def test_losing_isolated_machine_loses_no_acknowledged_write(debian, software, tmp_path):
+    with booted([FRONT, VICTIM, *SURVIVORS, REPLACEMENT], debian, software, tmp_path) as machines:
         front = machines[FRONT]
         follow(machines, "operate/deployment.md", "Three machines")
         application = Application(front)

@@ -21,10 +21,8 @@ END"""
 
 
 @pytest.fixture
-def machines(debian, tmp_path):
-    with booted([*FRONTS.values(), *NODES], debian, tmp_path) as made:
-        for front in FRONTS.values():
-            made[front].do("/opt/dynamo/bin/pip install -q redis")
+def machines(debian, software, tmp_path):
+    with booted([*FRONTS.values(), *NODES], debian, software, tmp_path) as made:
         yield made
 
 
