@@ -8,7 +8,11 @@ from typing import Final
 import click
 
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.prepare.directory import dropped_nodes, update_install_script
+from dynamo.commands.prepare.directory import (
+    dropped_nodes,
+    renew_balancer_certificate,
+    update_install_script,
+)
 from dynamo.commands.prepare.texts import INSTALL
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
 from dynamo.errors import ConfigError
@@ -100,6 +104,8 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
             click.echo(
                 f"{directory / node}: valid for {', '.join([*named, 'localhost'])} until {until:%F}"
             )
+        if issued.keys() >= set(current):
+            _renew_balancer(directory, authority)
         _warn(authority, wanted, current)
     except OSError as error:
         raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
@@ -159,12 +165,18 @@ def rotate(directory: Path, step: str) -> None:
             click.echo(f"{directory / node}: updated")
             if update_install_script(directory / node):
                 click.echo(f"{directory / node / INSTALL}: replaced; the original is {INSTALL}.old")
+        _renew_balancer(directory, authority)
     except OSError as error:
         raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
     click.echo(
         'Install each directory on its node, and wait for "certificates reloaded" in its log.'
     )
     click.echo(advice.format(ca=directory / CA_FILE))
+
+
+def _renew_balancer(directory: Path, authority: CertificateAuthority) -> None:
+    if folder := renew_balancer_certificate(directory, authority):
+        click.echo(f"{folder}: updated; run its {INSTALL} on each load balancer")
 
 
 def _warn(authority: CertificateAuthority, issued: Collection[str], current: Iterable[str]) -> None:

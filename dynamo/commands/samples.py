@@ -49,6 +49,7 @@ def config(name: str) -> None:
     three-node cluster.
 
     The deployment files are `dynamo.service` (systemd), `haproxy.cfg`, `nginx.conf`,
+    `haproxy-by-key.cfg` and its `route-by-key.lua`,
     `prometheus.yml`, `alerts.yml`, `dashboard.json` (Grafana), `dump.sh` (cron), `kubernetes.yaml`,
     `Containerfile` and its `constraints.txt`, and `compose/compose.yaml`. To generate files that
     contain the addresses of your machines, use `dynamo prepare`.

@@ -29,6 +29,7 @@ from dynamo.tls.chains import read_certificates, to_pem
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 
 CA_KEY_FILE: Final = "ca.key"
+BALANCER_FILE: Final = "balancer.pem"
 _NEXT_KEY_FILE: Final = "ca-next.key"
 
 NODE_LIFE: Final = timedelta(days=800)
@@ -150,20 +151,35 @@ class CertificateAuthority:
             number += 1
         return until
 
+    def issue_for_balancer(self, hosts: Sequence[str], home: Path) -> datetime:
+        """Like `issue`, for a load balancer. Its certificate cannot authenticate it as a node."""
+        names = [*map(subject_alt_name_of, hosts)]
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH]
+        return self._write_certificate("load balancer", names, usages, home / BALANCER_FILE)
+
     def _issue(self, node: str, hosts: Sequence[str], home: Path) -> datetime:
-        key = _new_key()
         names = [*map(subject_alt_name_of, dict.fromkeys([*hosts, *LOOPBACK]))]
         uri = x509.UniformResourceIdentifier(node_uri(self.cluster, node))
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        return self._write_certificate(node, [uri, *names], usages, home / NODE_FILE)
+
+    def _write_certificate(
+        self,
+        subject: str,
+        names: Sequence[x509.GeneralName],
+        usages: Sequence[x509.ObjectIdentifier],
+        path: Path,
+    ) -> datetime:
+        key = _new_key()
         certificate = (
-            self._builder(self._name(node), key, NODE_LIFE, is_authority=False)
-            .add_extension(x509.SubjectAlternativeName([uri, *names]), critical=False)
+            self._builder(self._name(subject), key, NODE_LIFE, is_authority=False)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .sign(self._key, hashes.SHA256())
         )
-        home.mkdir(DIRECTORY_MODE, exist_ok=True)
-        write_atomically(home / CA_FILE, to_pem(self._trusted).encode(), _PUBLIC_MODE)
-        write_atomically(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM))
+        path.parent.mkdir(DIRECTORY_MODE, exist_ok=True)
+        write_atomically(path.parent / CA_FILE, to_pem(self._trusted).encode(), _PUBLIC_MODE)
+        write_atomically(path, _pem(key) + certificate.public_bytes(_PEM))
         return certificate.not_valid_after_utc
 
     def _ca_certificate(self, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:

@@ -4,15 +4,18 @@ import ctypes
 import re
 import shutil
 import socket
+import ssl
 import struct
 import subprocess
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime
 from threading import Thread
 
 import pytest
 
 from dynamo.commands.samples import read_sample
+from dynamo.tls.authority import CertificateAuthority
 from tests.support.http_proxies import PROXIES
 from tests.support.processes import START_S_MAX, free_base_port
 
@@ -48,8 +51,18 @@ def config_without_checks(home, port, sample_port, mode):
     return re.sub(r"(?m)^ +(user|group) .*| check$| track .*", "", text)
 
 
+def with_tls(text, home):
+    """The configuration with TLS on both sides, and the client's and the node's TLS context."""
+    CertificateAuthority(home, "test", datetime.now(UTC)).issue("n1", [])
+    text = re.sub(r"bind 127\S+", rf"\g<0> ssl crt {home}/n1/node.pem", text)
+    text = re.sub(r"server n1 \S+", rf"\g<0> ssl ca-file {home}/ca.pem", text)
+    node_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    node_tls.load_cert_chain(home / "n1/node.pem")
+    return text, ssl.create_default_context(cafile=home / "ca.pem"), node_tls
+
+
 @contextmanager
-def proxied_connection(home, sample_port, mode="tcp"):
+def proxied_connection(home, sample_port, mode="tcp", *, has_tls=False):
     """Yield the client's and the node's socket, after the node has received one request."""
     with ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -57,15 +70,23 @@ def proxied_connection(home, sample_port, mode="tcp"):
         port = free_base_port(1)
         text = config_without_checks(home, port, sample_port, mode)
         text = re.sub(r"10\.0\.0\.\d:\d+", f"127.0.0.1:{listener.getsockname()[1]}", text)
+        if has_tls:
+            text, client_tls, node_tls = with_tls(text, home)
         config = home / "haproxy.cfg"
         config.write_text(text)
         program = shutil.which("haproxy") or "/usr/sbin/haproxy"
         process = stack.enter_context(subprocess.Popen([program, "-db", "-f", config]))
         stack.callback(process.kill)
         client = stack.enter_context(connect(port))
+        if has_tls:
+            client = stack.enter_context(
+                client_tls.wrap_socket(client, server_hostname="localhost")
+            )
         client.sendall(REQUEST)
         node = stack.enter_context(listener.accept()[0])
         node.settimeout(START_S_MAX)
+        if has_tls:
+            node = stack.enter_context(node_tls.wrap_socket(node, server_side=True))
         assert node.recv(1000).startswith(b"DELETE")
         yield client, node
 
@@ -94,7 +115,7 @@ def test_abandoned_write_is_not_delivered_after_an_outage(tmp_path, sample_port)
 
 @pytest.mark.parametrize("is_reset", [True, False])
 def test_abandoned_write_is_not_delivered_on_a_shared_connection(tmp_path, is_reset):
-    with proxied_connection(tmp_path, 8098, "by-key") as (client, node):
+    with proxied_connection(tmp_path, 8098, "by-key", has_tls=True) as (client, node):
         node.sendall(RESPONSE)
         assert client.recv(1000).startswith(b"HTTP/1.1 204")
         client.sendall(REQUEST)
@@ -108,8 +129,8 @@ def test_abandoned_write_is_not_delivered_on_a_shared_connection(tmp_path, is_re
             client.close()
             time.sleep(1)
         node.settimeout(1.5)
-        with pytest.raises((TimeoutError, ConnectionResetError)):
-            node.recv(1000)
+        with suppress(TimeoutError, ConnectionResetError):
+            assert node.recv(1000) == b""
 
 
 def test_slow_client_receives_the_whole_response_after_the_node_closes(tmp_path):

@@ -25,7 +25,13 @@ from dynamo.commands.prepare.site import (
     parse_machine,
     update_deployment,
 )
-from dynamo.commands.prepare.texts import ADMIN_FILE, INSTALL, USERS
+from dynamo.commands.prepare.texts import (
+    ADMIN_FILE,
+    BALANCER_LOGIN_FILE,
+    BALANCER_USER,
+    INSTALL,
+    USERS,
+)
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.ids import Address
 from dynamo.errors import ConfigError
@@ -101,6 +107,12 @@ Examples:
     " many as the previous one.",
 )
 @click.option(
+    "--route-by-key/--no-route-by-key",
+    default=None,
+    help="Make HAProxy terminate TLS and send each HTTP request to a primary of its key. Requires"
+    " a load balancer. Later runs keep this choice.",
+)
+@click.option(
     "--without",
     multiple=True,
     metavar="NODE",
@@ -113,6 +125,7 @@ Examples:
 def prepare(
     balancers: Sequence[str],
     processes: int | None,
+    route_by_key: bool | None,
     without: Sequence[str],
     directory: Path,
     machines: Sequence[str],
@@ -134,6 +147,7 @@ def prepare(
         without=without,
         fixed={name: value for name, value in fixed.items() if value is not None},
         processes=processes,
+        route_by_key=route_by_key,
     )
     try:
         with open_deployment(directory) as before:
@@ -282,6 +296,13 @@ def _next_steps(
     folders = ["haproxy", "prometheus", "dump"]
     if is_new:
         folders.insert(0, "logins")
+    elif BALANCER_LOGIN_FILE in written.files:
+        # Rerunning logins/install would also restore any grants that were revoked since.
+        if admin not in steps:
+            steps.append(admin)
+        steps.append(
+            f"cut -d: -f2- {path(BALANCER_LOGIN_FILE)} | dynamo user add {BALANCER_USER} --choose"
+        )
     steps += [path(folder, INSTALL) for folder in folders if folder in touched]
     if not steps:
         return []

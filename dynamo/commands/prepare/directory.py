@@ -23,6 +23,9 @@ import msgspec
 
 from dynamo.commands.prepare.site import PreparedCluster, validate_deployment
 from dynamo.commands.prepare.texts import (
+    BALANCER_FOLDER,
+    BALANCER_LOGIN_FILE,
+    BALANCER_USER,
     INSTALL,
     SETTINGS_FILE,
     UNIT_FILE,
@@ -38,14 +41,20 @@ from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomical
 from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import load
-from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, CertificateAuthority, hosts_in_certificate
+from dynamo.tls.authority import (
+    BALANCER_FILE,
+    CA_KEY_FILE,
+    LOOPBACK,
+    CertificateAuthority,
+    hosts_in_certificate,
+)
 from dynamo.tls.names import CA_FILE, NODE_FILE
 
 SITE_FILE: Final = "prepared.json"
 
 _SEEDS_MAX: Final = 3
 _SCRIPT_MODE: Final = 0o700
-_OPTIONAL_FIELDS: Final = ("processes", "retired")
+_OPTIONAL_FIELDS: Final = ("processes", "retired", "route_by_key")
 """Omitted from `SITE_FILE` while unused, so that earlier releases can still read the file."""
 
 
@@ -96,6 +105,17 @@ def dropped_nodes(directory: Path) -> set[str]:
     return site.assigned_node_ids - site.nodes.keys()
 
 
+def renew_balancer_certificate(directory: Path, authority: CertificateAuthority) -> Path | None:
+    """Renew HAProxy's certificate if the deployment routes by key, and return its folder."""
+    if not (directory / SITE_FILE).exists():
+        return None
+    site = _read_site(directory)
+    if not site.route_by_key:
+        return None
+    authority.issue_for_balancer(site.balancers, directory / BALANCER_FOLDER)
+    return directory / BALANCER_FOLDER
+
+
 def update_install_script(folder: Path) -> bool:
     """Update a node's install script if it predates CA rotation, and return whether it did."""
     script = folder / INSTALL
@@ -131,11 +151,11 @@ def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenF
     is_there = directory.exists()
     with _draft_directory(directory if is_there else directory.parent) as draft:
         for user in USERS:
-            password = generate_password(secrets.token_bytes(GENERATED_BYTES))
-            _write(draft / f"logins/{user}.login", f"{user}:{password}\n")
+            _write_login(draft / f"logins/{user}.login", user)
         written = _fill_draft(
             draft, directory, site, cluster, new=[*site.nodes], seeds=[*site.nodes]
         )
+        written.files += _draft_balancer_secrets(draft, directory, None, site)
         if is_there:
             directory.chmod(DIRECTORY_MODE)
             names = [path.name for path in draft.iterdir() if path.name != SITE_FILE]
@@ -167,6 +187,7 @@ def update_cluster_directory(
             shutil.copy(directory / name, draft)
         # Only existing nodes are seeds, so a new node cannot found a separate cluster.
         written = _fill_draft(draft, directory, site, cluster, new=new, seeds=old)
+        written.files += _draft_balancer_secrets(draft, directory, before, site)
         beside = [f"{path}.new" for path in written.edited]
         process_files = []
         for node in old:
@@ -175,6 +196,30 @@ def update_cluster_directory(
                 written.expanded.append(node)
         _move_all([*written.files, *beside, *new, *process_files, SITE_FILE], draft, directory)
     return written
+
+
+def _draft_balancer_secrets(
+    draft: Path, directory: Path, before: PreparedCluster | None, site: PreparedCluster
+) -> list[str]:
+    """Draft HAProxy's certificate and login if they are missing or outdated; return their paths."""
+    if not site.route_by_key:
+        return []
+    paths = []
+    certificates = [f"{BALANCER_FOLDER}/{name}" for name in (BALANCER_FILE, CA_FILE)]
+    is_current = before is not None and before.route_by_key and before.balancers == site.balancers
+    if not (is_current and all((directory / path).exists() for path in certificates)):
+        authority = CertificateAuthority(draft, site.name, datetime.now(UTC))
+        authority.issue_for_balancer(site.balancers, draft / BALANCER_FOLDER)
+        paths += certificates
+    if not (directory / BALANCER_LOGIN_FILE).exists():
+        _write_login(draft / BALANCER_LOGIN_FILE, BALANCER_USER)
+        paths.append(BALANCER_LOGIN_FILE)
+    return paths
+
+
+def _write_login(path: Path, user: str) -> None:
+    password = generate_password(secrets.token_bytes(GENERATED_BYTES))
+    _write(path, f"{user}:{password}\n")
 
 
 def _draft_processes(draft: Path, directory: Path, site: PreparedCluster, node: str) -> list[str]:

@@ -55,6 +55,7 @@ class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         digests: by path, the SHA-256 of each shared file as it was last generated.
         processes: by machine, its process count, if that was ever set.
         retired: the additional nodes, such as n1-2, that have left the cluster.
+        route_by_key: whether HAProxy terminates TLS and routes HTTP requests by key.
     """
 
     name: str
@@ -65,6 +66,7 @@ class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     digests: dict[str, str] = {}
     processes: dict[str, Annotated[int, msgspec.Meta(ge=1, le=PROCESSES_MAX)]] = {}
     retired: tuple[str, ...] = ()
+    route_by_key: bool = False
 
     def process_count(self, machine: str) -> int:
         """The number of processes that a machine starts."""
@@ -99,6 +101,7 @@ class PrepareArguments(NamedTuple):
     without: Sequence[str] = ()
     fixed: Mapping[str, int] = {}
     processes: int | None = None
+    route_by_key: bool | None = None
 
 
 def parse_host(text: str) -> str:
@@ -140,6 +143,8 @@ def validate_deployment(site: PreparedCluster) -> PreparedCluster:
         raise ConfigError("it has a process count for an unknown machine")
     if site.nodes.keys() & site.retired:
         raise ConfigError("it lists a machine's first node as retired")
+    if site.route_by_key and not site.balancers:
+        raise ConfigError("it enables routing by key without a load balancer")
     if not is_node_id(site.name):
         raise ConfigError(f"{site.name!r:.80} is not a valid cluster name")
     nodes = {
@@ -215,10 +220,19 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
         raise ConfigError(
             f"{both[0]} cannot be both a node and a load balancer, because they use the same ports"
         )
+    route_by_key = site.route_by_key if wish.route_by_key is None else wish.route_by_key
+    if route_by_key and not balancers:
+        raise ConfigError("--route-by-key requires a load balancer; add --balancer HOST")
     processes = _process_counts(site, nodes, wish)
     _require_port_ranges(site, max(processes.values(), default=1))
     return replace(
-        site, nodes=nodes, named=named, balancers=balancers, processes=processes, retired=retired
+        site,
+        nodes=nodes,
+        named=named,
+        balancers=balancers,
+        processes=processes,
+        retired=retired,
+        route_by_key=route_by_key,
     )
 
 

@@ -20,6 +20,9 @@ INSTALL: Final = "install"
 SETTINGS_FILE: Final = "node.toml"
 UNIT_FILE: Final = "dynamo.service"
 ADMIN_FILE: Final = "admin.env"
+BALANCER_FOLDER: Final = "haproxy"
+BALANCER_USER: Final = "haproxy"
+BALANCER_LOGIN_FILE: Final = f"{BALANCER_FOLDER}/{BALANCER_USER}.login"
 
 USERS: Final = ("admin", "app", "prometheus", "dump")
 """The first users. `config/install/logins.sh` has their grants."""
@@ -109,6 +112,13 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
         ),
         f"dump/{INSTALL}": read_sample("install/dump.sh"),
     }
+    if site.route_by_key:
+        files["haproxy/route-by-key.lua"] = read_sample("route-by-key.lua")
+        files[f"haproxy/{INSTALL}"] = read_sample("install/haproxy-by-key.sh")
+        files[f"logins/{INSTALL}"] += (
+            "# HAProxy only reads the placement, which requires no grant.\n"
+            f"(cd ../{BALANCER_FOLDER} && add {BALANCER_USER})\n"
+        )
     return {path: it for path, it in files.items() if site.balancers or "haproxy" not in path}
 
 
@@ -117,10 +127,11 @@ def _address(site: PreparedCluster, node: str, port: str) -> Address:
 
 
 def _haproxy_config(site: PreparedCluster) -> str:
-    """The sample haproxy.cfg, with each server line for n1 repeated for every node."""
+    """The HAProxy sample, with each server line for n1 repeated for every node."""
     ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
     has_ipv6 = any(":" in host for host in site.balancers)
-    text = _with_cluster_title(read_sample("haproxy.cfg"), site)
+    sample = "haproxy-by-key.cfg" if site.route_by_key else "haproxy.cfg"
+    text = _with_cluster_title(read_sample(sample), site)
     text = re.sub(r"(?<=[: ])(8098|6379)\b", lambda port: str(ports[port[0]]), text)
     text = re.sub(r"bind :(\d+)", r"bind :::\1 v4v6" if has_ipv6 else r"\g<0>", text)
     text = re.sub(r" +server n[23].*\n", "", text)
