@@ -8,13 +8,14 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from urllib.parse import quote, quote_plus
 
+import mmh3
 import pytest
 
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX, Key, encode_key
 from dynamo.http.paths import DATA_PATHS, PathTable, split_query
 from dynamo.http.routes.table import ROUTES
-from tests.support.http_proxies import PROXIES, running_proxy
+from tests.support.http_proxies import MANUAL, PROXIES, running_proxy
 from tests.support.processes import eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
@@ -24,6 +25,12 @@ KEY_ROUTES = sorted(
     {route.path for route in ROUTES if "{key}" in route.path and route.path.startswith(DATA_PATHS)}
 )
 PATH = "/buckets/b/keys/k"
+KEY_PATHS = PathTable(dict.fromkeys(KEY_ROUTES))
+
+
+def encoded_key_of(target):
+    _, names = KEY_PATHS.resolve(split_query(target)[0])
+    return encode_key(Key(names.bucket_type, names.bucket, names.key))
 
 
 class StubCluster:
@@ -37,12 +44,9 @@ class StubCluster:
         self.data_connections = set()
         self.proxy_port = None
         self._ring = Ring(partitions)
-        self._paths = PathTable(dict.fromkeys(KEY_ROUTES))
 
     def primaries_of(self, target):
-        _, names = self._paths.resolve(split_query(target)[0])
-        key = Key(names.bucket_type, names.bucket, names.key)
-        return self.replicas[self._ring.partition_of(encode_key(key))]
+        return self.replicas[self._ring.partition_of(encoded_key_of(target))]
 
     async def serve(self, node, reader, writer):
         with suppress(OSError, asyncio.IncompleteReadError):
@@ -141,6 +145,17 @@ async def test_seeded_keys_reach_their_first_primary_on_every_route(tmp_path):
         for target in targets:
             assert await cluster.receiver_of(target) == cluster.primaries_of(target)[0], target
         assert len(cluster.data_connections) < 50
+
+
+def test_documented_vectors_match_the_ring():
+    page = (MANUAL.parents[1] / "http/api.md").read_text()
+    vectors = re.findall(r"\| `(/\S+)` \| `(\w+)` \| `(\w{16})` \| (\d+) \|", page)
+    assert vectors
+    for path, hashed_bytes, key_hash, partition in vectors:
+        key = encoded_key_of(path)
+        assert key.hex() == hashed_bytes
+        assert int.from_bytes(mmh3.hash_bytes(key)[:8], "little") == int(key_hash, 16)
+        assert Ring(256).partition_of(key) == int(partition) == int(key_hash[:2], 16)
 
 
 async def test_paths_without_a_valid_key_use_round_robin(tmp_path, capfd):
