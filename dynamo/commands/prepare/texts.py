@@ -27,6 +27,16 @@ BALANCER_LOGIN_FILE: Final = f"{BALANCER_FOLDER}/{BALANCER_USER}.login"
 USERS: Final = ("admin", "app", "prometheus", "dump")
 """The first users. `config/install/logins.sh` has their grants."""
 
+_WAIT_FOR_ALL_NODES: Final = """
+# The nodes of one or two machines can report a healthy cluster before the others have joined.
+. ../admin.env
+for node in $(echo "$DYNAMO_NODES" | tr , ' '); do
+  echo "Waiting for $node"
+  report=$(/opt/dynamo/bin/dynamo status --wait-s 60 --node "$node") || { echo "$report"; exit 1; }
+done
+echo "$report"
+"""
+
 
 def render_node_files(
     site: PreparedCluster, node: str, cluster: ClusterConfig, seeds: Sequence[str]
@@ -119,6 +129,8 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
             "# HAProxy only reads the placement, which requires no grant.\n"
             f"(cd ../{BALANCER_FOLDER} && add {BALANCER_USER})\n"
         )
+    if site.processes:
+        files[f"logins/{INSTALL}"] += _WAIT_FOR_ALL_NODES
     return {path: it for path, it in files.items() if site.balancers or "haproxy" not in path}
 
 
