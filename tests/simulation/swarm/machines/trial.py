@@ -20,7 +20,7 @@ from tests.simulation.swarm.machines.faults import DETECTION_S, Fault
 from tests.simulation.swarm.machines.invariants import Invariants
 from tests.simulation.swarm.machines.site import Site
 from tests.simulation.swarm.machines.workloads import WORKLOADS
-from tests.simulation.swarm.onset.workloads import BUCKET_TYPES, SLOPPY_DATABASE
+from tests.simulation.swarm.onset.workloads import BUCKET_TYPES, SLOPPY_DATABASE, RedisString
 
 SCRIPTS = ("put", "put", "put get", "put delete", "put get delete")
 DUMP_ATTEMPTS = 3
@@ -118,7 +118,8 @@ class _Trial:
     async def _run_client(self, kind, fault, delay_s):
         await asyncio.sleep(delay_s)
         workload = kind(self._world, self._ports, f"{kind.__name__}{next(self._key_numbers)}")
-        workload.context_share = 1.0
+        if not isinstance(workload, RedisString):  # the Redis protocol has no contexts
+            workload.context_share = 1.0
         for verb in self._rng.choice(SCRIPTS).split():
             nodes = self._serving(fault.entry_nodes)
             if verb not in kind.verbs or not nodes:
