@@ -253,8 +253,21 @@ class PutDone(Reply):
     receipt: str
 
 
+@reply(248)
+class PutDoneAtPrimaries(PutDone):
+    """A `PutDone` for a put that may belong to a session. Sent from feature level 10.
+
+    It is a separate reply because a node of level 1 rejects a `PutDone` with an unknown field.
+
+    Attributes:
+        primary_acks: how many primaries are known to have stored the write.
+    """
+
+    primary_acks: int
+
+
 @request(4, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, added=2)
-class ForwardPut(Request[PutDone], omit_defaults=True):
+class ForwardPut(Request[PutDone | PutDoneAtPrimaries], omit_defaults=True):
     """Asks a primary of `key` to coordinate a write.
 
     Attributes:
@@ -293,12 +306,14 @@ class UpdateDone(Reply):
         results: encoded; one for each operation.
         clock: the key's encoded clock after the update.
         receipt: see `PutDone`.
+        primary_acks: see `PutDoneAtPrimaries`. 0 below feature level 10.
     """
 
     acks: int
     results: bytes
     clock: bytes
     receipt: str
+    primary_acks: int = 0
 
 
 @request(44, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, level=2)

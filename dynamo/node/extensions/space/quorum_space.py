@@ -10,16 +10,21 @@ element would be lost.
 2. If a removal misses its quorum for lack of space, the coordinator lets the replicas use their
    reserved disk space for that key, and resends the removal. So B and C catch up with A.
 
+A sloppy update is not checked if a stand-in may store it. The exception is a cluster whose quorums
+count machines, and whose stand-ins all share a machine with a primary. They probably share its disk
+too, so they are asked for their free space if the primaries do not suffice.
+
 Sizes are estimates, and reserve nothing. A wrong estimate causes an error, but never loses a stored
 write. Below feature level 5, a coordinator knows only its own space.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.chunks.heads import content_bytes
+from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.quorums.quorum import WriteQuorum
@@ -35,6 +40,18 @@ from dynamo.rpc.messages.space import AllowDiskReserve, ReadSpace, SpaceForKey
 from dynamo.storage.objects import ObjectStore
 
 ASK_S_MAX: Final = 0.5
+
+
+def _may_use_stand_ins(preference: PreferenceList, quorum: WriteQuorum) -> bool:
+    return quorum.sloppy and bool(preference.stand_ins) and not quorum.pw
+
+
+def _has_primary_on_every_machine(preference: PreferenceList) -> bool:
+    """Whether quorums count machines, and each stand-in shares its machine with a primary."""
+    if not preference.machines_max:
+        return False
+    machines = {preference.machines[node] for node in preference.primaries}
+    return all(preference.machines[node] in machines for node in preference.stand_ins)
 
 
 class QuorumDiskSpaceChecker(Part):
@@ -72,12 +89,17 @@ class QuorumDiskSpaceChecker(Part):
             return True
         return bool(self.full) and self._refusal(key, quorum, self.full) is not None
 
-    async def ask_free_space(self, key: bytes) -> dict[NodeId, SpaceForKey]:
-        """The free space for a key on this node, and on each primary that answers."""
-        replies = await self._ask_others(request := ReadSpace(key))
-        spaces = {node: one for node, one in replies.items() if isinstance(one, SpaceForKey)}
+    async def ask_free_space(self, key: bytes, quorum: WriteQuorum) -> dict[NodeId, SpaceForKey]:
+        """The free space for a key on this node, its primaries, and any stand-ins that it needs."""
+        request = ReadSpace(key)
+        spaces = await self._read_spaces(request, self._view.primaries(key))
         with suppress(StorageError):  # the update can succeed without the local copy
             spaces[self._view.me] = await self._objects.steps.run(self._measure, request)
+        preference = self._view.preference_list(key, quorum.n)
+        if _may_use_stand_ins(preference, quorum):
+            short = self.full | {node for node, space in spaces.items() if space.is_short}
+            if self._refusal(key, quorum, short):
+                spaces |= await self._read_spaces(request, preference.stand_ins)
         self.full -= {node for node, one in spaces.items() if not one.is_short}
         return spaces
 
@@ -98,28 +120,49 @@ class QuorumDiskSpaceChecker(Part):
             and size_bytes - one.held_bytes > (one.spare_bytes if is_removal else one.free_bytes)
         ]
         self.full.update(full)
-        if full and (refusal := self._refusal(key, quorum, full)):
+        if full and (refusal := self._refusal(key, quorum, full, replaces_full=True)):
             raise out_of_space(refusal, no_space_message(full, evicts=self.has_eviction(key)))
 
     async def allow_disk_reserves(self, key: bytes) -> None:
         """Let the key's primaries use their reserved disk space for the removal that follows."""
         self._open(request := AllowDiskReserve(key))
-        await self._ask_others(request)
+        await self._ask_others(request, self._view.primaries(key))
 
-    async def _ask_others(self, request: ReadSpace | AllowDiskReserve) -> Mapping[NodeId, object]:
+    async def _read_spaces(
+        self, request: ReadSpace, nodes: Iterable[NodeId]
+    ) -> dict[NodeId, SpaceForKey]:
+        replies = await self._ask_others(request, nodes)
+        return {node: reply for node, reply in replies.items() if isinstance(reply, SpaceForKey)}
+
+    async def _ask_others(
+        self, request: ReadSpace | AllowDiskReserve, nodes: Iterable[NodeId]
+    ) -> Mapping[NodeId, object]:
         view = self._view
-        nodes = view.primaries(request.key) if view.level >= request.level else ()
+        if view.level < request.level:
+            return {}
         asked = {node: request for node in nodes if node != view.me and node in view.reachable}
         return await call_all(self._send, asked, ASK_S_MAX)
 
     def _refusal(
-        self, key: bytes, quorum: WriteQuorum, full: Collection[NodeId]
+        self,
+        key: bytes,
+        quorum: WriteQuorum,
+        full: Collection[NodeId],
+        *,
+        replaces_full: bool = False,
     ) -> QuorumError | None:
-        """The error for a write whose quorum cannot be met without the `full` nodes, else None."""
+        """The error for a write whose quorum cannot be met without the `full` nodes, else None.
+
+        Stand-ins on the primaries' machines replace full nodes only if `replaces_full` is set.
+        """
         route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
-        if quorum.sloppy and route.preference.stand_ins and not quorum.pw:
-            return None
         slots = [slot for slot in route.slots if slot.node not in full]
+        if _may_use_stand_ins(route.preference, quorum):
+            if not _has_primary_on_every_machine(route.preference):
+                return None
+            if replaces_full:
+                usable = {node for node in self._view.reachable if node not in full}
+                slots = list(route.preference.sloppy_slots_among(usable))
         tally = route.preference.new_tally(quorum, slots)
         if tally.verdict is not QuorumVerdict.LOST:
             return None

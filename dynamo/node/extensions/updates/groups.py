@@ -149,6 +149,7 @@ class UpdateGrouper:
             stop = start + len(member.change.operations)
             member.results, start = group.results[start:stop], stop
             member.acks, member.clock, member.reply_trace = group.acks, group.clock, reply_trace
+            member.primary_acks = group.primary_acks
             if group.error is not None:
                 member.error = copy(group.error)  # callers modify the error that they get
             if group.is_pipeline:

@@ -367,6 +367,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 raise CodecError(f"unexpected number of results: {len(request.results)}")
         except CodecError as error:
             raise OutcomeUnknown(f"{node} stored the update but sent a malformed reply") from error
+        request.primary_acks = reply.primary_acks
         return True
 
     def end(self, request: AnyUpdateRequest) -> None:
@@ -393,7 +394,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
 
 def _reply(request: AnyUpdateRequest) -> UpdateDone:
-    return UpdateDone(request.acks, pack(request.results), request.clock, "")
+    return UpdateDone(request.acks, pack(request.results), request.clock, "", request.primary_acks)
 
 
 @lru_cache(maxsize=64)

@@ -94,7 +94,7 @@ class UpdateWriter:
                     attempt.is_settled = await self._settled_keys.is_settled(
                         request.encoded, attempt.read_condition, request.state.clock(), until_s
                     )
-                spaces = await self.space.ask_free_space(request.encoded)
+                spaces = await self.space.ask_free_space(request.encoded, request.write)
                 attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_space_and_prefetch(request)
             try:

@@ -39,7 +39,7 @@ from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
 from dynamo.node.requests.writes.version_generator import PutChange
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.rpc.messages.replicas import ForwardPut, PutDone
+from dynamo.rpc.messages.replicas import ForwardPut, PutDone, PutDoneAtPrimaries
 from dynamo.storage.objects import MakeState
 
 _T = TypeVar("_T")
@@ -49,6 +49,10 @@ class PutRequest(WriteRequest[_T], kw_only=True):
     """A request to put one key. `change` has the value and its causal context."""
 
     change: PutChange
+
+    @property
+    def may_have_session(self) -> bool:
+        return self.return_state  # a session needs the new state's clock
 
 
 _Put = PutRequest[Any]
@@ -205,10 +209,15 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
     def _reply(self, request: _Put) -> PutDone:
         state = request.attempt.written
         is_sent = request.return_state and len(state) <= self._ctx.config.siblings_bytes_max
+        if request.primary_acks:
+            return PutDoneAtPrimaries(
+                request.acks, state if is_sent else b"", "", request.primary_acks
+            )
         return PutDone(request.acks, state if is_sent else b"", "")
 
     def apply_forwarded_reply(self, request: _Put, _node: NodeId, reply: PutDone) -> bool:
         request.attempt.written = reply.state
+        request.primary_acks = reply.primary_acks if type(reply) is PutDoneAtPrimaries else 0
         return bool(reply.state) or not request.return_state
 
     def end(self, request: _Put) -> None:

@@ -147,6 +147,11 @@ class SlowPathWrite:
         self.done: asyncio.Future[None] = ctx.loop.create_future()
 
     @property
+    def stored_by(self) -> set[NodeId]:
+        """The nodes that have stored the write."""
+        return self._tally.good
+
+    @property
     def acks(self) -> int:
         """Number of nodes that have stored the write, or of machines if quorums count those."""
         return self._preference.quorum_size_of(self._tally.good)
