@@ -33,7 +33,14 @@ from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import failure_domains_of, spread_over_domains
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.balance import ReplicaSlotTable
-from dynamo.core.rebalancing.lanes import Alignment, Lane, can_align, choose_lanes, mean_peer_count
+from dynamo.core.rebalancing.lanes import (
+    Alignment,
+    Lane,
+    balance_successors,
+    can_align,
+    choose_lanes,
+    mean_peer_count,
+)
 
 _CANDIDATE_SLOTS_MAX = 12
 """How many replica slots an underloaded node compares before it takes one.
@@ -163,6 +170,13 @@ def _assign(
         table = ReplicaSlotTable(rows, weights, sites, k)
         table.balance()
         imbalances.append(max(table.imbalance - _LANE_ROUNDING_SLOTS, 0))
+    if lanes:
+        moving = [
+            row
+            for row, before in zip(rows, period, strict=True)
+            if any(ids[node] not in before for node in row)
+        ]
+        balance_successors(moving, sites)
     replicas = [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
     return _Assignment(replicas, imbalances)
 

@@ -10,14 +10,14 @@ replacement keeps its predecessor's lane whatever its name.
 """
 
 import enum
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import permutations, product
 
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Replicas
-from dynamo.core.cluster.zones import FailureDomains
+from dynamo.core.cluster.zones import FailureDomains, spread_over_domains
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 
@@ -93,6 +93,29 @@ def choose_lanes(
             if node not in chosen and number in unused:
                 chosen[node] = unused.pop(number)
     return [chosen[node] for node in range(len(ids))]
+
+
+def balance_successors(rows: Iterable[list[int]], sites: Sequence[FailureDomains]) -> None:
+    """Reorder replica lists in place, so that a failed node's few peers share its requests evenly.
+
+    In ABC, BCA and CAB, only B takes over from A. Reversing all three lists makes C take over, and
+    leaves each node in each position as often as before.
+    """
+    by_order: defaultdict[tuple[int, ...], list[list[int]]] = defaultdict(list)
+    for row in rows:
+        by_order[tuple(row)].append(row)
+    for order in list(by_order):
+        rotations = [order[start:] + order[:start] for start in range(len(order))]
+        mirrors = [rotation[::-1] for rotation in rotations]
+        forward_count = min(len(by_order[rotation]) for rotation in rotations)
+        surplus = (forward_count - min(len(by_order[mirror]) for mirror in mirrors)) // 2
+        if surplus > 0 and all(
+            spread_over_domains(mirror, sites.__getitem__) == list(mirror) for mirror in mirrors
+        ):
+            for rotation in rotations * surplus:
+                row = by_order[rotation].pop()
+                row.reverse()
+                by_order[tuple(row)].append(row)
 
 
 def mean_peer_count(replicas: Iterable[Replicas]) -> float:

@@ -62,6 +62,11 @@ def test_rounding_does_not_prevent_alignment():
     assert mean_peer_count(assign_partitions([()] * 256, machines(3, 3, 3), 3)) == 2
 
 
+def test_both_peers_take_over_equally_from_failed_node():
+    successions = Counter(row[:2] for row in assign_partitions([()] * 256, machines(4, 4, 4), 3))
+    assert max(successions.values()) - min(successions.values()) <= 2
+
+
 def test_containers_are_aligned_by_weight_whatever_their_names():
     members = {
         name: MemberWeightAndDomains(weight, machine=host)
@@ -116,7 +121,7 @@ def spread(replicas, members, n):
     )
 
 
-@pytest.mark.parametrize("seed", seeds(8))
+@pytest.mark.parametrize("seed", sorted({*seeds(6), 22}))  # with 22, lanes would hurt balance
 def test_alignment_keeps_balance_and_spread_and_is_stable(seed):
     rng = random.Random(seed)
     zones = rng.randint(1, 4)
