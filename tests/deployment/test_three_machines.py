@@ -45,7 +45,7 @@ def test_documented_operating_procedures_work(machines):
     front("dynamo status --wait-s 60")
 
     assert re.search(
-        r"no rebalance in progress.*\nn4 +member", do("operate/members.md", "Add nodes"), re.S
+        r"no rebalance in progress.*\nn4-2 +n4 +member", do("operate/members.md", "Add nodes"), re.S
     )
     until(lambda: front(query).count("=> 0 ") == 8)
     balanced = "dynamo get carts alice --node https://10.0.0.10:8098"
