@@ -120,6 +120,7 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
             return _StatusReports(asked.members, None, {asked.members.node: own})
         health = parse_report(reports[0], Health)
         hidden_writes = await _ask_hidden_writes(asked.client, health)
+        members = await _with_waiting_machines(asked.client, asked.members, health)
     if asked.is_old_release:
         verdict = msgspec.structs.replace(
             health.verdict,
@@ -129,11 +130,35 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
         )
         health = msgspec.structs.replace(health, verdict=verdict)
     return _StatusReports(
-        asked.members,
+        members,
         health,
         parse_report(reports[1], dict[NodeId, HintUsage | None]),
         hidden_writes,
     )
+
+
+class _WaitingMachines(msgspec.Struct, frozen=True):
+    """The part of `MoveStatus` that this command uses."""
+
+    waiting_machines: dict[NodeId, str] = {}
+
+
+async def _with_waiting_machines(client: Client, members: MemberList, health: Health) -> MemberList:
+    """Add the machines of nodes that are not admitted yet, which the member list lacks."""
+    if all(node.state != "waiting" for node in health.nodes):
+        return members
+    try:
+        machines = parse_report(await client.cluster(), _WaitingMachines).waiting_machines
+    except DynamoError:
+        return members
+    named = {machine for node, machine in machines.items() if machine != node}
+    completed = [
+        msgspec.structs.replace(member, machine=machines[member.node])
+        if machines.get(member.node) in named
+        else member
+        for member in members.members
+    ]
+    return msgspec.structs.replace(members, members=completed)
 
 
 async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:

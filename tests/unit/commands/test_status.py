@@ -197,3 +197,13 @@ async def test_quorum_unit_is_reported_without_failing_check(node, layout, unit,
     assert ("quorums count machines" in done.stdout) == bool(shown)
     assert ("pending" in done.stdout) == (unit == "machine_pending")
     assert json.loads((await run("status --json", node.url)).stdout).get("quorum_unit") == shown
+
+
+async def test_waiting_nodes_are_shown_on_their_machine(node):
+    now = situation(5)
+    waiting = [replace(member, state="waiting") for member in now.nodes[3:]]
+    is_in(node, replace(now, nodes=[*now.nodes[:3], *waiting]))
+    node.reports("/admin/cluster", {"waiting_machines": {"n4": "n4", "n5": "n4"}})
+    done = await run("status", node.url)
+    assert "5 nodes on 4 machines" in done.stdout
+    assert ["n5", "n4"] in [line[:2] for line in words(done)]
