@@ -13,7 +13,7 @@ from dynamo.client.reports import parse_report
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.machine_names import expand_machine_names, has_machine_names, is_machine
 from dynamo.commands.moves_printing import print_move_status, print_plan_preview
-from dynamo.commands.printing import ExitStatus, print_json
+from dynamo.commands.printing import ExitStatus, escape_unprintable, print_json
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
@@ -201,6 +201,8 @@ def change(
         print_json(answer)
     elif quorum_unit is not None:
         click.echo(f"R, W and DW now count {quorum_unit}s")
+        for risk in preview.risks:
+            click.echo(f"risk: {escape_unprintable(risk)}")
     elif plan is None:
         print_plan_preview(preview, _suggested_command("change", "--commit", preview.plan))
     else:

@@ -20,7 +20,7 @@ def accepts_any_stand_in():
 
 
 def warns_by_counting_nodes():
-    return patch.object(PreferenceList, "quorum_size_of", lambda _list, nodes: len(nodes))
+    return patch.object(PreferenceList, "quorum_size_of", lambda _list, nodes, *_: len(nodes))
 
 
 def skips_the_pending_state():

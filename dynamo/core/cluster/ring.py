@@ -87,10 +87,13 @@ class PreferenceList:
         """The same requirements in distinct machines; empty unless quorums count machines."""
         return require_machines(requirements, self.machines, self.machines_max)
 
-    def quorum_size_of(self, nodes: Collection[NodeId]) -> int:
-        """The highest R or W that replies from these nodes could meet."""
+    def quorum_size_of(self, nodes: Collection[NodeId], slots: Slots = ()) -> int:
+        """The highest R or W that these nodes could meet, in their roles in `slots`."""
         if self.machines_max:
-            spanned = len({self.machines.get(node, node) for node in nodes})
+            stands_in_for = dict(slots)
+            holders = {self.machines.get(node, node) for node in nodes}
+            targets = {self.machines.get(stands_in_for.get(node) or node, node) for node in nodes}
+            spanned = min(len(holders), len(targets))
             if spanned < self.machines_max:
                 return spanned
         return len(nodes)

@@ -14,6 +14,7 @@ import msgspec
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.cluster.zones import FailureDomains
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing.move_progress import (
     ClusterMoveProgress,
     MoveProgress,
@@ -386,6 +387,11 @@ def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
     machines = {after.failure_domains[node] for node in after.staying_members}
     if len(machines) < min(after.n_max, len(after.staying_members)):
         risks.append(f"with fewer than {after.n_max} machines, some replicas share a machine")
+        if after.quorum_machines_max and 1 < len(machines) <= majority(after.n_max):
+            risks.append(
+                f"quorums count machines, so default requests with n_val {after.n_max} fail while"
+                f" any of the {len(machines)} machines is down"
+            )
     zones = {machine.zone for machine in machines}
     if 1 < len(zones) < after.n_max:
         risks.append(

@@ -154,7 +154,7 @@ class SlowPathWrite:
     @property
     def acks(self) -> int:
         """Number of nodes that have stored the write, or of machines if quorums count those."""
-        return self._preference.quorum_size_of(self._tally.good)
+        return self._preference.quorum_size_of(self._tally.good, self._stands_in_for.items())
 
     @property
     def is_at_stand_ins_only(self) -> bool:

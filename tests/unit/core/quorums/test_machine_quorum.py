@@ -13,6 +13,7 @@ from dynamo.core.cluster.ring import Ring, Route
 from dynamo.core.cluster.route_rules import SHORT, QuorumRules, slots_in
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
+from dynamo.core.rebalancing.report import preview_of
 from dynamo.core.rebalancing.transitions import founding_placement
 
 MACHINES = {node: node[0] for node in ("a1", "a2", "b1", "b2", "c1")}
@@ -163,6 +164,22 @@ def test_both_ends_of_a_move_within_one_machine_count_once(slots):
     tally = Tally(WriteQuorum(n=3, w=2), slots, sets, MACHINES, machines_max=3)
     assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall(before_sending=True) == ("W", 2, 1)
+
+
+def test_late_primary_and_its_stand_in_are_reported_as_one_machine():
+    preference = Ring(8, counting_machines("aabbccdd")).preference_list(0, 3)
+    primary = preference.primaries[0]
+    stand_in = preference.stand_ins[0]
+    assert preference.quorum_size_of([primary, stand_in]) == 2
+    assert preference.quorum_size_of([primary, stand_in], [(stand_in, primary)]) == 1
+
+
+@pytest.mark.parametrize(
+    ("machines", "is_warned"), [("aaa", False), ("aab", True), ("aabc", False)]
+)
+def test_plan_warns_if_default_quorums_need_every_machine(machines, is_warned):
+    risks = preview_of("id", counting_machines(machines), {}).risks
+    assert any("quorums count machines" in risk for risk in risks) == is_warned
 
 
 @pytest.mark.parametrize("unit", QuorumUnit)
