@@ -15,6 +15,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX, Key, encode_key
 from dynamo.http.paths import DATA_PATHS, PathTable, split_query
 from dynamo.http.routes.table import ROUTES
+from dynamo.http.server.heads import HEAD_BYTES_MAX, HEADERS_MAX
 from tests.support.http_proxies import MANUAL, PROXIES, running_proxy
 from tests.support.processes import eventually
 
@@ -41,6 +42,7 @@ class StubCluster:
         self.replicas = [rng.sample(NODES, 3) for _ in range(partitions)]
         self.placement_response = None
         self.unready = set()
+        self.value_headers = ""
         self.data_connections = set()
         self.proxy_port = None
         self._ring = Ring(partitions)
@@ -52,10 +54,12 @@ class StubCluster:
         with suppress(OSError, asyncio.IncompleteReadError):
             while True:
                 target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+                headers = ""
                 if target.startswith(DATA_PATHS):
                     self.data_connections.add(writer)
+                    headers = self.value_headers
                 status, body = self._response(node, target)
-                head = f"HTTP/1.1 {status} Stub\r\nContent-Length: {len(body)}\r\n\r\n"
+                head = f"HTTP/1.1 {status} Stub\r\n{headers}Content-Length: {len(body)}\r\n\r\n"
                 writer.write((head + body).encode())
         writer.close()
 
@@ -66,9 +70,10 @@ class StubCluster:
             return 503, ""
         return 200, json.dumps({"node": node, "target": target})
 
-    async def receiver_of(self, target):
+    async def receiver_of(self, target, headers=""):
         reader, writer = await asyncio.open_connection("127.0.0.1", self.proxy_port)
-        writer.write(f"GET {target} HTTP/1.1\r\nHost: db\r\nConnection: close\r\n\r\n".encode())
+        head = f"GET {target} HTTP/1.1\r\nHost: db\r\nConnection: close\r\n{headers}\r\n"
+        writer.write(head.encode())
         response = await reader.read()
         writer.close()
         assert response.startswith(b"HTTP/1.1 200")
@@ -213,3 +218,11 @@ async def test_round_robin_is_used_while_the_placement_is_unreadable(tmp_path, c
             cluster.placement_response = None
             await cluster.wait_for_receivers(PATH, cluster.primaries_of(PATH)[:1])
     assert "status 401" in capfd.readouterr().err
+
+
+async def test_largest_headers_pass_in_both_directions(tmp_path):
+    value = "v" * (HEAD_BYTES_MAX // HEADERS_MAX - len("X-Riak-Meta-000: \r\n"))
+    metadata = "".join(f"X-Riak-Meta-{number:03}: {value}\r\n" for number in range(HEADERS_MAX - 2))
+    async with routed_cluster(tmp_path) as cluster:
+        cluster.value_headers = f"{metadata}X-Riak-Vclock: {'c' * 32_000}\r\n"
+        assert await cluster.receiver_of(PATH, metadata) == cluster.primaries_of(PATH)[0]
