@@ -207,7 +207,7 @@ class ClusterConfig:
             take effect. It does not limit how late a client's request can arrive, so clients must
             reset the connection of a write that they abandon. Set it to several times
             `replica_timeout_s`: if a replica fails a write after this time, no stand-in is used and
-            no hint is stored. Tombstones are kept for at least eight times this long.
+            no hint is stored. Tombstones are kept for at least six times this long.
             Despite its name, this setting is unrelated to the slow nodes (stragglers) that hedging
             routes around.
         quorum_unit: What R, W and DW count in a new cluster: `node`, or `machine` for distinct
