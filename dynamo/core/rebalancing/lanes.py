@@ -14,6 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import permutations, product
+from typing import Final
 
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Replicas
@@ -23,6 +24,9 @@ from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 
 Lane = frozenset[int]
 """The partitions that a node prefers."""
+
+_FORMING_BYTES_MAX: Final = 64 * 2**20
+"""The most data per node with which a cluster counts as new, and is aligned without a request."""
 
 
 class Alignment(enum.Enum):
@@ -47,13 +51,16 @@ def default_alignment(survey: ClusterMoveProgress, level: int) -> Alignment:
     """The alignment of a rebalance for which no operator has requested one.
 
     While copies share machines, aligning also moves data between existing nodes. That happens only
-    if every machine has room for a second copy of its data.
+    if there is little data, and every machine has room for a second copy. Otherwise it would delay
+    the copies that a new machine needs.
     """
     sites = survey.placement.failure_domains
     if all(len({sites[node] for node in row}) == len(row) for row in survey.placement.replicas):
         return alignment_at(level)
     node_counts = Counter(sites.values())
     for node, progress in survey.progress_by_node.items():
+        if progress.held_bytes > _FORMING_BYTES_MAX:
+            return Alignment.NONE
         if node in sites and progress.room_bytes < progress.held_bytes * node_counts[sites[node]]:
             return Alignment.NONE
     return alignment_at(level)

@@ -164,3 +164,11 @@ def test_align_is_rejected_if_cluster_cannot_have_lanes(node_counts, reason):
         planned_placement(
             MembershipChanges(align=True), surveyed(unaligned_placement(*node_counts)), 10
         )
+
+
+def test_third_machine_moves_nothing_between_nodes_that_hold_much_data():
+    joining = {node: {"seat": SEAT._replace(machine="m2")} for node in machines(0, 0, 4)}
+    sizes = {"held_bytes": 10**9, "room_bytes": 10**12}
+    survey = surveyed(unaligned_placement(4, 4), m0=sizes, **joining)
+    after = next_automatic_placement(survey, N_IS_3, may_admit=True, may_switch_some=True, level=10)
+    assert set(incoming(after)) == set(joining)
