@@ -38,6 +38,7 @@ from dynamo.core.support.deadline_headers import DEADLINE_HEADER
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.credentials import Credentials
 from dynamo.errors import DynamoError
+from dynamo.system.wall_clock import system_wall_s
 from dynamo.version import VERSION
 
 _ENDPOINT_CONNECTIONS_MAX = 100
@@ -84,7 +85,7 @@ class Transport:
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
-        self._deadlines = WriteDeadlines(self._now_s, time.time)
+        self._deadlines = WriteDeadlines(self._now_s, system_wall_s)
         connector = partial(
             ReportingConnector, credentials.ca_file, resolver=ThreadedDnsResolver(), limit=0
         )
