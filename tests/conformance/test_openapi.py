@@ -82,7 +82,9 @@ def test_object_parameters_are_documented(name: str) -> None:
 
 def test_all_bucket_properties_are_documented() -> None:
     for schema in ("Properties", "PropertyChanges"):
-        assert set(SCHEMAS[schema]["properties"]) - {"name"} == known_property_names()
+        assert (
+            set(SCHEMAS[schema]["properties"]) - {"name", "dw_required"} == known_property_names()
+        )
 
 
 # -- sound ---------------------------------------------------------------------------------------
