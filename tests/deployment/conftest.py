@@ -41,6 +41,8 @@ def debian(pytestconfig):
         root / "opt/wheels",
         f"{ROOT}[redis]",
         "hatchling",
+        # The image installs these versions, and has no other source of packages.
+        f"--constraint={ROOT}/config/constraints.txt",
     )
     return root
 
