@@ -215,8 +215,8 @@ def change(
     "--wait-s",
     type=FiniteRange(min=0),
     metavar="SECONDS",
-    help="Wait up to this long for all rebalances, joins, departures and rebuilds to finish. Exits"
-    " with status 5 on timeout.",
+    help="Wait up to this long for all rebalances, joins, departures, rebuilds and quorum unit"
+    " changes to finish. Exits with status 5 on timeout.",
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
@@ -285,7 +285,8 @@ async def _wait_until_settled(client: Client, wait_s: float) -> JsonObject:
 
 
 def _is_settled(now: MoveStatus) -> bool:
-    return now.is_settled and not any(node.refills for node in now.nodes)
+    is_rebuilding = any(node.refills for node in now.nodes)
+    return now.is_settled and not is_rebuilding and not now.quorum_unit_pending
 
 
 def _suggested_command(*arguments: str) -> str:

@@ -37,6 +37,10 @@ def print_move_status(status: MoveStatus) -> None:
         for wait in status.waits
         for held_up in [f" ({pluralize(wait.partitions, 'partition')})"]
     ]
+    if status.quorum_unit_pending:
+        notes.append(
+            ("waiting", "for all nodes to confirm that earlier writes span enough machines")
+        )
     if any(wait.reason == "does not answer" for wait in status.waits):
         dead = suggested_command_line("cluster", "change", "--dead", "NODE")
         notes.append(("", f"if a node will never return: {dead}"))

@@ -34,7 +34,9 @@ for node in $(echo "$DYNAMO_NODES" | tr , ' '); do
   echo "Waiting for $node"
   report=$(/opt/dynamo/bin/dynamo status --wait-s 60 --node "$node") || { echo "$report"; exit 1; }
 done
-echo "$report"
+echo "Waiting until dumps and flushes count machines, which can take a minute"
+report=$(/opt/dynamo/bin/dynamo cluster status --wait-s 600) || { echo "$report"; exit 1; }
+/opt/dynamo/bin/dynamo status
 """
 
 

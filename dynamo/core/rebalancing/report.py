@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from dynamo.core.cluster.placement import Placement, PlacementRole
+from dynamo.core.cluster.placement import Placement, PlacementRole, QuorumUnit
 from dynamo.core.cluster.zones import FailureDomains
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
@@ -120,6 +120,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         zones_shared: The partitions that have two replicas in one zone and none in another.
         resize_due: Whether the placement has yet to be adjusted for a changed `n_val` or a new
             bucket type.
+        quorum_unit_pending: Whether the switch to quorums that count machines has yet to finish.
         notes: Warnings, such as that the new nodes take load from only some zones or machines.
     """
 
@@ -138,6 +139,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     resize_due: bool = False
     notes: list[str] = []
     waiting_machines: dict[NodeId, str] = {}
+    quorum_unit_pending: bool = False
 
     @property
     def is_settled(self) -> bool:
@@ -210,6 +212,7 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         ],
         nodes=_expected_loads(survey),
         resize_due=resize_due,
+        quorum_unit_pending=placement.quorum_unit is QuorumUnit.MACHINE_PENDING,
         notes=[*_notes(placement), *overridden_setting_notes(survey)],
     )
 
