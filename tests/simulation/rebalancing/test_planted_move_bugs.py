@@ -54,7 +54,7 @@ def goes_wrong(story):
         ):
             return await story(world)
 
-    def founded(members, partitions, ns, born_ms):
+    def founded(members, partitions, ns, born_ms, alignment):
         return first_placement(members, [OLD] * partitions)
 
     with (
