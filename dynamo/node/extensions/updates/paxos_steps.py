@@ -24,7 +24,7 @@ from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.requests.phases import QUEUED
+from dynamo.node.requests.phases import QUEUED, ReadingPhase
 
 PAUSE_S_MIN: Final = 0.002
 PAUSE_S_MAX: Final = 0.2
@@ -210,6 +210,8 @@ async def reset_for_retry(
     """
     if request.attempt.term is not None:
         request.attempt.term.record_update_ended(request.encoded)
+    if isinstance(request.phase, ReadingPhase):  # nothing will await the batch's read
+        request.phase.read.done.cancel()
     request.phase, request.state = QUEUED, EMPTY
     request.attempt = UpdateAttempt(
         replicated_version=request.attempt.replicated_version,

@@ -10,6 +10,9 @@ node has stopped working. A write therefore skips a reachable node only if all o
 
 An unreachable node is skipped immediately, unless it is still sending requests and has only just
 been disconnected: the failure detector resets a connection that a large value blocks for too long.
+
+A node is also skipped if it answers a much later ping before it answers the request. Its link is
+then not the cause, and it may never reply, as when it cannot store the request's placement.
 """
 
 import asyncio
@@ -118,10 +121,13 @@ class TakeoverGuard:
         left_s = deadline_s - self._ctx.clock_s()
         patience_s = patience_for(left_s)
         asked_s = {node: self._awaited_since_s(node) for node in requests}
+        stuck_from_s = self._ctx.stopwatch_s() + patience_s
         calls = {node: fan_out(self._send, [(node, requests[node])], left_s) for node in requests}
         replies: dict[NodeId, R | DynamoError] = {}
         for node, call in calls.items():
             while not (call.done() or self._may_skip(node, asked_s[node], patience_s)):
+                if self._has_answered_ping(node, stuck_from_s):
+                    break
                 await asyncio.wait([call], timeout=_CHECK_INTERVAL_S)
             if not call.done():
                 continue
@@ -151,6 +157,15 @@ class TakeoverGuard:
         compared_s = silent_since_s + HEAD_START * limit_s
         has_witness = now_s >= compared_s and self._find_witness(node, compared_s)
         return has_witness and now_s - silent_since_s >= limit_s
+
+    def _has_answered_ping(self, node: NodeId, since_s: float) -> bool:
+        """Whether a node has answered a ping sent since then. Sends one when that time has come."""
+        if self._ctx.stopwatch_s() < since_s or self._carries_large_value(node):
+            return False
+        if self._pings.log.responsive_at_s(node) >= since_s:
+            return True
+        self._pings.probe(node)
+        return False
 
     def _find_witness(self, suspect: NodeId, since_s: float) -> bool:
         """Whether another peer has answered a ping sent since then. If not, ping some peers."""
