@@ -11,8 +11,9 @@ from dynamo.cli import main
 from dynamo.commands import cluster
 from dynamo.commands.moves_printing import format_duration
 from dynamo.commands.printing import ExitStatus
-from dynamo.core.cluster.placement import PlacementRole
+from dynamo.core.cluster.placement import PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
+from dynamo.core.rebalancing.quorum_unit import with_quorum_unit
 from dynamo.core.rebalancing.report import move_status_of, preview_of
 from tests.unit.commands.responses import answers
 from tests.unit.core.rebalancing.clusters import SEAT, born, finished, surveyed
@@ -162,3 +163,11 @@ async def test_status_wait_returns_when_rebalance_finishes(node, monkeypatch):
 
 def test_format_duration_rounds():
     assert [*map(format_duration, (0, 89, 600, 9000))] == ["1 s", "89 s", "10 min", "2.5 h"]
+
+
+@pytest.mark.parametrize("unit", QuorumUnit)
+async def test_status_wait_is_unsettled_only_while_the_quorum_unit_is_pending(node, unit):
+    answers(node, STATUS, move_status_of(surveyed(with_quorum_unit(FOUR, unit))))
+    done = await run(node, "status --wait-s 0")
+    is_pending = unit is QuorumUnit.MACHINE_PENDING
+    assert done.exit_code == (ExitStatus.UNSETTLED if is_pending else ExitStatus.DONE)
