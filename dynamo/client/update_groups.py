@@ -72,7 +72,7 @@ class UpdateGroup(Generic[_Member]):
     is_writing: bool = False
     is_uncertain: bool = False
 
-    def has_room(self, now_s: float) -> bool:
+    def is_open(self, now_s: float) -> bool:
         """Whether another update may join."""
         is_fresh = now_s - self.answered_at_s <= _READ_AGE_S_MAX
         return is_fresh and len(self.waiting) + 1 < _WRITERS_MAX

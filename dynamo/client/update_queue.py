@@ -223,11 +223,11 @@ class UpdateTurn:
         """Offer the read to the next update. With a `value`, also wait for the group's write."""
         group = self.group
         with self._held_queue() as queue:
-            if not (queue and queue.waiting and group and group.has_room(time.monotonic())):
+            if not (queue and queue.waiting and group and group.is_open(time.monotonic())):
                 return None
             successor = next(iter(queue.waiting))
-            is_alike = self.settings is not None and self.settings == successor.settings
-            if not is_alike or successor._arrival > queue.arrivals_before_read:
+            has_same_settings = self.settings is not None and self.settings == successor.settings
+            if not has_same_settings or successor._arrival > queue.arrivals_before_read:
                 return None
             successor.group = group
             group.last = successor

@@ -1,4 +1,4 @@
-"""`dynamo remove`: removes a node or machine from the cluster for good."""
+"""`dynamo remove`: permanently removes a node or machine from the cluster."""
 
 import asyncio
 from collections.abc import Sequence

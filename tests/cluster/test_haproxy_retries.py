@@ -1,4 +1,4 @@
-"""HAProxy skips a stopped machine's nodes before their health checks fail. A stub is the rest."""
+"""HAProxy skips a stopped machine's nodes before their health checks fail."""
 
 import asyncio
 import re

@@ -38,7 +38,7 @@ class QuorumUnits:
             groups.setdefault(self.unit_of(node), []).append(node)
         return list(groups.values())
 
-    def could_meet_quorum(self, nodes: Collection[NodeId], needed: int) -> bool:
+    def can_meet_quorum(self, nodes: Collection[NodeId], needed: int) -> bool:
         """Whether there are enough nodes, on enough machines, for an R or W of `needed`."""
         return len(nodes) >= needed and len(self.group(nodes)) >= min(needed, self.machines_max)
 

@@ -226,7 +226,7 @@ class StragglerDetector:
         A machine counts once: always if quorums count machines, and otherwise in the grace period.
         """
         if self._view.ring.units.are_machines:
-            return self._view.ring.units.could_meet_quorum(witnesses, needed)
+            return self._view.ring.units.can_meet_quorum(witnesses, needed)
         if len(witnesses) < needed:
             return False
         placement, reachable = self._view.ring.placement, self._view.reachable

@@ -137,7 +137,7 @@ class DumpReader:
             compress(page.states, current),
         )
         pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]
-        page = DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
+        page = DumpPage(list(keys), list(states), page.cursor, page.may_lack, pieces)
         return replace(page, gaps=gaps) if gaps.nodes else page
 
     async def find_empty(self, names: Set[Bucket]) -> set[Bucket]:

@@ -13,8 +13,8 @@ def test_each_machine_counts_once():
     assert units.interleave(list(MACHINES)) == ["a1", "b1", "c1", "a2", "a3"]
     assert units.outside_unit_of("a1", set(MACHINES)) == {"b1", "c1"}
     assert units.share_of({"a1", "a2", "a3"}, set(MACHINES)) == 1 / 3
-    assert not units.could_meet_quorum({"a1", "a2"}, 2)
-    assert units.could_meet_quorum({"a1", "a2", "b1", "c1"}, 4)
+    assert not units.can_meet_quorum({"a1", "a2"}, 2)
+    assert units.can_meet_quorum({"a1", "a2", "b1", "c1"}, 4)
 
 
 @pytest.mark.parametrize("machines_max", [0, 1])
@@ -22,7 +22,7 @@ def test_nodes_count_without_the_setting_or_a_second_machine(machines_max):
     units = QuorumUnits(MACHINES, machines_max)
     assert units.outside_unit_of("a1", {"a1", "a2"}) == {"a2"}
     assert units.share_of({"a1", "a2", "a3"}, set(MACHINES)) == 3 / 5
-    assert units.could_meet_quorum({"a1", "a2"}, 2)
+    assert units.can_meet_quorum({"a1", "a2"}, 2)
 
 
 def test_chosen_primaries_span_the_required_machines():
