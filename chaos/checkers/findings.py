@@ -213,6 +213,19 @@ class Proportion(msgspec.Struct, frozen=True):
     affected: int
     checked: int
 
+    @property
+    def fraction(self) -> float:
+        """The affected share, from 0 to 1; 0 if nothing was checked."""
+        return self.affected / self.checked if self.checked else 0.0
+
+
+def sum_proportions(parts: Iterable[Proportion]) -> Proportion:
+    """Combine the counts of disjoint groups of requests."""
+    total = Proportion(0, 0)
+    for part in parts:
+        total = Proportion(total.affected + part.affected, total.checked + part.checked)
+    return total
+
 
 class PeriodImpact(msgspec.Struct, frozen=True):
     """The failed requests, stale reads and lost writes of one period."""
@@ -220,15 +233,17 @@ class PeriodImpact(msgspec.Struct, frozen=True):
     failed: Proportion
     stale: Proportion
     lost: Proportion
+    duration_s: float = 0.0
 
 
 class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """The results for the clients of one mode and side.
 
     Attributes:
-        during: from the start of the first fault to the end of the last, or the whole trial if it
-            had no fault. Its lost writes include those that were sent earlier.
-        after: from then until the end of the load; None if the trial had no fault.
+        during: the `whole_fault_window`, or the whole trial if it had no fault. Its lost writes
+            include all that were sent before `after`, because a fault can lose an earlier write.
+        after: from the end of the last fault until the end of the load; None without a fault.
+        transition: the other requests that overlapped the start or end of the fault.
     """
 
     trial: str
@@ -236,6 +251,12 @@ class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     side: str
     during: PeriodImpact
     after: PeriodImpact | None
+    transition: PeriodImpact | None = None
+
+    @property
+    def lost(self) -> Proportion:
+        """The lost writes of the whole trial."""
+        return sum_proportions(period.lost for period in (self.during, self.after) if period)
 
 
 class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
@@ -335,10 +356,31 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
     lost: frozenset[int] | None = None
 
 
+class SummaryTable(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
+    """One trial's formatted results, and a sentence with the measured lengths of its `periods`."""
+
+    trial: str
+    periods: str
+    rows: tuple[tuple[str, ...], ...]
+
+
+class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The conclusion and results that every form of the report shows, as plain text.
+
+    The `columns` and the explanatory `notes` apply to all `tables`.
+    """
+
+    conclusion: str = ""
+    columns: tuple[str, ...] = ()
+    tables: tuple[SummaryTable, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
 class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """The content of a run's report: its verdict, its findings, and the `Experiment`'s texts.
 
-    `headline_rules` names the rules that the terminal lists even if they held.
+    `headline_rules` names the rules that the terminal lists even if they held. With `is_brief`,
+    it shows only the `summary` of a run that passed.
     """
 
     experiment: str
@@ -356,3 +398,5 @@ class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     trials: tuple[str, ...]
     simulated: bool = False
     headline_rules: tuple[str, ...] = ()
+    summary: RunSummary = RunSummary()
+    is_brief: bool = False

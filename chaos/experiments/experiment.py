@@ -55,6 +55,8 @@ class Experiment(ABC):
         expect: functions that derive further findings from the trials.
         has_headline_rules: the verdicts from `expect` are the experiment's answer, so the terminal
             lists them even if they held.
+        is_brief: the conclusion and table explain themselves, so the terminal shows only those
+            if the run passed.
     """
 
     id: ClassVar[str]
@@ -69,6 +71,7 @@ class Experiment(ABC):
     safety: ClassVar[Sequence[Callable[[Trial], RuleOutcome]]] = ()
     expect: ClassVar[Sequence[Expectation]] = ()
     has_headline_rules: ClassVar[bool] = False
+    is_brief: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

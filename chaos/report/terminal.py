@@ -102,6 +102,13 @@ def _line(name: str, text: str) -> Text:
 def _body(
     recording: Recording, judgement: RunJudgement, *, details: bool
 ) -> Iterator[RenderableType]:
+    summary = judgement.summary
+    if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
+        yield Text(summary.conclusion)
+        yield Text()
+        yield from render_impact(summary)
+        yield _rules(judgement, details=False)
+        return
     found = judgement.findings
     observations = tuple(one for one in found.observations if details or not one.is_detail)
     story = {
@@ -109,7 +116,8 @@ def _body(
         "hypothesis": judgement.hypothesis,
         "faults": judgement.faults,
         "predicted": judgement.predicted if details else "",
-        "observed": describe_findings(replace(found, observations=observations)),
+        "observed": describe_findings(replace(found, observations=observations))
+        or summary.conclusion,
     }
     yield _facts({name: text for name, text in story.items() if text})
     for one in find_counterexamples(recording, judgement)[:1]:
@@ -124,9 +132,9 @@ def _body(
     if details:
         yield from _availability_details(recording, found)
     # The CAP map makes the same comparison, summed over all rounds.
-    if found.impact and (details or not found.cap_whole_fault):
+    if summary.tables and (details or not found.cap_whole_fault):
         yield _heading("Results during and after the fault")
-        yield from render_impact(recording.trials, found.impact)
+        yield from render_impact(summary)
     yield from _cap_map(judgement)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from math import isfinite
 from typing import Final
 
-from chaos.checkers.findings import Measurement
+from chaos.checkers.findings import Measurement, Proportion
 from chaos.checkers.outcomes import RuleOutcome, Verdict, outcomes_deciding_verdict
 from chaos.checkers.support.messages import join_words
 
@@ -52,6 +52,11 @@ def format_number(value: float | None, unit: str = "") -> str:
     digits = 0 if value == int(value) or abs(value) >= 1000 else 1 if abs(value) >= 1 else 2
     separator = "" if unit in ("", "%") else " "
     return f"{value:,.{digits}f}{separator}{unit}"
+
+
+def format_count(count: Proportion) -> str:
+    """A count with its sample size, such as `5/8`; a dash if nothing was checked."""
+    return f"{count.affected}/{count.checked}" if count.checked else NOTHING
 
 
 def percent(part: int, whole: int) -> float | None:

@@ -38,9 +38,24 @@ def fault_window(trial: Trial) -> Window | None:
 
 
 def whole_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
-    """The time from the start of the fault until `tail_s` before its end."""
+    """The period in which a request must be sent to count as "during the fault" in any result.
+
+    It starts when the fault is fully in place. It ends `tail_s` before healing starts, or earlier
+    if a request waited longer than that and then succeeded. So that a brief fault is still
+    measured, it covers at least half of the time after detection.
+    """
     window = fault_window(trial)
-    return window and Window(window.from_s, window.until_s - tail_s)
+    if window is None:
+        return None
+    outlasting_s = [
+        request.invoked_s
+        for request in window.select(trial)
+        if request.is_answered and request.returned_s >= window.until_s
+    ]
+    until_s = min([window.until_s - tail_s, *outlasting_s])
+    detected = detected_fault_window(trial) or window
+    halfway_s = (detected.from_s + detected.until_s) / 2
+    return Window(window.from_s, max(until_s, min(halfway_s, window.until_s)))
 
 
 def detected_fault_window(trial: Trial) -> Window | None:
@@ -50,9 +65,12 @@ def detected_fault_window(trial: Trial) -> Window | None:
 
 
 def steady_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
-    """The time from when all nodes had noticed the fault until `tail_s` before its end."""
-    window = detected_fault_window(trial)
-    return window and Window(window.from_s, window.until_s - tail_s)
+    """The part of `whole_fault_window` after detection, and at least `tail_s` before healing."""
+    detected = detected_fault_window(trial)
+    whole = whole_fault_window(trial)
+    if detected is None or whole is None:
+        return None
+    return Window(detected.from_s, min(whole.until_s, detected.until_s - tail_s))
 
 
 def undetected_fault_window(trial: Trial) -> Window | None:

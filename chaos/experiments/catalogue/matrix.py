@@ -20,9 +20,9 @@ from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMo
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.recordings.windows import (
     TAIL_S,
-    detected_fault_window,
     fault_free_window,
-    fault_window,
+    steady_fault_window,
+    whole_fault_window,
 )
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads_for_staleness
@@ -142,11 +142,11 @@ def measure_cap_map_points(
     Lost writes count over the whole trial. To keep the modes comparable, a read that only lacks a
     concurrent sibling does not count as stale.
     """
-    window_of = fault_window if whole_fault else detected_fault_window
+    window_of = whole_fault_window if whole_fault else steady_fault_window
     unanswered, stale, lost = (defaultdict[str, list[_Case]](list) for _ in range(3))
     for number, trial in enumerate(trials):
-        period = window_of(trial) or fault_free_window(trial)
-        window = period._replace(until_s=period.until_s - TAIL_S)
+        calm = fault_free_window(trial)
+        window = window_of(trial) or calm._replace(until_s=calm.until_s - TAIL_S)
         checks = check_reads_for_staleness(trial.operations, trial.head.modes, alike=True)
         is_stale = {read.operation: read.is_stale for read in checks}
         for op in window.select(select_workloads(trial, REGISTERS, STRINGS)):

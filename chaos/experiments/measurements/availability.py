@@ -103,7 +103,7 @@ def measure_availability(
     Args:
         trials: each has one fault, or several that begin and end together.
         reaches: which nodes could reach each other; by default derived from the faults.
-        tail_s: requests sent this close to the end of the fault are not counted.
+        tail_s: requests sent this close to the end of the fault are not predicted.
     """
     return tuple(
         row
@@ -139,7 +139,7 @@ def _row(
         action=action,
         measured=measured,
         measured_before=percent_answered(asked(windows.undetected_fault_window(trial))),
-        measured_whole_fault=percent_answered(asked(windows.whole_fault_window(trial, tail_s))),
+        measured_whole_fault=percent_answered(asked(windows.whole_fault_window(trial))),
         predicted=predictions.predicted_answered_percent(
             predictions.count_requests_by_target(counted, action),
             trial.head.placements,

@@ -11,7 +11,7 @@ from chaos.checkers.findings import Finding, Observation, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import TAIL_S, Window, detected_fault_window, fault_window
+from chaos.checkers.recordings.windows import Window, detected_fault_window, whole_fault_window
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
@@ -75,11 +75,9 @@ def measure_costs(
     trial: Trial, quorums: Sequence[Quorum], baseline: Trial | None
 ) -> Iterator[Finding]:
     """Report the costs during and after the fault, and check the expectations after detection."""
-    faulty = fault_window(trial)
-    assert faulty is not None
-    checked = detected_fault_window(trial) or faulty
-    checked = checked._replace(until_s=max(checked.until_s - TAIL_S, sum(checked) / 2))
-    whole = checked._replace(from_s=faulty.from_s)
+    whole = whole_fault_window(trial)
+    assert whole is not None
+    checked = Window((detected_fault_window(trial) or whole).from_s, whole.until_s)
     results = {window: _collect_cases(trial, window, quorums) for window in {checked, whole}}
     after = _collect_cases(
         trial, Window(fault_spans(trial)[-1].until_s, load_end_s(trial)), quorums

@@ -7,27 +7,35 @@ from chaos.checkers.findings import ClientImpact, PeriodImpact, Proportion
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window
+from chaos.checkers.recordings.windows import Window, whole_fault_window
 from chaos.checkers.rules import consistent_buckets
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.lost_writes import find_lost_writes
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import key_histories, select_by_conflict_mode
+from chaos.experiments.measurements.availability import load_end_s
 from chaos.report.times import fault_spans, modes_of, requests_under_load
 
 
 def measure_impact(trial: Trial) -> Iterator[ClientImpact]:
     """The results of each mode and side. A trial without faults has a single side and period."""
     spans = fault_spans(trial)
-    faulty = Window(spans[0].from_s, spans[-1].until_s) if spans else Window(0, math.inf)
-    load = [op for op in requests_under_load(trial) if op.returned_s >= faulty.from_s]
+    disturbed = Window(spans[0].from_s, spans[-1].until_s) if spans else Window(0, math.inf)
+    during = whole_fault_window(trial) or disturbed
+    after = Window(disturbed.until_s, math.inf)
+    during_s, after_s, disturbed_s = _seconds_under_load(trial, during, after, disturbed)
+    load = [op for op in requests_under_load(trial) if op.returned_s >= disturbed.from_s]
     failed = {op.index: not op.is_answered for op in load}
     stale = {index: is_stale for index, is_stale in _check_reads(trial) if index in failed}
     lost = dict(_check_writes(trial))  # a fault can also lose a write that preceded it
 
-    def measure(requests: Sequence[Operation]) -> PeriodImpact:
-        return PeriodImpact(*(_count(requests, results) for results in (failed, stale, lost)))
+    def measure(
+        requests: Sequence[Operation], duration_s: float, *, writes: Sequence[Operation]
+    ) -> PeriodImpact:
+        return PeriodImpact(
+            _count(requests, failed), _count(requests, stale), _count(writes, lost), duration_s
+        )
 
     groups: dict[str, dict[str, list[Operation]]] = {mode: {} for mode in modes_of(trial)}
     for op in trial.operations:
@@ -35,9 +43,26 @@ def measure_impact(trial: Trial) -> Iterator[ClientImpact]:
             groups.setdefault(op.mode, {}).setdefault(op.side if spans else "all", []).append(op)
     for mode, sides in groups.items():
         for side, requests in sorted(sides.items()):
-            during = measure([op for op in requests if op.invoked_s < faulty.until_s])
-            after = measure([op for op in requests if op.invoked_s >= faulty.until_s])
-            yield ClientImpact(trial.name, mode, side, during, after if spans else None)
+            later = [op for op in requests if after.contains(op.invoked_s)]
+            earlier = [op for op in requests if not after.contains(op.invoked_s)]
+            inside = [op for op in earlier if during.contains(op.invoked_s)]
+            edges = [op for op in earlier if not during.contains(op.invoked_s)]
+            yield ClientImpact(
+                trial.name,
+                mode,
+                side,
+                during=measure(inside, during_s, writes=earlier),
+                after=measure(later, after_s, writes=later) if spans else None,
+                transition=measure(edges, disturbed_s - during_s, writes=()) if spans else None,
+            )
+
+
+def _seconds_under_load(trial: Trial, *windows: Window) -> Iterator[float]:
+    """How long the load ran within each window."""
+    end_s = load_end_s(trial)
+    start_s = min((op.invoked_s for op in requests_under_load(trial)), default=end_s)
+    for window in windows:
+        yield max(0.0, min(window.until_s, end_s) - max(window.from_s, start_s))
 
 
 def _count(requests: Sequence[Operation], is_affected: Mapping[int, bool]) -> Proportion:

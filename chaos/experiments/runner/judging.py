@@ -25,6 +25,7 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.impact import measure_impact
 from chaos.faults.links import PAST, CutKind
 from chaos.report.sentences import describe_comparison
+from chaos.report.summary import summarize_run
 
 AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")
 SENT: Final = Rule("the planned load was sent", "request")
@@ -81,6 +82,8 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             impact=impact,
         ),
         headline_rules=tuple(outcome.rule for outcome in headlines),
+        summary=summarize_run(recording.trials, replace(findings, impact=impact)),
+        is_brief=experiment.is_brief,
         seed=run.seed,
         command=run.command,
         started_at=run.started_at,

@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console, Group
 
-from chaos.checkers.findings import ClientImpact, PeriodImpact, Proportion
-from chaos.checkers.recordings.modes import CONSISTENT
+from chaos.checkers.findings import Findings, Proportion
+from chaos.checkers.recordings.modes import CONSISTENT, STRICT, Conflicts
 from chaos.experiments.measurements.impact import measure_impact
 from chaos.report.impact_table import render_impact
+from chaos.report.summary import summarize_run
 from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault
 
 HEAD = {"faults": (fault("cut", 3.0, 5.0, "n1->n3"),), "sides": {"A": ("n1", "n2"), "B": ("n3",)}}
@@ -17,7 +18,8 @@ HEAD = {"faults": (fault("cut", 3.0, 5.0, "n1->n3"),), "sides": {"A": ("n1", "n2
 
 def render(trials, impact):
     output = io.StringIO()
-    Console(file=output, width=80).print(Group(*render_impact(trials, list(impact))))
+    summary = summarize_run(trials, Findings(impact=tuple(impact)))
+    Console(file=output, width=80).print(Group(*render_impact(summary)))
     return [" ".join(line.split()) for line in output.getvalue().splitlines()]
 
 
@@ -31,9 +33,11 @@ def test_requests_are_counted_by_side_and_period():
     late = history.read(old, at=(6, 6.1))
     operations = tuple(replace(op, side="B" if op == late else "A") for op in history.operations)
     trial = replace(history.trial(), operations=operations)
-    assert render([trial], measure_impact(trial))[2:5] == [
-        "strict 2/2 A 50.0% - 0% - 50.0% -",
-        "strict 2/2 B - 0% - 100% - -",
+    assert render([trial], measure_impact(trial))[2:7] == [
+        "strict 2/2 A 0/1 - 0/1 - 1/2",
+        "strict 2/2 B - 0/1 - 1/1 -",
+        "Measured for 1.7 s during the fault and 55.0 s after it. While it began or",
+        "ended, another 1/1 requests failed.",
         "Sides: A = n1, n2; B = n3.",
     ]
 
@@ -45,11 +49,26 @@ def test_write_is_not_counted_as_kept_if_its_replicas_were_not_read():
     assert row.during.lost == Proportion(0, 0)
 
 
-@pytest.mark.parametrize(("affected", "shown"), [(1, "<0.1%"), (99_999, "99.9%")])
-def test_percentage_is_never_rounded_to_none_or_all(affected, shown):
-    trial, count = HistoryBuilder().trial(), Proportion(affected, 100_000)
-    row = ClientImpact(trial.name, "strict", "all", PeriodImpact(count, count, count), None)
-    assert render([trial], [row])[2].split()[2] == shown
+@pytest.mark.parametrize("at", [(2.9, 3.1), (4.9, 5.1), (4.4, 5.1)])
+def test_success_at_the_edge_of_a_fault_does_not_count_as_during_it(at):
+    history = HistoryBuilder(head=HEAD)
+    history.write("rejected", outcome=FAIL, at=(3.5, 3.6))
+    history.write("at the edge", at=at)
+    [row] = measure_impact(history.trial())
+    assert row.during.failed == Proportion(1, 1)
+    assert row.transition.failed == Proportion(0, 1)
+
+
+@pytest.mark.parametrize("conflicts", [Conflicts.LWW, Conflicts.SIBLINGS])
+def test_only_last_write_wins_explains_a_loss_without_a_fault(conflicts):
+    mode = replace(STRICT, conflicts=conflicts)
+    history = HistoryBuilder(mode=mode, head={"modes": (mode,), "faults": ()})
+    history.write("unread", at=(1, 1.1))
+    history.ends(history.write("blind", at=(2, 2.1)))
+    trial = history.trial()
+    summary = summarize_run([trial], Findings(impact=tuple(measure_impact(trial))))
+    assert "Lost writes: at worst 1/2" in summary.conclusion
+    assert ("even without a fault" in " ".join(summary.notes)) == (conflicts is Conflicts.LWW)
 
 
 def test_legend_names_trials_whose_sides_differ():
