@@ -43,6 +43,7 @@ from dynamo.tls.certificates import NodeCertificates
 FRESH_S: Final = {
     "health": 1.8,
     "hidden-writes": 1.8,
+    "bucket-sizes": 1.8,
     "moves": 2,
     "traffic": 4.5,
     "history": 14,
@@ -85,6 +86,7 @@ class AdminReports:
         self.cluster_reports: dict[str, Callable[[], Awaitable[Any]]] = {
             "health": reports.health,
             "hidden-writes": reports.hidden_writes,
+            "bucket-sizes": node.bucket_sizes.collect,
             "moves": reports.moves.get,
             "traffic": reports.traffic,
             "history": reports.history,

@@ -325,6 +325,10 @@ class Client:
         """Return how many tombstones a node holds, and why it cannot collect them yet."""
         return await self._get_report("/admin/tombstones")
 
+    async def bucket_sizes(self) -> JsonObject:
+        """Return the estimated keys and bytes of the buckets of all types, largest first."""
+        return await self._get_report("/admin/bucket-sizes")
+
     async def bucket_types(self) -> JsonObject:
         """Return all bucket types, and whether each is active."""
         return await self._get_report("/admin/bucket-types")

@@ -382,6 +382,7 @@ class SyncClient(_Wrapper[Client]):
     ring = _blocking_method(Client.ring)
     placement = _blocking_method(Client.placement)
     health = _blocking_method(Client.health)
+    bucket_sizes = _blocking_method(Client.bucket_sizes)
     hidden_writes = _blocking_method(Client.hidden_writes)
     cluster = _blocking_method(Client.cluster)
     plan_changes = _blocking_method(Client.plan_changes)

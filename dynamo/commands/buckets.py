@@ -12,6 +12,7 @@ from dynamo.client.errors import Refused
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
+from dynamo.commands.bucket_sizes import show_bucket_sizes
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line, print_json
 from dynamo.commands.properties_option import (
@@ -106,17 +107,33 @@ def keys(
         _print_names(listed, as_json=as_json)
 
 
-@click.command(epilog=help_examples("dynamo buckets", "dynamo buckets --type carts"))
+@click.command(
+    epilog=help_examples("dynamo buckets", "dynamo buckets --type carts", "dynamo buckets --sizes")
+)
 @with_node_options
 @options.bucket_type
+@click.option(
+    "--sizes",
+    is_flag=True,
+    help="Estimate each bucket's keys and bytes, largest first. Without --type, this covers all"
+    " bucket types and Redis databases.",
+)
 @options.timeout_option(LISTING_S)
 @options.as_json
-def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) -> None:
+def buckets(
+    urls: list[str], bucket_type: str, sizes: bool, timeout_s: float, as_json: bool
+) -> None:
     """List non-empty buckets.
 
     Lists the buckets of one bucket type, in the same format as `dynamo keys`. To list the types,
     use `dynamo bucket-type list`.
     """
+    if sizes:
+        source = click.get_current_context().get_parameter_source("bucket_type")
+        only_type = None if source is ParameterSource.DEFAULT else bucket_type
+        with SyncClient(urls, timeout_s=timeout_s, **given_credential_options()) as client:
+            show_bucket_sizes(client, only_type, as_json=as_json)
+        return
     with SyncClient(urls, **given_credential_options()) as client:
         listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)

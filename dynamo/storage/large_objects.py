@@ -18,7 +18,7 @@ from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
 from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
-from dynamo.storage.records import prefix_range_end, seal, storage_key_of, unseal
+from dynamo.storage.records import next_storage_key, prefix_range_end, seal, storage_key_of, unseal
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
 
@@ -67,6 +67,19 @@ class LargeObjectSummaries:
     def size_bytes(self, key: bytes) -> int:
         """The probable size of a large object; 0 for others."""
         return int.from_bytes((self._head(key) or b"")[:_SIZE_BYTES]) if key in self else 0
+
+    def list_sizes(self, start: bytes, limit: int) -> tuple[list[tuple[bytes, int]], bytes | None]:
+        """A page of large objects' keys and probable sizes, and the `start` of the next, if any.
+
+        `start` is b"" for the first page.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        rows = self._engine.scan(_TABLE, start or _PREFIX, prefix_range_end(_PREFIX), limit)
+        heads = filter(None, (_unsealed(*row) for row in rows))
+        sizes = [(key, int.from_bytes(head[:_SIZE_BYTES])) for key, head in heads]
+        return sizes, next_storage_key(rows[-1][0]) if len(rows) == limit else None
 
     def _head(self, key: bytes) -> bytes | None:
         storage_key = size_and_clock_row_key(key)

@@ -61,6 +61,7 @@ _TOPICS = {
         Client.bucket_types""",
     "Monitoring": """
         Client.health Client.stats Client.members Client.gossip Client.ring Client.placement
+        Client.bucket_sizes
         Client.hints Client.wait_for_hints Client.tombstones Client.divergence Client.hidden_writes
         Client.each""",
     "Inspecting keys and requests": """

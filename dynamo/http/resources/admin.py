@@ -8,6 +8,7 @@ from dynamo.api.api import Api
 from dynamo.api.objects import Trace
 from dynamo.core.datatypes.members.queries import ByName
 from dynamo.core.ids import Bucket, Key, NodeId
+from dynamo.core.reports.bucket_sizes import BucketSizes
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.support.error_codes import ErrorCode
@@ -91,6 +92,17 @@ class AdminHandlers:
 
         report: HiddenWrites = await self._admin.cluster_reports["hidden-writes"]()
         return report_reply(report.with_permitted_keys(may_list))
+
+    async def bucket_sizes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+        """GET of the estimated sizes of the buckets that the caller may list."""
+        credentials = request.derived[credentials_in]
+        either = (Permission.LIST_BUCKETS, Permission.LIST_KEYS)
+
+        def may_list(bucket: Bucket) -> bool:
+            return bool(self._api.logins.granted_permissions(credentials, either, bucket))
+
+        report: BucketSizes = await self._admin.cluster_reports["bucket-sizes"]()
+        return report_reply(report.with_permitted_buckets(may_list))
 
     async def read_key_clocks(
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None

@@ -127,6 +127,17 @@ def _report_routes() -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "GET",
+        "/admin/bucket-sizes",
+        lambda on: on.admin.bucket_sizes,
+        "pollBucketSizes",
+        "Estimate the keys and bytes of each bucket. The report includes the buckets for which the"
+        " caller has `riak_kv.list_buckets` or `riak_kv.list_keys`, and is cached for a few"
+        " seconds.",
+        report_responses("BucketSizes"),
+        needs=(Permission.OBSERVE,),
+    )
+    yield HttpRoute(
+        "GET",
         "/admin/hidden-writes",
         lambda on: on.admin.hidden_writes,
         "pollHiddenWrites",

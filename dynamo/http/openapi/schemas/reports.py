@@ -12,6 +12,7 @@ from dynamo.core.rebalancing.report import MoveStatus, PlanPreview
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
+from dynamo.core.reports.bucket_sizes import BucketSizes
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import ComparisonCounts, Divergence
 from dynamo.core.reports.gossip import GossipReport
@@ -52,7 +53,7 @@ _REPORTS: Final = (
         Divergence,
         ComparisonCounts,
     ),
-    *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
+    *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged, BucketSizes),
     *(Health, HiddenWrites, History, Traffic, MoveStatus, PlanPreview, UpgradeStatus, Regions),
 )
 

@@ -1,0 +1,278 @@
+"""Estimates the keys and bytes of each bucket on this node's disk, with bounded work.
+
+The index of the hash trees is in hash order, so a partition's first entries are a random sample of
+its keys. They give each bucket's key count, and a few of each bucket's objects give its mean size.
+
+A random sample would miss a few huge values among millions of small ones. Large objects and chunked
+collections have rows of their own, so they are listed instead. If a bucket has too many of them to
+list, the sample's estimate is used, with the listed bytes as a lower bound.
+
+Nothing is written, so this also works on a full disk.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES
+from dynamo.core.chunks.heads import bytes_with_chunks
+from dynamo.core.ids import bucket_and_type_prefixes, decode_bucket
+from dynamo.core.reports.bucket_sizes import BUCKETS_MAX, NodeBucketSize
+from dynamo.errors import Corrupted
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores.stores import Stores
+from dynamo.storage.chunks.rows import storage_key_in
+from dynamo.storage.large_objects import size_and_clock_row_key
+from dynamo.storage.records import partition_prefix, prefix_range_end
+from dynamo.storage.tables import Table
+
+# The limits of each of the three passes.
+PASS_READS_MAX = 8192
+PASS_BYTES_MAX: Final = 64 * 2**20
+PASS_S_MAX: Final = 1.0
+
+SAMPLED_KEYS_MAX = 256
+"""The most index entries read in each partition."""
+
+MEASURED_KEYS_MAX: Final = 16
+"""The most objects of one bucket that a pass reads in each partition."""
+
+LARGE_OBJECTS_MAX = 16_384
+"""The most large objects listed in each bucket."""
+
+_PAGE_ROWS: Final = 256
+_READS_PER_PAGE: Final = 16  # a page of adjacent rows costs about as much as this many objects
+_READS_PER_YIELD: Final = 32
+_POSITIONS: Final = 2**32
+
+
+@dataclass(slots=True)
+class _Usage:
+    """The live keys and the bytes of one or more objects, by how the bytes are stored."""
+
+    keys: float = 0
+    small_bytes: float = 0
+    large_bytes: float = 0
+    chunk_bytes: float = 0
+
+    def add(self, other: "_Usage", weight: float) -> None:
+        self.keys += weight * other.keys
+        self.small_bytes += weight * other.small_bytes
+        self.large_bytes += weight * other.large_bytes
+        self.chunk_bytes += weight * other.chunk_bytes
+
+
+@dataclass(slots=True)
+class _Listing:
+    """The large objects or the chunked collections that a pass found, by encoded bucket."""
+
+    keys: Counter[bytes] = field(default_factory=Counter)
+    size_bytes: Counter[bytes] = field(default_factory=Counter)
+    truncated_buckets: set[bytes] = field(default_factory=set)
+    reached_end: bool = False
+
+    def estimate_bytes(self, bucket: bytes, sampled_bytes: float) -> float:
+        if self.reached_end and bucket not in self.truncated_buckets:
+            return self.size_bytes[bucket]
+        return max(self.size_bytes[bucket], sampled_bytes)
+
+
+class _Budget:
+    """Limits the work of one pass, and lets the event loop serve requests during it."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self._clock_s = clock_s
+        self._until_s = clock_s() + PASS_S_MAX
+        self._reads = 0
+        self._read_bytes = 0.0
+
+    @property
+    def is_spent(self) -> bool:
+        return (
+            self._reads >= PASS_READS_MAX
+            or self._read_bytes >= PASS_BYTES_MAX
+            or self._clock_s() >= self._until_s
+        )
+
+    async def count_read(self, size_bytes: float) -> None:
+        self._reads += 1
+        self._read_bytes += size_bytes
+        if self._reads % _READS_PER_YIELD == 0:
+            await asyncio.sleep(0)
+
+    async def count_page(self) -> None:
+        self._reads += _READS_PER_PAGE
+        await asyncio.sleep(0)
+
+
+class BucketSizeSampler:
+    """Samples this node's replicas, for the estimated size of each bucket."""
+
+    def __init__(
+        self, view: ClusterView, time: ClusterTime, stores: Stores, clock_s: Callable[[], float]
+    ) -> None:
+        self._view = view
+        self._time = time
+        self._stores = stores
+        self._steps = stores.engine.steps
+        self._clock_s = clock_s
+
+    async def estimate_sizes(self) -> list[NodeBucketSize]:
+        """The largest buckets on this node.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        sampled = await self._sample_partitions()
+        large = await self._list_large_objects()
+        chunked = await self._list_chunked_collections()
+        sizes = []
+        for bucket in sorted({*sampled, *large.size_bytes, *chunked.size_bytes}):
+            usage = sampled.get(bucket, _Usage())
+            size_bytes = (
+                usage.small_bytes
+                + large.estimate_bytes(bucket, usage.large_bytes)
+                + chunked.estimate_bytes(bucket, usage.chunk_bytes)
+            )
+            name = decode_bucket(bucket)
+            sizes.append(
+                NodeBucketSize(
+                    bucket_type=name.bucket_type,
+                    bucket=name.bucket,
+                    keys=max(usage.keys, large.keys[bucket] + chunked.keys[bucket]),
+                    size_bytes=round(size_bytes),
+                )
+            )
+        sizes.sort(key=lambda size: -size.size_bytes)
+        return sizes[:BUCKETS_MAX]
+
+    async def _sample_partitions(self) -> dict[bytes, _Usage]:
+        """Sample as many partitions as the budget allows, and extrapolate to the others."""
+        partitions = await self._steps.run(self._stored_partitions)
+        budget = _Budget(self._clock_s)
+        samples = []
+        for partition in partitions:
+            samples.append(await self._sample_partition(partition, budget))
+            if budget.is_spent:
+                samples = samples[:-1] or samples  # the last one may consist of very few keys
+                break
+        totals: defaultdict[bytes, _Usage] = defaultdict(_Usage)
+        for sample in samples:
+            for bucket, usage in sample.items():
+                totals[bucket].add(usage, len(partitions) / len(samples))
+        return totals
+
+    def _stored_partitions(self) -> list[int]:
+        prefixes = map(partition_prefix, range(self._view.ring.partitions))
+        ranges = [(prefix, prefix + b"\xff") for prefix in prefixes]
+        held = self._stores.engine.may_hold(Table.OBJECTS, ranges)
+        return [partition for partition, may_hold in enumerate(held) if may_hold]
+
+    async def _sample_partition(self, partition: int, budget: _Budget) -> dict[bytes, _Usage]:
+        index = self._stores.trees.index
+        entries, _ = await self._steps.run(index.page, partition, b"", SAMPLED_KEYS_MAX + 1)
+        await budget.count_page()
+        counts: Counter[bytes] = Counter()
+        measured: list[tuple[bytes, _Usage]] = []
+        sampled_share = 1.0
+        for number, entry in enumerate(entries):
+            if entry.key is None or entry.digest is None:
+                continue
+            if number == SAMPLED_KEYS_MAX or (measured and budget.is_spent):
+                sampled_share = (entry.position + 1) / _POSITIONS
+                break
+            bucket, _ = bucket_and_type_prefixes(entry.key)
+            counts[bucket] += 1
+            if counts[bucket] <= MEASURED_KEYS_MAX:
+                usage = await self._steps.run(self._measure, entry.key)
+                measured.append((bucket, usage))
+                await budget.count_read(usage.small_bytes)
+        totals: defaultdict[bytes, _Usage] = defaultdict(_Usage)
+        for bucket, usage in measured:
+            weight = max(counts[bucket] / MEASURED_KEYS_MAX, 1)
+            totals[bucket].add(usage, weight / sampled_share)
+        return totals
+
+    async def _list_large_objects(self) -> _Listing:
+        large = self._stores.objects.large
+        budget = _Budget(self._clock_s)
+        listing = _Listing()
+        counts: Counter[bytes] = Counter()
+        start: bytes | None = b""
+        while start is not None and not budget.is_spent:
+            sizes, start = await self._steps.run(large.list_sizes, start, _PAGE_ROWS)
+            await budget.count_page()
+            for key, size_bytes in sizes:
+                bucket, _ = bucket_and_type_prefixes(key)
+                counts[bucket] += 1
+                if counts[bucket] > LARGE_OBJECTS_MAX:
+                    listing.truncated_buckets.add(bucket)
+                    start = prefix_range_end(size_and_clock_row_key(bucket))
+                    break
+                listing.size_bytes[bucket] += size_bytes
+                if self._view.generations.is_in_current_generation(key):
+                    listing.keys[bucket] += 1
+        listing.reached_end = start is None
+        return listing
+
+    async def _list_chunked_collections(self) -> _Listing:
+        budget = _Budget(self._clock_s)
+        listing = _Listing()
+        counts: Counter[bytes] = Counter()
+        start: bytes | None = b""
+        while start is not None and not budget.is_spent:
+            key, start = await self._steps.run(self._next_chunked_key, start)
+            usage = await self._steps.run(self._measure, key) if key else _Usage()
+            await budget.count_read(usage.small_bytes)
+            if key is None:
+                continue
+            bucket, _ = bucket_and_type_prefixes(key)
+            listing.keys[bucket] += int(usage.keys)
+            listing.size_bytes[bucket] += int(usage.chunk_bytes)
+            bucket_range = partition_prefix(self._stores.objects.partition_of(key)) + bucket
+            counts[bucket_range] += 1
+            if counts[bucket_range] == MEASURED_KEYS_MAX:
+                listing.truncated_buckets.add(bucket)
+                start = prefix_range_end(bucket_range)
+        listing.reached_end = start is None
+        return listing
+
+    def _next_chunked_key(self, start: bytes) -> tuple[bytes | None, bytes | None]:
+        """The key that owns the next chunk, if readable, and the end of that key's chunk rows."""
+        rows = self._stores.engine.scan(Table.CHUNKS, start, None, 1)
+        if not rows:
+            return None, None
+        row_key, value = rows[0]
+        end = prefix_range_end(row_key[:-CHUNK_ID_BYTES])
+        storage_key = storage_key_in(row_key, value)
+        if storage_key is None:
+            return None, end
+        try:
+            return self._stores.objects.key_at_storage_key(storage_key), end
+        except Corrupted:
+            return None, end
+
+    def _measure(self, key: bytes) -> _Usage:
+        """The usage of one key. Neither a large object nor a chunk is read."""
+        objects = self._stores.objects
+        keys = int(self._is_live(key))
+        if large_bytes := objects.large.size_bytes(key):
+            return _Usage(keys, large_bytes=large_bytes)
+        state = objects.get(key)
+        if state is None:
+            return _Usage()
+        chunk_bytes = bytes_with_chunks(state) - len(state)
+        return _Usage(keys, small_bytes=len(key) + len(state), chunk_bytes=chunk_bytes)
+
+    def _is_live(self, key: bytes) -> bool:
+        if not self._view.generations.is_in_current_generation(key):
+            return False
+        deleted = self._stores.deleted
+        storage_key = self._stores.objects.storage_key(key)
+        if deleted.entry_count and deleted.entry_at(storage_key):
+            return False
+        expiry = deleted.expiring.entry_at(storage_key) if deleted.expiring.entry_count else None
+        return expiry is None or expiry.since_ms > self._time.now_ms()
