@@ -5,7 +5,7 @@ The target is the Dynamo paper's example SLA (section 2.2).
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from chaos.checkers.findings import (
     Finding,
@@ -16,8 +16,9 @@ from chaos.checkers.findings import (
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import LATE, Operation, RecordedFault, Trial
+from chaos.checkers.recordings.recording import LATE, Operation, Trial
 from chaos.checkers.rules.last_write_wins import find_anomalies, find_lost_updates
+from chaos.checkers.rules.latency_guarantee import LIMIT_MS, Exclusion, LatencyGuarantee
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
@@ -26,14 +27,13 @@ from chaos.experiments.trial.plan import NODES, PARTITIONS, TrialPlan, load_per_
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
+from chaos.report.sentences import CASES_MAX
 from chaos.report.times import quantile, requests_under_load
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 from chaos.workloads.serial_updates import SerialUpdates
-from dynamo.core.quorums.quorum import majority
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
-LIMIT_MS: Final = 300
 ON_TIME_PERCENT_MIN: Final = 99.9
 
 _DEFAULTS: Final[Mapping[str, Any]] = {
@@ -48,15 +48,20 @@ WITHOUT_SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Confl
 
 _TARGET: Final = f"{ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms"
 _EXCLUSION: Final = "excluding writes in flight when a fault begins"
+_COVERED_TARGET: Final = f"{ON_TIME_PERCENT_MIN}% of covered requests succeed within {LIMIT_MS} ms"
 
 MEETS_SLA: Final = Rule(
-    f"in the bucket with siblings, {_TARGET} ({_EXCLUSION})", "request", needs_cases=True
-)
-MEETS_SLA_AFTER_GRACE: Final = Rule(
-    f"in the last-write-wins bucket, {_TARGET}, plus the {GRACE_S:g} s grace period if cut off"
-    f" from most of their primaries ({_EXCLUSION})",
+    f"in the bucket with siblings, {_COVERED_TARGET}",
     "request",
     needs_cases=True,
+    exported_as=f"in the bucket with siblings, {_TARGET} ({_EXCLUSION})",
+)
+MEETS_SLA_AFTER_GRACE: Final = Rule(
+    f"in the last-write-wins bucket, {_COVERED_TARGET} plus the {GRACE_S:g} s grace period",
+    "request",
+    needs_cases=True,
+    exported_as=f"in the last-write-wins bucket, {_TARGET}, plus the {GRACE_S:g} s grace period if"
+    f" cut off from most of their primaries ({_EXCLUSION})",
 )
 READS_ARE_CURRENT: Final = Rule(
     "with the grace period, a bucket without siblings has no stale read before the partition",
@@ -81,6 +86,9 @@ _UPDATED_KEYS: Final = 12
 
 _LAB_DELAY_S_MAX: Final = 0.1
 """If the lab falls this far behind its own schedule, the machine may have caused an SLA miss."""
+
+_PRINTED_MISSES_MAX: Final = 12
+"""The terminal describes this many misses per bucket. The report and the JSON have all of them."""
 
 _CLIENT_TIMEOUT_S: Final = 10.0
 """The Python client's default. Nodes would shorten the grace period to fit the lab's usual 1 s."""
@@ -120,6 +128,10 @@ def measure_sla(trials: Sequence[Trial]) -> Iterator[Finding]:
             for fault in trial.head.faults
         ],
     )
+    yield _tabulate_guarantee(trials)
+    for trial in trials:
+        if trial.name == HEDGED:
+            yield from _list_requests(trial)
 
 
 def _summarize(trial: Trial, requests: Sequence[Operation]) -> dict[str, float | None]:
@@ -136,65 +148,109 @@ def _summarize(trial: Trial, requests: Sequence[Operation]) -> dict[str, float |
     }
 
 
-def _misses_sla(request: Operation) -> bool:
-    return not request.is_answered or 1000 * request.latency_s > LIMIT_MS
+def _misses_sla(request: Operation, limit_ms: float = LIMIT_MS) -> bool:
+    return not request.is_answered or 1000 * request.latency_s > limit_ms
 
 
-def _is_interrupted_write(request: Operation, trial: Trial) -> bool:
-    """Whether a write was in flight, and not yet late, when a fault began.
+class _BucketResult(NamedTuple):
+    """One bucket's requests. The `missed` ones are `covered`, and failed or exceeded the limit."""
 
-    Its coordinator may already have received it, so it cannot safely be sent elsewhere.
-    """
-    on_time_until_s = min(request.returned_s, request.intended_s + LIMIT_MS / 1000)
-    return request.is_write and any(
-        request.invoked_s <= fault.began.until_s and fault.began.from_s <= on_time_until_s
-        for fault in trial.head.faults
-    )
+    limit_ms: float
+    covered: list[Operation]
+    missed: list[Operation]
+    excluded: dict[Exclusion, list[Operation]]
 
-
-def _separates_halves(fault: RecordedFault) -> bool:
-    """Whether a fault is the partition or a brief stall. The others affect only one node."""
-    return not all(_FAULTY_NODE in target for target in fault.targets)
+    @property
+    def is_met(self) -> bool:
+        on_time = len(self.covered) - len(self.missed)
+        return (percent(on_time, len(self.covered)) or 0) >= ON_TIME_PERCENT_MIN
 
 
-def _is_within_grace(request: Operation, trial: Trial) -> bool:
-    """Whether a request succeeded after a permitted wait for a majority of its primaries."""
-    allowed_s = GRACE_S + LIMIT_MS / 1000
-    if request.mode != WITHOUT_SIBLINGS.name:
-        return False
-    if not request.is_answered or request.latency_s > allowed_s:
-        return False
-    [side] = [nodes for nodes in SIDES.values() if request.node in nodes]
-    is_cut_off = any(
-        len({*side} & {*placement.primaries}) < majority(len(placement.primaries))
-        for placement in trial.head.placements
-        if (placement.bucket, placement.key) == request.bucket_and_key
-    )
-    return is_cut_off and any(
-        fault.began.from_s <= request.returned_s <= fault.began.until_s + allowed_s
-        for fault in filter(_separates_halves, trial.head.faults)
-    )
+def _classify_requests(trial: Trial, mode: ConsistencyMode) -> _BucketResult:
+    guarantee = LatencyGuarantee(trial)
+    # Without siblings, every request could lose data, and so may wait for the grace period.
+    limit_ms = LIMIT_MS + 1000 * GRACE_S if mode == WITHOUT_SIBLINGS else LIMIT_MS
+    result = _BucketResult(limit_ms, covered=[], missed=[], excluded={})
+    for request in requests_under_load(trial):
+        if request.mode != mode.name:
+            continue
+        if exclusion := guarantee.find_exclusion(request):
+            result.excluded.setdefault(exclusion, []).append(request)
+            continue
+        result.covered.append(request)
+        if _misses_sla(request, limit_ms):
+            result.missed.append(request)
+    return result
 
 
 def _check_sla(trial: Trial, mode: ConsistencyMode, rule: Rule) -> RuleOutcome:
-    requests = [request for request in requests_under_load(trial) if request.mode == mode.name]
-    covered = [request for request in requests if not _is_interrupted_write(request, trial)]
-    slow = [*filter(_misses_sla, covered)]
-    misses = [
-        Breach(f"{op.label}: {op.error or f'took {1000 * op.latency_s:.0f} ms'}", (op.index,))
-        for op in slow
-        if not _is_within_grace(op, trial)
-    ]
+    result = _classify_requests(trial, mode)
+    excluded = [request for requests in result.excluded.values() for request in requests]
     numbers = {
-        "p99.9_ms": quantile([1000 * request.latency_s for request in covered], 0.999),
-        "missed": len(misses),
-        "waited_for_primaries": len(slow) - len(misses),
-        "excluded_writes": len(requests) - len(covered),
+        "p99.9_ms": quantile([1000 * request.latency_s for request in result.covered], 0.999),
+        "missed": len(result.missed),
+        "waited_for_primaries": sum(map(_misses_sla, result.covered)) - len(result.missed),
+        "excluded_writes": sum(request.is_write for request in excluded),
+        "excluded_reads": sum(not request.is_write for request in excluded),
     }
-    if (percent(len(covered) - len(misses), len(covered)) or 0) >= ON_TIME_PERCENT_MIN:
-        return rule.judge(trial, len(covered), numbers)
-    unknown = _describe_busy_machine(trial)
-    return rule.judge(trial, len(covered), numbers, breaches=misses, unknown=unknown)
+    remarks = [
+        f"{len(requests)} excluded because {reason}"
+        f" ({sum(_misses_sla(request, result.limit_ms) for request in requests)} late or failed)"
+        for reason, requests in result.excluded.items()
+    ]
+    if result.is_met:
+        return rule.judge(trial, len(result.covered), numbers, remark="; ".join(remarks))
+    describe = LatencyGuarantee(trial).describe_request
+    misses = [Breach(describe(request), (request.index,)) for request in result.missed]
+    remarks += [f"also {miss.description}" for miss in misses[CASES_MAX:_PRINTED_MISSES_MAX]]
+    return rule.judge(
+        trial,
+        len(result.covered),
+        numbers,
+        breaches=misses,
+        unknown=_describe_busy_machine(trial),
+        remark="; ".join(remarks),
+    )
+
+
+def _list_requests(trial: Trial) -> Iterator[Table]:
+    """List each request that missed the guarantee, and each one that the guarantee excludes."""
+    describe = LatencyGuarantee(trial).describe_request
+    missed = []
+    excluded = []
+    for mode in (SLOPPY, WITHOUT_SIBLINGS):
+        result = _classify_requests(trial, mode)
+        missed += [{"mode": mode.name, "request": describe(request)} for request in result.missed]
+        excluded += [
+            {"mode": mode.name, "reason": reason.value, "request": describe(request)}
+            for reason, requests in result.excluded.items()
+            for request in requests
+        ]
+    if missed:
+        note = "A gap of 100 ms or more in all client traffic suggests that the machine stalled."
+        yield Table("Covered requests that were late or failed", note, missed)
+    if excluded:
+        note = "Exclusions follow from the faults and the key's primaries, regardless of latency."
+        yield Table("Requests that the guarantee excludes", note, excluded)
+
+
+def _tabulate_guarantee(trials: Sequence[Trial]) -> Table:
+    records = []
+    for trial in trials:
+        for mode in (SLOPPY, WITHOUT_SIBLINGS):
+            result = _classify_requests(trial, mode)
+            records.append(
+                {
+                    "trial": trial.head.title,
+                    "mode": mode.name,
+                    "limit_ms": result.limit_ms,
+                    "late_or_failed": (len(result.missed), len(result.covered)),
+                    "excluded": sum(map(len, result.excluded.values())),
+                    "guarantee": "met" if result.is_met else "not met",
+                }
+            )
+    note = "Only the trial with the default settings decides the run's verdict."
+    return Table("The latency guarantee with each setting", note, records, "{}/{}")
 
 
 def _check_reads(trial: Trial) -> RuleOutcome:
@@ -253,10 +309,9 @@ class Sla(Experiment):
     )
     must_hold = (
         f"With the default settings, {_TARGET} in the bucket with siblings. In the last-write-wins"
-        " bucket, a request that is cut off from most of its primaries may also wait for the first"
-        f" {GRACE_S:g} s of a fault, and no read is stale before the partition. Writes that are in"
-        " flight when a fault begins are excluded from the latency checks, but are included in the"
-        " chart and measurements."
+        f" bucket, a request may take {GRACE_S:g} s longer, and no read is stale before the"
+        " partition. Requests that the documented guarantee excludes are listed separately, and"
+        " are included in the chart and measurements."
     )
     expect = (measure_sla,)
     has_headline_rules = True

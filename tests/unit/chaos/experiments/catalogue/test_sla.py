@@ -9,6 +9,7 @@ import pytest
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import LATE, Action, StoredSibling
+from chaos.checkers.rules.latency_guarantee import Exclusion, LatencyGuarantee
 from chaos.experiments.catalogue.sla import (
     GRACE_S,
     HEDGED,
@@ -23,7 +24,7 @@ from chaos.experiments.catalogue.sla import (
 from chaos.experiments.trial.deployments.dynamo_nodes import NODE
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes
 from chaos.report.charts.sla import draw_sla
-from chaos.report.sentences import describe_findings
+from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.simulation.loop import simulate
 from dynamo.client.client import Client
 from dynamo.core.quorums.grace import longest_wait_s
@@ -50,7 +51,7 @@ def verdict_of(trial):
 
 @pytest.mark.parametrize(("slow", "fast"), [tuple(RULES), tuple(reversed(RULES))])
 def test_each_bucket_has_its_own_verdict(slow, fast):
-    trial = make_trial(Action.GET, [5], took_s=0.4)
+    trial = make_trial(Action.GET, [5], took_s=1.4)
     operations = tuple(
         msgspec.structs.replace(one, mode=slow if one.latency_s > 0.3 else fast)
         for one in trial.operations
@@ -82,18 +83,64 @@ def test_sla_allows_one_slow_or_failed_request_per_thousand(sent_s, outcome):
     assert verdict_of(make_trial(Action.PUT, [sent_s] * 2, **outcome)) is Verdict.FAIL
 
 
+REMOTE = ("n3", "n4", "n5")
+STALL = fault("latency", 10, 20, "n1>n3", "n1>n4", "n1>n5")
+PARTITION = fault("cut", 10, 20, "n1->n3", "n1->n4", "n1->n5")
+ISOLATION = fault("cut", 10, 20, "n1->n2", *PARTITION.targets)
+PAUSE = fault("pause", 10, 20, "n5")
+
+
+def trial_with_fault(recorded, primaries, action, sent_s, took_s):
+    """One request through n1, and a fast read long before the fault."""
+    cut = Cut(mode=SLOPPY, primaries=primaries)
+    cut.asks("A", action, [sent_s], took_s=took_s)
+    cut.asks("A", Action.GET, [1])
+    trial = cut.trial(HEDGED)
+    head = msgspec.structs.replace(trial.head, faults=(recorded,))
+    return msgspec.structs.replace(trial, head=head)
+
+
 @pytest.mark.parametrize(
-    ("action", "sent_s", "expected"),
+    ("recorded", "primaries", "action", "sent_s", "expected"),
     [
-        (Action.PUT, 9.99, Verdict.PASS),
-        (Action.PUT, 9.5, Verdict.FAIL),
-        (Action.GET, 9.99, Verdict.FAIL),
+        (STALL, REMOTE, Action.GET, 11, Exclusion.SLOW_PRIMARIES),
+        (STALL, REMOTE, Action.GET, 9.5, None),
+        (STALL, REMOTE, Action.GET, 20.1, None),
+        (STALL, REMOTE, Action.PUT, 11, None),
+        (STALL, ("n2", "n3", "n4"), Action.GET, 11, None),
+        (PARTITION, REMOTE, Action.GET, 11, None),
+        (PARTITION, REMOTE, Action.GET, 9.99, None),
+        (PARTITION, REMOTE, Action.PUT, 9.99, Exclusion.INTERRUPTED_WRITE),
+        (PARTITION, ("n1", "n3", "n4"), Action.PUT, 9.99, None),
+        (PAUSE, REMOTE, Action.PUT, 10.004, Exclusion.INTERRUPTED_WRITE),
+        (PAUSE, REMOTE, Action.PUT, 10.006, None),
+        (PAUSE, REMOTE, Action.PUT, 9.5, None),
+        (PAUSE, ("n2", "n3", "n4"), Action.PUT, 9.99, None),
+        (ISOLATION, REMOTE, Action.GET, 11, Exclusion.NO_HEALTHY_QUORUM),
+        (fault("pause", 10, 20, "n1"), REMOTE, Action.GET, 11, Exclusion.NO_HEALTHY_QUORUM),
     ],
 )
-def test_sla_excludes_only_interrupted_writes_and_still_reports_them(action, sent_s, expected):
-    trial = make_trial(action, [sent_s] * 2, answered=False, took_s=1)
-    assert verdict_of(trial) is expected
-    assert measured(measure_sla([trial]))["failed"] == 2
+def test_exclusions_follow_from_faults_and_placement(recorded, primaries, action, sent_s, expected):
+    fast = trial_with_fault(recorded, primaries, action, sent_s, took_s=0.02)
+    slow = trial_with_fault(recorded, primaries, action, sent_s, took_s=1)
+    for trial in (fast, slow):
+        assert LatencyGuarantee(trial).find_exclusion(trial.operations[0]) is expected
+    assert verdict_of(slow) is (Verdict.PASS if expected else Verdict.FAIL)
+
+
+def test_excluded_request_is_measured_and_listed_with_its_reason():
+    findings = measure_sla([trial_with_fault(STALL, REMOTE, Action.GET, 11, took_s=0.4)])
+    outcome = rule(findings, MEETS_SLA, HEDGED)
+    assert (outcome.checked, outcome.numbers["excluded_reads"]) == (1, 1)
+    assert f"1 excluded because {Exclusion.SLOW_PRIMARIES} (1 late" in outcome.remark
+    assert [row["reason"] for row in findings.tables[-1].records] == [Exclusion.SLOW_PRIMARIES]
+    assert measured(findings)["late"] == 1
+
+
+def test_each_miss_is_described_with_its_primaries_and_fault():
+    findings = measure_sla([make_trial(Action.GET, [10.25] * 5, took_s=0.4)])
+    text = describe_outcome(rule(findings, MEETS_SLA, HEDGED))
+    assert text.count("took 400 ms, with primaries n1 n2 n3, sent 250 ms after the start") == 5
 
 
 @pytest.mark.parametrize(
@@ -101,23 +148,18 @@ def test_sla_excludes_only_interrupted_writes_and_still_reports_them(action, sen
     [
         ({}, Verdict.PASS),
         pytest.param({"mode": SLOPPY}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA")),
-        ({"side": "A"}, Verdict.FAIL),
-        ({"at_s": [11.5] * 2}, Verdict.FAIL),
-        ({"at_s": [5] * 2}, Verdict.FAIL),
+        ({"side": "A"}, Verdict.PASS),
         pytest.param(
-            {"took_s": 1.4}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA_AFTER_GRACE")
+            {"took_s": 1.31}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA_AFTER_GRACE")
         ),
         ({"answered": False}, Verdict.FAIL),
-        ({"faults": (fault("pause", 10, 20, "n5"),)}, Verdict.FAIL),
     ],
 )
-def test_sla_allows_for_the_grace_period_only_where_it_applies(change, expected):
-    options = {"side": "B", "at_s": [10.1] * 2, "took_s": 0.9, **change}
-    cut, faults = Cut(mode=options.pop("mode", WITHOUT_SIBLINGS)), options.pop("faults", ())
+def test_only_requests_that_could_lose_data_may_wait_for_the_grace_period(change, expected):
+    options = {"side": "B", "at_s": [10.1] * 2, "took_s": 1.29, **change}
+    cut = Cut(mode=options.pop("mode", WITHOUT_SIBLINGS))
     cut.asks(action=Action.GET, **options)
-    trial = cut.trial(HEDGED)
-    head = msgspec.structs.replace(trial.head, faults=faults or trial.head.faults)
-    assert verdict_of(msgspec.structs.replace(trial, head=head)) is expected
+    assert verdict_of(cut.trial(HEDGED)) is expected
 
 
 @pytest.mark.parametrize(
