@@ -3,7 +3,7 @@
 RUN/report.html     the page; nothing else is needed to read it
 RUN/summary.json    the `RunJudgement`, for programs
 RUN/junit.xml       the same for a CI server
-RUN/charts/*.png    the page's pictures, to put elsewhere
+RUN/charts/*.png    the page's pictures, if the extra `chaos` is installed
 """
 
 from collections.abc import Mapping
@@ -12,6 +12,7 @@ from typing import Final
 
 from chaos.checkers.findings import Anomalies, RunJudgement
 from chaos.checkers.recordings.recording import Recording, write_file
+from chaos.clusters.local.packages import missing_packages
 from chaos.report.export import encode_junit, encode_summary
 
 PAGE: Final = "report.html"
@@ -30,21 +31,34 @@ def build_report(
     Raises:
         RecordingError: the directory cannot be written to.
     """
-    # Imported here: these need the optional packages of the extra `chaos`, and `export` does not.
+    from chaos.report.page import render_page
+
+    if missing_packages():
+        page = render_page(recording, judgement, None)
+    else:
+        page = _render_with_charts(recording, judgement, directory, notes or {})
+    export_judgement(judgement, directory)
+    write_file(directory / PAGE, page.encode())
+    return directory / PAGE
+
+
+def _render_with_charts(
+    recording: Recording, judgement: RunJudgement, directory: Path, notes: Mapping[str, Anomalies]
+) -> str:
+    """Save each chart as an image, and return the page."""
+    # Imported here, because these modules need the optional packages of the extra `chaos`.
     from chaos.report.gallery import draw_gallery
     from chaos.report.page import render_page
     from chaos.report.style import chart_style
     from chaos.report.svg import render_png
 
     with chart_style():
-        gallery = draw_gallery(recording, judgement, notes or {})
+        gallery = draw_gallery(recording, judgement, notes)
         page = render_page(recording, judgement, gallery)
         for chart in gallery.charts:
             picture = render_png(chart, judgement.verdict, simulated=judgement.simulated)
             write_file(directory / "charts" / f"{chart.name}.png", picture)
-    export_judgement(judgement, directory)
-    write_file(directory / PAGE, page.encode())
-    return directory / PAGE
+    return page
 
 
 def export_judgement(judgement: RunJudgement, directory: Path) -> None:

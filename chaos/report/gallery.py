@@ -23,13 +23,6 @@ class Gallery:
     by_trial: Mapping[str, tuple[Chart, ...]]
 
     @property
-    def lead_chart(self) -> Chart | None:
-        """The chart for the top of the page: one that compares modes, or else a trial's first."""
-        comparing = [chart for chart in self.run_charts if chart.name != "availability"]
-        of_trials = [chart for charts in self.by_trial.values() for chart in charts]
-        return next(iter([*comparing, *of_trials, *self.run_charts]), None)
-
-    @property
     def charts(self) -> tuple[Chart, ...]:
         return (*self.run_charts, *(chart for charts in self.by_trial.values() for chart in charts))
 

@@ -1,23 +1,23 @@
 """Renders a run's report as one HTML file, which needs neither a network nor JavaScript."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib.resources import files
+from typing import TYPE_CHECKING
 
 import jinja2
 from markupsafe import Markup
 from msgspec.structs import astuple
 
 from chaos.checkers.findings import Measurement, RunJudgement
-from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.outcomes import RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.faults.links import PAST, CutKind
 from chaos.report.counterexample import find_counterexamples
-from chaos.report.gallery import Gallery
 from chaos.report.grouping import summarize_rules
 from chaos.report.sentences import describe_findings, describe_outcome
-from chaos.report.style import Chart
-from chaos.report.svg import render_svg
 from chaos.report.tables import format_table
 from chaos.report.times import requests_under_load
 from chaos.report.words import (
@@ -31,8 +31,12 @@ from chaos.report.words import (
     unit_of,
 )
 from dynamo.core.reports.wording import pluralize
+from dynamo.process.installation import install_command_for_extra
 
-_OPEN_TRIALS_MAX = 3
+if TYPE_CHECKING:  # these modules need matplotlib, which is optional
+    from chaos.report.gallery import Gallery
+    from chaos.report.style import Chart
+
 _PROBLEMS_MAX = 20
 _LABELS = {
     "arrivals": "load steps",
@@ -56,10 +60,10 @@ class _Picture:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Section:
-    """One trial's section of the page. With `opened`, it is expanded when the page loads."""
+    """One trial's section of the page."""
 
     trial: Trial
-    opened: bool
+    verdict: Verdict
     facts: Mapping[str, str]
     rules: tuple[RuleOutcome, ...]
     figures: tuple[Measurement, ...]
@@ -67,8 +71,8 @@ class _Section:
     problems: tuple[str, ...]
 
 
-def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery) -> str:
-    """Render the whole page. All untrusted text is escaped."""
+def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery | None) -> str:
+    """Render the whole page, without charts if `gallery` is None. All untrusted text is escaped."""
     found = judgement.findings
     return (
         make_jinja_environment()
@@ -83,8 +87,8 @@ def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery)
             facts=_facts(recording, judgement),
             n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
             simulated=SIMULATED_RUN_NOTE if judgement.simulated else "",
-            lead=gallery.lead_chart and _picture(gallery.lead_chart),
-            pictures=_pictures(gallery.run_charts, gallery),
+            charts_command="" if gallery else install_command_for_extra("chaos"),
+            pictures=_pictures(gallery.run_charts) if gallery else (),
             sections=list(_sections(recording, judgement, gallery)),
         )
     )
@@ -122,13 +126,10 @@ def _printable(value: object) -> object:
     )
 
 
-def _picture(chart: Chart) -> _Picture:
-    return _Picture(chart=chart, svg=Markup(render_svg(chart)))
+def _pictures(charts: Iterable[Chart]) -> tuple[_Picture, ...]:
+    from chaos.report.svg import render_svg  # needs matplotlib
 
-
-def _pictures(charts: Iterable[Chart], gallery: Gallery) -> tuple[_Picture, ...]:
-    """Render the charts, except for the lead chart, which is already at the top of the page."""
-    return tuple(_picture(chart) for chart in charts if chart is not gallery.lead_chart)
+    return tuple(_Picture(chart=chart, svg=Markup(render_svg(chart))) for chart in charts)
 
 
 def _facts(recording: Recording, judgement: RunJudgement) -> dict[str, str]:
@@ -143,15 +144,13 @@ def _facts(recording: Recording, judgement: RunJudgement) -> dict[str, str]:
 
 
 def _sections(
-    recording: Recording, judgement: RunJudgement, gallery: Gallery
+    recording: Recording, judgement: RunJudgement, gallery: Gallery | None
 ) -> Iterator[_Section]:
-    few = len(recording.trials) <= _OPEN_TRIALS_MAX
-    for number_, trial in enumerate(recording.trials):
+    for trial in recording.trials:
         outcomes = [one for one in judgement.findings.rules if one.trial == trial.name]
-        broken = any(one.verdict is not Verdict.PASS for one in outcomes)
         yield _Section(
             trial=trial,
-            opened=few or broken or number_ == 0,
+            verdict=verdict_of_run(outcomes),
             facts=_facts_of(trial),
             rules=tuple(one for rule in summarize_rules(outcomes) for one in rule.outcomes),
             figures=tuple(
@@ -159,7 +158,7 @@ def _sections(
                 for one in judgement.findings.measurements
                 if one.trial == trial.name and not _is_of_run(one, recording)
             ),
-            pictures=_pictures(gallery.by_trial.get(trial.name, ()), gallery),
+            pictures=_pictures(gallery.by_trial.get(trial.name, ())) if gallery else (),
             problems=trial.head.problems[:_PROBLEMS_MAX],
         )
 

@@ -101,16 +101,18 @@ def test_report_files_are_written_to_recording_directory(built: Path) -> None:
     assert {"report.html", "summary.json", "junit.xml"} <= {path.name for path in built.iterdir()}
 
 
-def test_page_starts_with_cap_map(page: str) -> None:
-    assert page.index('<figure id="cap-map">') < page.index("Hypothesis")
+def test_page_starts_with_conclusion_and_collapses_details(page: str) -> None:
+    assert page.index('class="conclusion"') < page.index("<details") < page.index("<figure")
+    assert not re.search(r"<details[^>]* open", page)
+    assert "Charts were left out" not in page
     assert "simulated" not in page.partition("</style>")[2].lower()
 
 
-def test_simulated_report_without_cap_map_starts_with_labeled_timeline():
+def test_simulated_report_labels_its_timeline():
     recording, _ = recording_of(rate=5)
     judgement = msgspec.structs.replace(nothing_found(recording, Verdict.PASS), simulated=True)
     page = page_alone(recording, judgement)
-    assert page.index('<figure id="refuse-timeline">') < page.index("Hypothesis")
+    assert '<figure id="refuse-timeline">' in page
     assert page.count('<span class="simulated">') == page.count("<figure") == 1
 
 
