@@ -76,6 +76,7 @@ _DECLARED_IN = {
     "set": "dynamo.commands.datatypes:set_",
     "status": "dynamo.commands.status:status",
     "tombstones": "dynamo.commands.tombstones:tombstones",
+    "top": "dynamo.commands.top:top",
     "touch": "dynamo.commands.key_commands:touch",
     "user": "dynamo.commands.users:user",
 }
@@ -86,7 +87,7 @@ _UNIX_COMMANDS = {"backup", "chaos", "compact", "demo", "detach", "prepare", "se
 
 _HELP_SECTIONS = {
     "Commands": "demo up put get delete status chaos",  # scripts look for click's usual heading
-    "Diagnostics": "locate hints gossip divergence tombstones",
+    "Diagnostics": "top locate hints gossip divergence tombstones",
     "Keys and buckets": "keys touch buckets bucket bucket-type",
     "Data types": "counter set map hll",
     "Cluster administration": "prepare config serve cluster remove region bench",

@@ -13,6 +13,7 @@ from dynamo.api.admission import BEAT_S, AdmissionControl
 from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.buckets import BucketService
 from dynamo.api.bulk import BulkRequests
+from dynamo.api.client_source import ClientSource
 from dynamo.api.cluster import ClusterService
 from dynamo.api.databases import DatabaseService
 from dynamo.api.datatypes import DatatypeService
@@ -32,6 +33,7 @@ from dynamo.api.retries import RetryService
 from dynamo.api.saturation import SaturationMeter
 from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
+from dynamo.core.reports.traffic_rankings import ClientProtocol
 from dynamo.node.node import Node
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.tls.certificates import NodeCertificates
@@ -166,6 +168,10 @@ class Api:
     def new_answer_memory(self) -> AnswerMemoryReservation:
         """A new, empty memory reservation that counts against the limit of `large_answers`."""
         return AnswerMemoryReservation(self.large_answers, self.memory_bytes_max)
+
+    def new_client_source(self, protocol: ClientProtocol, host: str) -> ClientSource:
+        """Represent a new connection from this IP address in the Traffic report."""
+        return ClientSource(self._node.traffic, self.logins, protocol, host)
 
     def start(self) -> None:
         """Start measuring the lag of the event loop, for admission control and monitoring."""

@@ -22,6 +22,7 @@ from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.key_request import KeyRequest as KeyRequest
+from dynamo.node.requests.sources import TASK_SOURCE
 
 _T = TypeVar("_T")
 
@@ -198,6 +199,7 @@ class _MultiKeyRun(Generic[_T]):
             if len(lane) > 1 and self._join is not None and type(work) is UpdateRequest:
                 work = self._join(work, reversed(lane), left_s)
             work.owner, work.first_step_began_s = asyncio.current_task(), self._grace_start_s
+            work.source = TASK_SOURCE.get()
             work.begin(self._on_done)
             self._running[work] = lane
         else:

@@ -257,6 +257,10 @@ class LoginChecker:
         name = credentials.user if credentials else None
         return name if name == LOCAL_ADMIN or name in self._users else None
 
+    def is_verified(self, credentials: LoginCredentials) -> bool:
+        """Whether the password is already known to be correct for a user of the cluster."""
+        return self._recognised_user(credentials) is not None
+
     def _rate_limited_user(self, credentials: LoginCredentials | None) -> User | None:
         """The logged-in user if that user has a rate limit, else None."""
         if credentials is None or not self._is_on:

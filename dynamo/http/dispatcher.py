@@ -71,6 +71,8 @@ class Dispatcher:
         self.admission = api.admission
         self.freezes = api.freezes
         self.large_answers = api.large_answers
+        self.new_client_source = api.new_client_source
+        self.has_logins = api.logins.applies_to(())
         self._api = api
         self._requests = 0
         self._refused_count = 0

@@ -283,8 +283,8 @@ class Stats:
             ),
         ]
 
-    def record_read_sizes(self, states: Iterable[Siblings]) -> list[int]:
-        """Record the sibling counts and sizes of states that were read. Returns the sizes."""
+    def record_read_sizes(self, states: Iterable[Siblings]) -> tuple[list[int], list[int]]:
+        """Record and return the sibling counts and sizes of states that were read."""
         counts, sizes_bytes = [], []
         for state in states:
             count = size_bytes = 0
@@ -296,7 +296,7 @@ class Stats:
             sizes_bytes.append(size_bytes)
         self._siblings.add_all(counts)
         self._object_bytes.add_all(filter(None, sizes_bytes))
-        return sizes_bytes
+        return counts, sizes_bytes
 
     def recent_counts(self) -> dict[str, int]:
         """Requests in the last minute, for `/stats` only, as Prometheus computes rates itself."""

@@ -97,7 +97,8 @@ class RedisConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         if not self._clients.add(self):
             self._totals.rejected += 1
-            self._totals.errors.count(_TOO_MANY)
+            source = self._api.new_client_source("redis", origin_of(transport).host)
+            source.record_failure(self._totals.errors.count(_TOO_MANY))
             self._transport.write(_TOO_MANY)
             transport.close()
             return
@@ -235,6 +236,7 @@ class RedisConnection(asyncio.Protocol):
     # -- serving ---------------------------------------------------------------------------------
 
     async def _serve(self, session: RedisSession, client: RedisClient) -> None:
+        session.source.bind_to_task()
         self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
             while not (self._is_broken or self._transport.is_closing()):
@@ -357,7 +359,9 @@ class RedisConnection(asyncio.Protocol):
     write = _send
 
     def _send_error(self, reply: bytes) -> None:
-        self._totals.errors.count(reply)
+        code = self._totals.errors.count(reply)
+        if self._session is not None:
+            self._session.source.record_failure(code)
         self._send(reply)
 
     def _backlog(self, session: RedisSession) -> ConnectionBacklog:

@@ -55,15 +55,19 @@ class ErrorStats:
             ),
         ]
 
-    def count(self, reply: bytes, command: str = "", client: str = "") -> None:
-        """Count an encoded error reply. A refusal is logged once for each command and reason."""
+    def count(self, reply: bytes, command: str = "", client: str = "") -> str:
+        """Count an encoded error reply, and return its code.
+
+        A refusal is logged once for each command and reason.
+        """
         text = reply[1:300].decode(errors="replace").rstrip()
         code = found[0] if (found := _CODE.match(text)) else "ERR"
         self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else "ERR"] += 1
         if code not in _REFUSALS or len(self._logged_refusals) >= LOGGED_REFUSALS_MAX:
-            return
+            return code
         if (kind := (command, _REASON_PREFIX.findall(text)[0])) not in self._logged_refusals:
             self._logged_refusals.add(kind)
             reason = text.partition(", with args")[0]  # arguments may be secret
             fields = {"command": command, "client": client, "reason": reason}
             log.warning("Redis command rejected", extra=fields)
+        return code

@@ -60,12 +60,14 @@ class RedisSession:
 
     Attributes:
         commands: how many commands were answered.
+        source: represents the client in the Traffic report.
     """
 
     def __init__(self, client: RedisClient, is_stale: Callable[[], bool] = lambda: False) -> None:
         """`is_stale` returns whether the input waited during a freeze (`api/freezes.py`)."""
         self._is_stale = is_stale
         self.commands = 0
+        self.source = client.api.new_client_source("redis", client.origin.host)
         self._client = client
         self._logins = client.api.logins
         self._checks_logins = self._logins.applies_to(())
@@ -147,6 +149,8 @@ class RedisSession:
             self._key_request = self._operations.begin(
                 key, operation, TIMEOUT_S, client.memory, on_done
             )
+            if self._key_request is not None:
+                self._key_request.source = self.source
         return self._key_request is not None
 
     def end_single_operation(self, *, may_send: bool) -> bytes | None:
@@ -232,12 +236,15 @@ class RedisSession:
         client, plan = self._client, self._batch[at]
         names = (command.name for command, _, planned in self._calls if planned is plan)
         name = self._refused.get(at) or next(names, client.last_command)
-        client.totals.errors.count(reply, name, client.socket.peer)
+        code = client.totals.errors.count(reply, name, client.socket.peer)
+        self.source.record_failure(code)
 
     def _collect_batch(self) -> None:
         """Plan the commands that have arrived, stopping at the first that must be awaited."""
         client = self._client
         self._began_s = self._stopwatch_s()
+        if self._checks_logins:
+            self.source.credentials = client.credentials
         for _ in range(BATCH_MAX):
             command = words = None
             try:

@@ -1,42 +1,43 @@
-"""The hot keys and the slow and failed requests of a cluster, from those of each node."""
+"""The Traffic report: a cluster's load and failures, combined from those of each node."""
 
 import json
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, Literal
 
 from msgspec import Struct
 
-from dynamo.core.ids import Key, NodeId
+from dynamo.core.ids import NodeId
 from dynamo.core.receipts import decode_receipt, encode_receipt
 from dynamo.core.reports.fields import Amount, KeyName, Name, Whole
+from dynamo.core.reports.sampling import COUNTED_KEYS_MAX, SAMPLE_EVERY, is_outlier, mean_of_others
+from dynamo.core.reports.traffic_rankings import (
+    ROWS_MAX,
+    BusyBucket,
+    BusyClient,
+    BusyKey,
+    ClientName,
+    FailureCount,
+    KeyWithSiblings,
+    LargeValue,
+    NodeFailures,
+    NodeLoad,
+    NodeMaximum,
+    TrafficClient,
+    busiest,
+    busiest_keys,
+    failures_per_code,
+    highest_per_key,
+)
 from dynamo.errors import CodecError
 
-COUNTED_KEYS_MAX: Final = 256
-HOT_KEYS_MAX: Final = 10
+WINDOW_S: Final = 30
+
+SENT_ROWS_MAX: Final = 2 * ROWS_MAX
+"""A node sends more rows than are shown, because one may rank high only in the cluster's total."""
 
 REQUESTS_MAX: Final = 10
 """The most slow requests shown, and the most failed ones, so that neither kind hides the other."""
-
-
-class FrequentKeyCounter:
-    """Counts keys in bounded memory (Misra and Gries, "Finding repeated elements", 1982).
-
-    Attributes:
-        counts: the approximate count of each frequent key. After n calls of `add`, a count is too
-            low by at most n / `COUNTED_KEYS_MAX`.
-    """
-
-    def __init__(self) -> None:
-        self.counts: dict[Key, int] = {}
-
-    def add(self, key: Key) -> None:
-        """Count a key once, in amortised constant time."""
-        counts = self.counts
-        if key in counts or len(counts) < COUNTED_KEYS_MAX:
-            counts[key] = counts.get(key, 0) + 1
-        else:
-            self.counts = {other: count - 1 for other, count in counts.items() if count > 1}
 
 
 class NodeNotableRequest(Struct, frozen=True, array_like=True):
@@ -51,11 +52,27 @@ class NodeNotableRequest(Struct, frozen=True, array_like=True):
 
 
 class NodeTraffic(Struct, frozen=True, kw_only=True):
-    """One node's traffic. Each entry of `hot` is (key, reads per second, writes per second)."""
+    """One node's traffic. Releases before 0.10 omit the fields that have defaults.
+
+    Attributes:
+        hot: the candidates for hot keys, as (key, reads per second, writes per second).
+        recent_s: the period that `requests_s` and `hot` cover.
+        distinct_keys: a lower bound on the number of keys sampled in that period.
+        period_s: the period that the rankings cover.
+    """
 
     requests_s: Amount
     hot: Sequence[tuple[Name, Amount, Amount]]
     notable: Sequence[NodeNotableRequest]
+    recent_s: Amount = WINDOW_S
+    distinct_keys: Whole | None = None
+    period_s: Amount | None = None
+    keys: Sequence[tuple[Name, NodeLoad]] = ()
+    buckets: Sequence[tuple[tuple[str, str], NodeLoad]] = ()
+    clients: Sequence[tuple[ClientName, NodeLoad]] = ()
+    large_values: Sequence[NodeMaximum] = ()
+    siblings: Sequence[NodeMaximum] = ()
+    failures: Sequence[NodeFailures] = ()
 
 
 class HotKey(KeyName, frozen=True):
@@ -83,44 +100,119 @@ class NotableRequest(KeyName, frozen=True):
 
 
 class Traffic(Struct, frozen=True, kw_only=True):
-    """The cluster's hot keys, and its recent slow and failed requests.
+    """The cluster's busiest keys, buckets and clients, and its recent slow and failed requests.
 
     Attributes:
         requests_s: The total requests per second, estimated from the same sample as `hot`.
-        hot: The most requested keys in the last 30 to 60 seconds, busiest first.
+        hot: The most requested keys in the last 30 to 60 seconds, busiest first. Keys whose
+            samples are consistent with an even load are omitted.
         notable: The most recent slow and failed requests in the last hour, newest first.
         silent: The nodes that did not respond. Their requests are not included.
+        at_ms: The time of the report.
+        period_s: The period that the following lists cover: about ten minutes, or less after a
+            restart. They abbreviate names longer than 1,024 bytes.
+        keys: The busiest keys, by peak rate.
+        buckets: The busiest buckets, by peak rate.
+        clients: The busiest clients, by peak rate.
+        large_values: The largest values of at least 16 KiB. Not sampled.
+        siblings: The requested keys with the most siblings, if at least 5. Not sampled.
+        failures: The error responses other than `not-found`, most frequent first. Not sampled.
+        outdated: The nodes whose release contributes only to `requests_s`, `hot` and `notable`.
     """
 
     requests_s: float
     hot: Sequence[HotKey]
     notable: Sequence[NotableRequest]
     silent: Sequence[NodeId]
+    at_ms: int = 0
+    period_s: float | None = None
+    keys: Sequence[BusyKey] = ()
+    buckets: Sequence[BusyBucket] = ()
+    clients: Sequence[BusyClient] = ()
+    large_values: Sequence[LargeValue] = ()
+    siblings: Sequence[KeyWithSiblings] = ()
+    failures: Sequence[FailureCount] = ()
+    outdated: Sequence[NodeId] = ()
 
 
 def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Traffic:
     """Add up the traffic of all nodes."""
     told = {node: report for node, report in reports.items() if report is not None}
-    gets, puts = Counter[Name](), Counter[Name]()  # in units of 0.01 requests a second
-    for report in told.values():
-        for name, gets_s, puts_s in report.hot:
-            gets[name] += round(100 * gets_s)
-            puts[name] += round(100 * puts_s)
     requests = [(node, request) for node, report in told.items() for request in report.notable]
     shown, kinds = [], Counter[bool]()
     for node, request in sorted(requests, key=lambda pair: pair[1].age_ms):
         kinds[request.error is None] += 1
         if kinds[request.error is None] <= REQUESTS_MAX:
             shown.append(_notable_request(node, request, now_ms))
+    parts = told.values()
+    hot = _hot_keys(parts)
+    buckets = busiest(row for part in parts for row in part.buckets)
+    clients = busiest(row for part in parts for row in part.clients)
     return Traffic(
-        requests_s=round(sum(report.requests_s for report in told.values()), 2),
-        hot=[
-            HotKey(*name, gets[name] / 100, puts[name] / 100)
-            for name, _ in (gets + puts).most_common(HOT_KEYS_MAX)
-        ],
+        requests_s=round(sum(part.requests_s for part in parts), 2),
+        hot=[*hot.values()],
         notable=shown,
         silent=[node for node in reports if node not in told],
+        at_ms=now_ms,
+        period_s=round(max((part.period_s or 0 for part in parts), default=0), 1),
+        keys=busiest_keys([row for part in parts for row in part.keys], [*hot]),
+        buckets=[BusyBucket(*name, load) for name, load in buckets],
+        clients=[BusyClient(*name, load) for name, load in clients],
+        large_values=[
+            LargeValue(*value.name, value.amount, now_ms - value.age_ms, _client(value.client))
+            for value in highest_per_key(row for part in parts for row in part.large_values)
+        ],
+        siblings=[
+            KeyWithSiblings(*key.name, key.amount, now_ms - key.age_ms)
+            for key in highest_per_key(row for part in parts for row in part.siblings)
+        ],
+        failures=[
+            FailureCount(
+                total.protocol,
+                total.code,
+                total.count,
+                now_ms - total.age_ms,
+                _client(total.client),
+            )
+            for total in failures_per_code(row for part in parts for row in part.failures)
+        ],
+        outdated=[node for node, report in told.items() if report.period_s is None],
     )
+
+
+def _client(name: ClientName | None) -> TrafficClient | None:
+    return None if name is None else TrafficClient(*name)
+
+
+def _hot_keys(reports: Iterable[NodeTraffic]) -> dict[Name, HotKey]:
+    """The keys with far more samples than the other keys of the same nodes, busiest first."""
+    gets = Counter[Name]()  # in units of 0.01 requests a second
+    puts = Counter[Name]()
+    samples = defaultdict[Name, float](float)
+    expected = defaultdict[Name, float](float)
+    for report in reports:
+        samples_per_rate = report.recent_s / SAMPLE_EVERY
+        total = report.requests_s * samples_per_rate
+        distinct = report.distinct_keys or _distinct_keys_of_old_report(report)
+        for name, gets_s, puts_s in report.hot:
+            gets[name] += round(100 * gets_s)
+            puts[name] += round(100 * puts_s)
+            count = (gets_s + puts_s) * samples_per_rate
+            samples[name] += count
+            expected[name] += mean_of_others(count, total, distinct)
+    names = [
+        name for name, _ in (gets + puts).most_common() if is_outlier(samples[name], expected[name])
+    ]
+    return {name: HotKey(*name, gets[name] / 100, puts[name] / 100) for name in names[:ROWS_MAX]}
+
+
+def _distinct_keys_of_old_report(report: NodeTraffic) -> int:
+    """Estimate `distinct_keys`. If the list is not full, each unlisted key had one sample."""
+    if len(report.hot) >= SENT_ROWS_MAX:
+        return len(report.hot)
+    unlisted_s = report.requests_s - sum(gets_s + puts_s for _, gets_s, puts_s in report.hot)
+    unlisted_keys = round(unlisted_s * report.recent_s / SAMPLE_EVERY)
+    return min(len(report.hot) + unlisted_keys, COUNTED_KEYS_MAX)
 
 
 def _notable_request(node: NodeId, request: NodeNotableRequest, now_ms: int) -> NotableRequest:

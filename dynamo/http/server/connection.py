@@ -16,8 +16,11 @@ from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
 from typing import Final, cast
 
+from dynamo.api.client_source import ClientSource
 from dynamo.api.logins import ConnectionOrigin, origin_of
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import NotReady, OutcomeUnknown, RequestError
+from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import WRITING, reply_for_error
 from dynamo.http.paths import is_data_path, split_query
@@ -67,6 +70,7 @@ class HttpConnection(asyncio.Protocol):
     _descriptor: int  # negative if the transport has no socket
     _sender: ReplySender
     _origin: ConnectionOrigin
+    _source: ClientSource
     _timer: asyncio.TimerHandle
 
     def __init__(
@@ -101,8 +105,9 @@ class HttpConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         socket = transport.get_extra_info("socket")
         self._descriptor = -1 if socket is None else socket.fileno()
-        self._sender = ReplySender(self._transport)
         self._origin = origin_of(transport)
+        self._source = self._dispatcher.new_client_source("http", self._origin.host)
+        self._sender = ReplySender(self._transport, self._source.record_failure)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         self._freezes.add(self, transport)
         if not self._clients.add(self):
@@ -222,6 +227,7 @@ class HttpConnection(asyncio.Protocol):
         if (refusal := self._overload_replies.refuse_if_simple_request(data)) is None:
             return False
         self._freezes.clear_if_drained(self)
+        self._source.record_failure(ErrorCode.OVERLOADED)
         self._transport.write(refusal)
         self._deadline_s = self._loop.time() + IDLE_S_MAX
         return True
@@ -242,6 +248,8 @@ class HttpConnection(asyncio.Protocol):
             self.abort()
             self._finish(request)
             return
+        if self._dispatcher.has_logins:
+            self._source.credentials = request.derived[credentials_in]
         if self in self._freezes.stale and _is_write(request):
             refusal: HttpReply | None = self._dispatcher.reject_stale_write(request.method)
         else:
@@ -255,6 +263,7 @@ class HttpConnection(asyncio.Protocol):
         self._is_busy = True
         self._pending_reply.append(handled := self._dispatcher.call_handler(request))
         if type(handled) is PendingReply:
+            handled.key_request.source = self._source
             handled.key_request.begin(self._on_done)
         else:
             self._wake_task()
@@ -287,6 +296,7 @@ class HttpConnection(asyncio.Protocol):
             self._task.add_done_callback(self._clients.tasks.discard)
 
     async def _serve(self) -> None:
+        self._source.bind_to_task()
         sender = self._sender
         while (request := self._admitted_request) is not None:
             self._admitted_request = on_sent = None
@@ -356,6 +366,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _finish(self, request: HttpRequest) -> None:
         """Clean up after a request; then close, go idle, or discard the rest of its body."""
+        self._source.credentials = None  # a proxy may send another user's request next
         if request.large_head_bytes:
             self._clients.heads.release(request.large_head_bytes)
         if self._is_ending:

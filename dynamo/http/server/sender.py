@@ -2,10 +2,11 @@
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final
 
-from dynamo.core.support.error_codes import ERROR_HEADER
+from dynamo.core.support.error_codes import ERROR_HEADER, ErrorCode
 from dynamo.http.reply import STATUS_LINES, HttpReply, StreamedReply
 
 log = logging.getLogger(__name__)
@@ -28,9 +29,11 @@ class ReplySender:
         resumed: None while the client keeps up; else an event that is set once it has caught up.
     """
 
-    __slots__ = ("_transport", "resumed")
+    __slots__ = ("_on_failure", "_transport", "resumed")
 
-    def __init__(self, transport: asyncio.Transport) -> None:
+    def __init__(self, transport: asyncio.Transport, on_failure: Callable[[str], None]) -> None:
+        """`on_failure` is called with the code of each error response, except for missing keys."""
+        self._on_failure = on_failure
         self._transport = transport
         self.resumed: asyncio.Event | None = None
 
@@ -62,6 +65,8 @@ class ReplySender:
 
     def send(self, method: str, reply: HttpReply, lines: str) -> None:
         """Send a whole answer, with `lines` after its own header lines."""
+        if reply.status >= 400 and reply.code is not ErrorCode.NOT_FOUND:
+            self._on_failure(reply.error_code)
         head, body = encode_reply(method, reply, lines)
         if len(body) > _COPIED_BYTES_MAX:
             self._write(head)

@@ -79,6 +79,7 @@ from dynamo.node.reports.report_requests import ReportCollector
 from dynamo.node.reports.reports import ClusterReports
 from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
+from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.reads.get import Reader
@@ -113,6 +114,7 @@ class NodeAssembly(LowerLayers, ABC):
         statistics: collects the metrics of the parts and front ends, and reports them.
         reports: builds the reports on this node and on the cluster for operators.
         request_log: logs single requests.
+        traffic: this node's part of the Traffic report.
         plans: adds and removes cluster members.
         rebalancing: does this node's share of moving partitions between nodes.
         maintenance: the background jobs.
@@ -243,6 +245,17 @@ class NodeAssembly(LowerLayers, ABC):
         self.coordinator.on_notable.append(self.request_log.log_slow_or_failed)
         self.waiters = BlockedPopRegistry(view, self.time, send)
 
+    def _build_observers(self) -> RequestObservers:
+        ctx = self.ctx
+        self.traffic = TrafficLog(ctx.clock_s)
+        observers = RequestObservers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
+        observers.on_sample.append(self.traffic.on_sample)
+        observers.on_notable.append(self.traffic.record_slow_or_failed)
+        observers.on_large_value.append(self.traffic.record_large_value)
+        observers.on_many_siblings.append(self.traffic.record_siblings)
+        self._versions.on_many_siblings.append(self.traffic.record_siblings)
+        return observers
+
     def _build_coordinator(self, senders: Senders, workspaces: ChunkWorkspaceProvider) -> None:
         ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
         modes, terms, chunks = self.modes, self.terms, self.chunks
@@ -253,7 +266,7 @@ class NodeAssembly(LowerLayers, ABC):
         self._space = QuorumDiskSpaceChecker(view, self.stores.objects, senders.send)
         hooks = WriteRefusalHooks(self._space, terms, chunks)
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
-        observers = RequestObservers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
+        observers = self._build_observers()
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
         contexts = ContextExpander(ctx.me, self.stores.merged_copy_and_hints, senders.stragglers)
         self._hidden_writes = HiddenWriteLog(view, ctx.clock_s, time.now_ms)
@@ -451,7 +464,7 @@ class NodeAssembly(LowerLayers, ABC):
             self._report_requests,
             KeySampler(ctx, view, time, stores),
             own,
-            self.coordinator,
+            self.traffic,
             programs=self.upgrade.member_releases,
             move_status=self.plans.status,
         )

@@ -48,7 +48,6 @@ from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportCollector
 from dynamo.node.reports.shared_health import SharedHealth
 from dynamo.node.reports.single_flight import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
-from dynamo.node.requests.coordinator import Coordinator
 
 MOVES_FRESH_S: Final = 1.8
 
@@ -74,7 +73,7 @@ class ClusterReports(Part):
         report_requests: ReportCollector,
         sampler: KeySampler,
         own: LocalReports,
-        coordinator: Coordinator,
+        traffic: TrafficLog,
         *,
         programs: Callable[[], Mapping[NodeId, ReleaseInfo | None]],
         move_status: Callable[[], Awaitable[MoveStatus]],
@@ -90,9 +89,6 @@ class ClusterReports(Part):
         self._programs = programs
         self.journal = EventJournal(view, heartbeats, ctx.wall_ms)
         own.links.gossip.on_learned.append(self.journal.on_gossip)
-        traffic = TrafficLog(ctx.clock_s)
-        coordinator.on_sample.append(traffic.on_sample)
-        coordinator.on_notable.append(traffic.record_slow_or_failed)
         self.report_requests = report_requests
         self._shared = SharedHealth(
             ctx, view, report_requests, self.health, self.cluster_state_cache_key
@@ -232,7 +228,7 @@ class ClusterReports(Part):
         return history_of(steps, self.journal.events, now_ms)
 
     async def traffic(self) -> Traffic:
-        """Hot keys, and slow and failed requests."""
+        """The busiest keys, buckets and clients, and slow and failed requests."""
         now_ms = self._wall_ms()
         return traffic_of(
             await self.report_requests.collect_reports("traffic", NodeTraffic), now_ms

@@ -107,6 +107,10 @@ class RequestLog(Part):
             return
         fields |= {"kind": request.kind, **_key_fields(request.key)}
         fields["took_ms"] = round(1000 * request.duration_s, 3)
+        fields["size_bytes"] = request.size_bytes
+        if request.client is not None:
+            client_kind, client_name = request.client
+            fields[client_kind] = client_name
         if request.error is not None:
             fields |= _failure_fields(request.error)
         log.info(message, extra={**fields, "receipt": encode_receipt(request.receipt)})

@@ -1,34 +1,58 @@
-"""Remembers the hot keys of this node's clients, and their last slow and failed requests."""
+"""Records this node's part of the Traffic report.
 
+Request rates come from a sample. Large values, siblings and failures are rare, so each is recorded.
+"""
+
+import logging
 from collections import Counter, deque
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple, TypeVar
+from zlib import crc32
 
 from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt, encode_receipt
-from dynamo.core.reports.fields import key_as_text
+from dynamo.core.reports.fields import Name, key_as_text
+from dynamo.core.reports.sampling import SAMPLE_EVERY, mean_of_others
 from dynamo.core.reports.traffic import (
-    HOT_KEYS_MAX,
     REQUESTS_MAX,
-    FrequentKeyCounter,
+    SENT_ROWS_MAX,
+    WINDOW_S,
     NodeNotableRequest,
     NodeTraffic,
 )
-from dynamo.node.requests.observers import SAMPLE_EVERY, Kind, SlowOrFailedRequest
+from dynamo.core.reports.traffic_rankings import (
+    ClientName,
+    ClientProtocol,
+    NodeFailures,
+    NodeLoad,
+    NodeMaximum,
+    failures_per_code,
+    highest_per_key,
+)
+from dynamo.node.reports.traffic_window import (
+    FAILURE_CODES_MAX,
+    FailureTally,
+    KeyMaxima,
+    Leaders,
+    TrafficWindow,
+    WindowSummary,
+    leaders_of,
+)
+from dynamo.node.requests.observers import Kind, SlowOrFailedRequest
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
 
 KEPT_S: Final = 3600
-_WINDOW_S: Final = 30
+RANKED_S: Final = 600
 _ERROR_CHARS_MAX: Final = 300
 
+_NAME_BYTES_MAX: Final = 1024
+"""Rankings abbreviate longer names, which could make the report too large to send."""
+
 _SAMPLES_MIN: Final = 2
-"""A key is reported as hot only with this many samples, since one says nothing about a rate."""
-
-
-class _Window:
-    def __init__(self, began_s: float) -> None:
-        self.began_s = began_s
-        self.samples = 0
-        self.gets, self.puts = FrequentKeyCounter(), FrequentKeyCounter()
+"""A key is reported only with this many samples, since one says nothing about a rate."""
 
 
 class _LoggedRequest(NamedTuple):
@@ -46,23 +70,54 @@ class _LoggedRequest(NamedTuple):
 
 
 class TrafficLog:
-    """Records hot keys, and slow and failed requests.
+    """Keeps ten minutes of traffic in 30-second windows, and the last slow and failed requests.
 
     Old data is dropped lazily, on the next call.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
-        self._previous, self._current = _Window(clock_s()), _Window(clock_s())
+        self._previous = TrafficWindow(clock_s())
+        self._current = TrafficWindow(clock_s())
+        self._summaries = deque[WindowSummary](maxlen=RANKED_S // WINDOW_S)
         self._slow_requests = deque[_LoggedRequest](maxlen=REQUESTS_MAX)
         self._failed_requests = deque[_LoggedRequest](maxlen=REQUESTS_MAX)
 
-    def on_sample(self, key: Key, kind: Kind) -> None:
+    def on_sample(self, key: Key, kind: Kind, client: ClientName | None) -> None:
         """Count a sampled request."""
-        self._advance_window()
-        window = self._current
+        window = self._window_at(self._clock_s())
         window.samples += 1
         (window.gets if kind == "get" else window.puts).add(key)
+        window.buckets.add(key[:2])
+        if client is not None:
+            window.clients.add(client)
+
+    def record_large_value(self, key: Key, size_bytes: int, writer: ClientName | None) -> None:
+        """Record a large read or write."""
+        now_s = self._clock_s()
+        self._window_at(now_s).sizes.add(key, size_bytes, now_s, writer)
+
+    def record_siblings(self, key: Key, siblings: int) -> None:
+        """Record a key with many siblings."""
+        now_s = self._clock_s()
+        self._window_at(now_s).siblings.add(key, siblings, now_s, None)
+
+    def record_failure(self, protocol: ClientProtocol, code: str, client: ClientName) -> None:
+        """Count an error response, and log the first one with its code in each window."""
+        now_s = self._clock_s()
+        failures = self._window_at(now_s).failures
+        is_new = (protocol, code) not in failures
+        if is_new and protocol == "redis" and len(failures) >= FAILURE_CODES_MAX:
+            code = "ERR"
+        if tally := failures.get((protocol, code)):
+            tally.count += 1
+            tally.at_s = now_s
+            tally.client = client
+            return
+        failures[protocol, code] = FailureTally(1, now_s, client)
+        client_kind, client_name = client
+        fields = {"protocol": protocol, "code": str(code), client_kind: client_name}
+        log.info("error response sent; `dynamo top` shows how many", extra=fields)
 
     def record_slow_or_failed(self, request: SlowOrFailedRequest) -> None:
         """Keep a slow or failed request."""
@@ -75,28 +130,62 @@ class TrafficLog:
         )
         (self._slow_requests if error is None else self._failed_requests).append(kept)
 
-    def _advance_window(self) -> None:
-        if passed := (self._clock_s() - self._current.began_s) // _WINDOW_S:
-            began_s = self._current.began_s + passed * _WINDOW_S
-            self._previous = self._current if passed == 1 else _Window(began_s - _WINDOW_S)
-            self._current = _Window(began_s)
+    def _window_at(self, now_s: float) -> TrafficWindow:
+        if now_s - self._current.began_s >= WINDOW_S:
+            passed = int((now_s - self._current.began_s) // WINDOW_S)
+            # After a long pause, skip the empty windows that would be dropped immediately.
+            first_kept = max(1, passed - RANKED_S // WINDOW_S)
+            began_s = self._current.began_s
+            for number in range(first_kept, passed + 1):
+                self._summaries.append(self._current.summarize())
+                self._previous = self._current
+                self._current = TrafficWindow(began_s + number * WINDOW_S)
+        return self._current
 
     def report(self) -> NodeTraffic:
-        """This node's request rate, hot keys, and recent slow and failed requests."""
-        self._advance_window()
-        now_s, old, new = self._clock_s(), self._previous, self._current
-        per_s = SAMPLE_EVERY / max(now_s - old.began_s, 1)
+        """This node's request rate, rankings, and recent slow and failed requests."""
+        now_s = self._clock_s()
+        new = self._window_at(now_s)
+        old = self._previous
+        windows = [*self._summaries, new.summarize()]
+        recent_s = max(now_s - old.began_s, 1)
+        per_s = SAMPLE_EVERY / recent_s
         gets = Counter(old.gets.counts) + Counter(new.gets.counts)
         puts = Counter(old.puts.counts) + Counter(new.puts.counts)
+        recent = leaders_of([old.gets, old.puts, new.gets, new.puts], old.samples + new.samples)
         return NodeTraffic(
-            requests_s=per_s * (old.samples + new.samples),
+            requests_s=per_s * recent.samples,
             hot=[
                 (key_as_text(key), per_s * gets[key], per_s * puts[key])
-                # Send more keys than are shown: one may be among the hottest only when summed over
-                # all nodes.
-                for key, samples in (gets + puts).most_common(2 * HOT_KEYS_MAX)
+                for key, samples in recent.counts.items()
                 if samples >= _SAMPLES_MIN
             ],
+            recent_s=recent_s,
+            distinct_keys=recent.distinct,
+            period_s=now_s - windows[0].began_s,
+            keys=[
+                (_short_name(key), load)
+                for key, load in _loads([window.keys for window in windows], per_s)
+                if load.peak_samples >= _SAMPLES_MIN
+            ],
+            buckets=[
+                (_short_name(Key(*bucket, b""))[:2], load)
+                for bucket, load in _loads([window.buckets for window in windows], per_s)
+            ],
+            clients=_loads([window.clients for window in windows], per_s),
+            large_values=_maxima((window.sizes for window in windows), now_s),
+            siblings=_maxima((window.siblings for window in windows), now_s),
+            failures=failures_per_code(
+                NodeFailures(
+                    protocol,
+                    str(code),
+                    tally.count,
+                    round(1000 * (now_s - tally.at_s)),
+                    tally.client,
+                )
+                for window in windows
+                for (protocol, code), tally in window.failures.items()
+            ),
             notable=[
                 NodeNotableRequest(
                     age_ms=round(1000 * (now_s - kept.at_s)),
@@ -110,3 +199,46 @@ class TrafficLog:
                 if now_s - kept.at_s < KEPT_S
             ],
         )
+
+
+def _loads(windows: Sequence[Leaders[_T]], per_s: float) -> list[tuple[_T, NodeLoad]]:
+    """The names with the highest peaks. A sample in the last two windows stands for `per_s`."""
+    peaks: dict[_T, Leaders[_T]] = {}
+    for window in windows:
+        for name, count in window.counts.items():
+            if name not in peaks or count > peaks[name].counts[name]:
+                peaks[name] = window
+    loads = []
+    for name in sorted(peaks, key=lambda name: -peaks[name].counts[name])[:SENT_ROWS_MAX]:
+        counts = [window.counts.get(name, 0) for window in windows]
+        peak = max(counts)
+        requests_s = per_s * sum(counts[-2:])
+        load = NodeLoad(
+            requests=SAMPLE_EVERY * sum(counts),
+            requests_s=requests_s,
+            peak_s=max(SAMPLE_EVERY * peak / WINDOW_S, requests_s),
+            peak_samples=peak,
+            # The highest of many small counts exceeds their mean, even under an even load.
+            expected_samples=1 + mean_of_others(peak, peaks[name].samples, peaks[name].distinct),
+        )
+        loads.append((name, load))
+    return loads
+
+
+def _maxima(windows: Iterable[KeyMaxima], now_s: float) -> list[NodeMaximum]:
+    return highest_per_key(
+        NodeMaximum(_short_name(key), amount, round(1000 * (now_s - at_s)), client)
+        for window in windows
+        for key, (amount, at_s, client) in window.by_key.items()
+    )
+
+
+def _short_name(key: Key) -> Name:
+    """Abbreviate long parts. A checksum keeps names with a common prefix distinct."""
+    parts = [
+        part
+        if len(part) <= _NAME_BYTES_MAX
+        else b"%b...%08x" % (part[:_NAME_BYTES_MAX], crc32(part))
+        for part in key
+    ]
+    return key_as_text(Key(*parts))

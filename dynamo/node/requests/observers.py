@@ -7,12 +7,20 @@ from itertools import cycle
 from operator import attrgetter
 from typing import Literal, NamedTuple
 
+from dynamo.core.encoding.codec.values import siblings_bytes
 from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
+from dynamo.core.reports.sampling import SAMPLE_EVERY
+from dynamo.core.reports.traffic_rankings import (
+    LARGE_VALUE_BYTES_MIN,
+    MANY_SIBLINGS_MIN,
+    ClientName,
+)
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.key_request import AnyKeyRequest, WriteRequest
 from dynamo.node.requests.phases import HAS_READ, ROUTED, ReadingPhase
+from dynamo.node.requests.sources import RequestSource
 from dynamo.node.stats import Stats
 
 SLOW_S = 0.05
@@ -22,9 +30,6 @@ NOTABLE_PER_S_MAX = 20
 
 Under overload all requests are slow, and building their traces adds to the load.
 """
-
-SAMPLE_EVERY = 16
-"""One in this many requests is sampled, on average."""
 
 Kind = Literal["get", "put", "delete"]
 
@@ -44,6 +49,8 @@ class SlowOrFailedRequest(NamedTuple):
         receipt: the request trace at the time of the response. A forwarded write is reported by
             both nodes, and only its coordinator knows the replicas.
         owner: the task that awaits it, if any.
+        client: None if the request was forwarded by another node.
+        size_bytes: the size of the change, or of the values that were read.
     """
 
     key: Key
@@ -52,6 +59,8 @@ class SlowOrFailedRequest(NamedTuple):
     error: DynamoError | None
     receipt: Receipt
     owner: object = None
+    client: ClientName | None = None
+    size_bytes: int = 0
 
 
 class RequestObservers:
@@ -60,7 +69,9 @@ class RequestObservers:
     Attributes:
         on_notable: called with each slow or failed request, up to `NOTABLE_PER_S_MAX` of either
             kind per second.
-        on_sample: called with a sample of all requests. Neither callback may raise.
+        on_sample: called with a sample of all requests.
+        on_large_value: called with the key, size and writer of each large read or write.
+        on_many_siblings: called for each read that finds many siblings. No callback may raise.
     """
 
     def __init__(
@@ -79,7 +90,9 @@ class RequestObservers:
         self._gaps = cycle(_GAPS)
         self._until_sample = next(self._gaps)
         self.on_notable: list[Callable[[SlowOrFailedRequest], None]] = []
-        self.on_sample: list[Callable[[Key, Kind], None]] = []
+        self.on_sample: list[Callable[[Key, Kind, ClientName | None], None]] = []
+        self.on_large_value: list[Callable[[Key, int, ClientName | None], None]] = []
+        self.on_many_siblings: list[Callable[[Key, int], None]] = []
 
     def record_begin(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Count and sample the key requests that come from this node's clients."""
@@ -94,8 +107,9 @@ class RequestObservers:
             self._until_sample -= 1
             if not self._until_sample:
                 self._until_sample = next(self._gaps)
+                client = request.source.identify() if request.source else None
                 for sampled in self.on_sample:
-                    sampled(request.key, _kind_of(request))
+                    sampled(request.key, _kind_of(request), client)
         if gets:
             stats.counters.node_gets += gets
             stats.gets_at_work += gets
@@ -119,6 +133,8 @@ class RequestObservers:
                 continue
             if isinstance(request, WriteRequest):
                 stats.puts_at_work -= 1
+                if request.change_bytes >= LARGE_VALUE_BYTES_MIN:
+                    self._report_large_value(request.key, request.change_bytes, request.source)
                 # Exclude traced writes: their latency includes waiting for every replica to reply.
                 if request.is_timed and request.trace is None:
                     puts_s.append(took_s)
@@ -129,16 +145,24 @@ class RequestObservers:
             if request.is_timed:
                 gets_s.append(took_s)
         if found:
-            for request, size_bytes in zip(
-                found, stats.record_read_sizes(map(_STATE, found)), strict=True
-            ):
+            counts, sizes_bytes = stats.record_read_sizes(map(_STATE, found))
+            for request, siblings, size_bytes in zip(found, counts, sizes_bytes, strict=True):
                 request.size_bytes = size_bytes
+                if size_bytes >= LARGE_VALUE_BYTES_MIN:
+                    self._report_large_value(request.key, size_bytes, None)
+                if siblings >= MANY_SIBLINGS_MIN:
+                    for listener in self.on_many_siblings:
+                        listener(request.key, siblings)
         if gets_s:
             stats.get_latency.add_all(gets_s)
             self._pacer.observe_latencies(gets_s)
         if puts_s:
             stats.put_latency.add_all(puts_s)
             self._pacer.observe_latencies(puts_s)
+
+    def _report_large_value(self, key: Key, size_bytes: int, writer: RequestSource | None) -> None:
+        for listener in self.on_large_value:
+            listener(key, size_bytes, writer.identify() if writer else None)
 
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None
@@ -162,9 +186,22 @@ class RequestObservers:
                 and (request.phase is ROUTED or isinstance(request.phase, ReadingPhase))
             )
             receipt = Receipt(read=known) if is_reading else Receipt(write=known)
+        client = request.source.identify() if request.source and request.is_counted else None
+        size_bytes = (
+            request.change_bytes
+            if isinstance(request, WriteRequest)
+            else siblings_bytes(request.state)
+        )
         self.report(
             SlowOrFailedRequest(
-                request.key, _kind_of(request), took_s, error, receipt, request.owner
+                request.key,
+                _kind_of(request),
+                took_s,
+                error,
+                receipt,
+                request.owner,
+                client,
+                size_bytes,
             )
         )
 

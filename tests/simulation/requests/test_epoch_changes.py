@@ -10,8 +10,9 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
+from dynamo.core.reports.sampling import SAMPLE_EVERY
 from dynamo.errors import DeadlineExceeded, QuorumError
-from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, SAMPLE_EVERY
+from dynamo.node.requests.observers import NOTABLE_PER_S_MAX
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
@@ -114,7 +115,7 @@ def test_sampling_covers_all_keys_of_round_robin_client():
     async def scenario(world):
         await world.start_all()
         sample = Counter()
-        world.node("n1").coordinator.on_sample.append(lambda key, _: sample.update([key]))
+        world.node("n1").coordinator.on_sample.append(lambda key, *_: sample.update([key]))
         for number in range(100 * SAMPLE_EVERY):
             await get(world, "n1", key_of(str(number % 4)), R1)
         assert len(sample) == 4

@@ -154,6 +154,7 @@ class UpdateGrouper:
                 member.error = copy(group.error)  # callers modify the error that they get
             if group.is_pipeline:
                 member.on_done, member.began_s, member.owner = _ignore, group.began_s, group.owner
+                member.source = group.source
         if group.is_pipeline:
             self._ctx.counters.updates_pipelined += len(members)
             self._observers.record_begin(members)

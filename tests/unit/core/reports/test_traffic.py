@@ -1,7 +1,6 @@
+from dynamo.core.reports.sampling import COUNTED_KEYS_MAX, FrequentKeyCounter
 from dynamo.core.reports.traffic import (
-    COUNTED_KEYS_MAX,
     REQUESTS_MAX,
-    FrequentKeyCounter,
     NodeNotableRequest,
     NodeTraffic,
     traffic_of,

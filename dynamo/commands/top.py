@@ -1,0 +1,154 @@
+"""`dynamo top`: shows which keys, buckets and clients cause the cluster's load and failures."""
+
+import asyncio
+import textwrap
+from collections.abc import Iterator, Sequence
+from itertools import zip_longest
+from typing import Final
+
+import click
+from rich.cells import cell_len, chop_cells
+
+from dynamo.client.answers import JsonObject
+from dynamo.client.reports import parse_report
+from dynamo.commands import key_options as options
+from dynamo.commands.one_node import connect_to_one_node, warn_of_silent_nodes
+from dynamo.commands.printing import escape_unprintable, print_json
+from dynamo.core.reports.fields import KeyName
+from dynamo.core.reports.sampling import SAMPLE_EVERY
+from dynamo.core.reports.traffic import Traffic
+from dynamo.core.reports.traffic_rankings import (
+    LARGE_VALUE_BYTES_MIN,
+    MANY_SIBLINGS_MIN,
+    BusyBucket,
+    EstimatedLoad,
+    TrafficClient,
+)
+from dynamo.core.reports.wording import format_duration
+from dynamo.terminal.options import with_node_options
+
+_COLUMNS: Final = 80
+_ROWS_MAX: Final = 5
+_PROXY_NOTE: Final = (
+    "An address may be a proxy that serves many clients. To tell them apart, give each application"
+    " its own user, or check the proxy's log."
+)
+
+
+@click.command(epilog=options.help_examples("dynamo top", "dynamo top --json"))
+@with_node_options
+@options.as_json
+def top(urls: list[str], as_json: bool) -> None:
+    """Show the busiest keys, buckets and clients.
+
+    Also shows the largest values, the keys with the most siblings, and failures by error code. The
+    report covers the HTTP and Redis requests of the last ten minutes. Rankings have up to five
+    rows, or ten with --json.
+    """
+    report = asyncio.run(_fetch(urls))
+    traffic = parse_report(report, Traffic)
+    if as_json:
+        print_json(report)
+    else:
+        click.echo("\n".join(format_traffic(traffic)))
+    warn_of_silent_nodes(traffic.silent)
+    if traffic.outdated:
+        nodes = ", ".join(traffic.outdated)
+        click.echo(f"older release on {nodes}; the results are incomplete", err=True)
+
+
+async def _fetch(urls: Sequence[str]) -> JsonObject:
+    async with connect_to_one_node(urls) as asked:
+        return await asked.client.traffic()
+
+
+def format_traffic(traffic: Traffic) -> Iterator[str]:
+    """The report as lines of at most 80 columns."""
+    yield f"About {traffic.requests_s:,.0f} key reads and writes per second now."
+    if traffic.period_s is None:
+        yield "This node's release reports only hot keys. Use --node to ask an upgraded node."
+    else:
+        yield from _load_sections(traffic, traffic.period_s)
+        yield from _unsampled_sections(traffic)
+    if traffic.period_s is None or traffic.outdated:
+        rows = [(_key(key), f"~{key.gets_s + key.puts_s:,.0f}") for key in traffic.hot]
+        yield from _table(("Hot keys on all nodes", "now/s"), rows[:_ROWS_MAX], "none")
+    yield ""
+    yield f"~ marks an estimate from a sample of 1 in {SAMPLE_EVERY} requests."
+    clients = [*traffic.clients, *(failure.client for failure in traffic.failures)]
+    clients += [value.client for value in traffic.large_values]
+    if any(client and client.kind == "address" for client in clients):
+        yield from textwrap.wrap(_PROXY_NOTE, _COLUMNS)
+
+
+def _load_sections(traffic: Traffic, period_s: float) -> Iterator[str]:
+    rankings = {
+        "keys": [(_key(key), key.estimate) for key in traffic.keys],
+        "buckets": [(_bucket(bucket), bucket.estimate) for bucket in traffic.buckets],
+        "clients": [(_client(client), client.estimate) for client in traffic.clients],
+    }
+    period = f"In the last {format_duration(period_s)}"
+    if any(load.stands_out for ranking in rankings.values() for _, load in ranking):
+        yield f"{period}, the entries marked * were far busier than the others."
+    else:
+        yield f"{period}, no key, bucket or client was far busier than the others."
+    for subject, ranking in rankings.items():
+        rows = [_load_row(name, load) for name, load in ranking[:_ROWS_MAX]]
+        heading = (f"Busiest {subject}", "now/s", "peak/s", "total", "")
+        yield from _table(heading, rows, "none with enough requests for an estimate")
+
+
+def _load_row(name: str, load: EstimatedLoad) -> Sequence[str]:
+    amounts = [f"~{amount:,.0f}" for amount in (load.requests_s, load.peak_s, load.requests)]
+    return name, *amounts, "*" if load.stands_out else ""
+
+
+def _unsampled_sections(traffic: Traffic) -> Iterator[str]:
+    def age(at_ms: int) -> str:
+        return f"{format_duration((traffic.at_ms - at_ms) / 1000)} ago"
+
+    values = [
+        (_key(value), f"{value.size_bytes / 1024:,.0f}", age(value.at_ms), _client(value.client))
+        for value in traffic.large_values[:_ROWS_MAX]
+    ]
+    no_values = f"none of {LARGE_VALUE_BYTES_MIN // 1024} KiB or more"
+    yield from _table(("Largest values", "KiB", "seen", "written by"), values, no_values)
+    keys = [(_key(key), str(key.siblings), age(key.at_ms)) for key in traffic.siblings[:_ROWS_MAX]]
+    no_keys = f"no requested key had {MANY_SIBLINGS_MIN} or more"
+    yield from _table(("Most siblings", "siblings", "seen"), keys, no_keys)
+    failures = [
+        (f"{row.protocol} {row.code}", f"{row.count:,}", age(row.at_ms), _client(row.client))
+        for row in traffic.failures
+    ]
+    yield from _table(("Failures", "count", "latest", "latest client"), failures, "none")
+
+
+def _table(heading: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str) -> Iterator[str]:
+    """A table whose first column takes the remaining width. Long cells wrap, and are never cut."""
+    yield ""
+    if not rows:
+        yield f"{heading[0]}: {if_empty}"
+        return
+    table = [heading, *([*map(escape_unprintable, row)] for row in rows)]
+    widths = [max(1, *map(cell_len, column)) for column in zip(*table, strict=True)]
+    widths = [min(width, _COLUMNS // 3) for width in widths]
+    widths[0] = _COLUMNS - sum(width + 2 for width in widths[1:])
+    for row in table:
+        cells = [chop_cells(cell, width) for cell, width in zip(row, widths, strict=True)]
+        for parts in zip_longest(*cells, fillvalue=""):
+            line = parts[0] + " " * (widths[0] - cell_len(parts[0]))
+            for part, width in zip(parts[1:], widths[1:], strict=True):
+                line += " " * (width + 2 - cell_len(part)) + part
+            yield line.rstrip()
+
+
+def _bucket(name: KeyName | BusyBucket) -> str:
+    return name.bucket if name.bucket_type == "default" else f"{name.bucket_type}/{name.bucket}"
+
+
+def _key(name: KeyName) -> str:
+    return f"{_bucket(name)}/{name.key}"
+
+
+def _client(client: TrafficClient | None) -> str:
+    return "-" if client is None else f"{client.kind} {client.name}"

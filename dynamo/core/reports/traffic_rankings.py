@@ -1,0 +1,207 @@
+"""The ten-minute rankings of the Traffic report, and how those of all nodes are combined."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import Final, Literal, TypeVar
+
+from msgspec import Struct
+
+from dynamo.core.reports.fields import Amount, KeyName, Name, Whole
+from dynamo.core.reports.sampling import is_outlier
+
+_T = TypeVar("_T")
+
+ROWS_MAX: Final = 10
+LARGE_VALUE_BYTES_MIN: Final = 16 * 2**10
+
+MANY_SIBLINGS_MIN: Final = 5
+"""Fewer siblings are a normal result of concurrent writes."""
+
+ClientProtocol = Literal["http", "redis"]
+
+ClientName = tuple[Literal["user", "address"], str]
+"""A client's authenticated user, or else the IP address of its connection."""
+
+
+class NodeLoad(Struct, frozen=True):
+    """The sampled requests for one key, bucket or client at one node.
+
+    Attributes:
+        peak_samples: the number of samples in its busiest interval.
+        expected_samples: the number that an even load would explain in that interval.
+    """
+
+    requests: Whole
+    requests_s: Amount
+    peak_s: Amount
+    peak_samples: Whole
+    expected_samples: Amount
+
+
+class NodeMaximum(Struct, frozen=True):
+    """The largest size or sibling count that one node has seen for a key."""
+
+    name: Name
+    amount: Whole
+    age_ms: Whole
+    client: ClientName | None
+
+
+class NodeFailures(Struct, frozen=True):
+    """One node's error responses with one code."""
+
+    protocol: ClientProtocol
+    code: str
+    count: Whole
+    age_ms: Whole
+    client: ClientName | None
+
+
+class TrafficClient(Struct, frozen=True):
+    """An authenticated user, or else an IP address. Clients behind a proxy share its address."""
+
+    kind: Literal["user", "address"]
+    name: str
+
+
+class EstimatedLoad(Struct, frozen=True):
+    """Key reads and writes, estimated from a sample.
+
+    Attributes:
+        requests: The total in the period that the report covers.
+        requests_s: The rate in the last 30 to 60 seconds.
+        peak_s: The sum of each node's highest 30-second rate.
+        stands_out: The load is at least three times that of the average key, or of any other bucket
+            or client, and chance is unlikely to explain the difference.
+    """
+
+    requests: int
+    requests_s: float
+    peak_s: float
+    stands_out: bool
+
+
+class BusyKey(KeyName, frozen=True):
+    """One of the most requested keys."""
+
+    estimate: EstimatedLoad
+
+
+class BusyBucket(Struct, frozen=True):
+    """One of the most requested buckets."""
+
+    bucket_type: str
+    bucket: str
+    estimate: EstimatedLoad
+
+
+class BusyClient(TrafficClient, frozen=True):
+    """One of the most active users or addresses. Clients behind a proxy share its address."""
+
+    estimate: EstimatedLoad
+
+
+class LargeValue(KeyName, frozen=True):
+    """A key's largest recent read or attempted write.
+
+    Attributes:
+        size_bytes: The approximate size. For a read, it includes all siblings.
+        client: The client that wrote a large value; null if the key was only read.
+    """
+
+    size_bytes: int
+    at_ms: int
+    client: TrafficClient | None
+
+
+class KeyWithSiblings(KeyName, frozen=True):
+    """A key's highest recent sibling count. The siblings may have been resolved since `at_ms`."""
+
+    siblings: int
+    at_ms: int
+
+
+class FailureCount(Struct, frozen=True):
+    """The error responses with one code.
+
+    Attributes:
+        code: The value of `X-Dynamo-Error`, or the first word of a Redis error.
+        at_ms: The time of the latest response.
+        client: The recipient of the latest response.
+    """
+
+    protocol: ClientProtocol
+    code: str
+    count: int
+    at_ms: int
+    client: TrafficClient | None
+
+
+def busiest_keys(loads: Sequence[tuple[Name, NodeLoad]], hot: Sequence[Name]) -> list[BusyKey]:
+    """Rank keys, omitting those with too few samples for an estimate."""
+    measured = {name for name, load in loads if is_outlier(load.peak_samples, 0)}
+    keys = []
+    for name, load in _add_up(loads):
+        stands_out = name in hot or is_outlier(load.peak_samples, load.expected_samples)
+        if stands_out or name in measured:
+            keys.append(BusyKey(*name, _estimate(load, stands_out)))
+    return keys[:ROWS_MAX]
+
+
+def busiest(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, EstimatedLoad]]:
+    """Rank buckets or clients. A sole entry, such as a proxy's address, does not stand out."""
+    ranked = _add_up(loads)[:ROWS_MAX]
+    estimates = []
+    for name, load in ranked:
+        others = [other.peak_samples for _, other in ranked if other is not load]
+        stands_out = bool(others) and is_outlier(load.peak_samples, max(others))
+        estimates.append((name, _estimate(load, stands_out)))
+    return estimates
+
+
+def _add_up(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, NodeLoad]]:
+    by_name = defaultdict(list)
+    for name, load in loads:
+        by_name[name].append(load)
+    totals = {
+        name: NodeLoad(
+            requests=sum(load.requests for load in parts),
+            requests_s=sum(load.requests_s for load in parts),
+            peak_s=sum(load.peak_s for load in parts),
+            peak_samples=sum(load.peak_samples for load in parts),
+            expected_samples=sum(load.expected_samples for load in parts),
+        )
+        for name, parts in by_name.items()
+    }
+    return sorted(totals.items(), key=lambda entry: -entry[1].peak_s)
+
+
+def _estimate(load: NodeLoad, stands_out: bool) -> EstimatedLoad:
+    return EstimatedLoad(
+        load.requests, round(load.requests_s, 2), round(load.peak_s, 2), stands_out
+    )
+
+
+def highest_per_key(maxima: Iterable[NodeMaximum]) -> list[NodeMaximum]:
+    """The keys with the highest amounts, each with the client of its highest entry that has one."""
+    highest: dict[Name, NodeMaximum] = {}
+    for maximum in sorted(maxima, key=lambda entry: (-entry.amount, entry.age_ms)):
+        first = highest.setdefault(maximum.name, maximum)
+        if first.client is None:
+            highest[first.name] = NodeMaximum(
+                first.name, first.amount, first.age_ms, maximum.client
+            )
+    return [*highest.values()][:ROWS_MAX]
+
+
+def failures_per_code(failures: Iterable[NodeFailures]) -> list[NodeFailures]:
+    """Add up failures by protocol and code, most frequent first."""
+    by_code = defaultdict(list)
+    for failure in sorted(failures, key=attrgetter("age_ms")):
+        by_code[failure.protocol, failure.code].append(failure)
+    totals = [
+        NodeFailures(*kind, sum(part.count for part in parts), parts[0].age_ms, parts[0].client)
+        for kind, parts in by_code.items()
+    ]
+    return sorted(totals, key=lambda total: -total.count)

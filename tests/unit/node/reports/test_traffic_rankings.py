@@ -1,0 +1,140 @@
+"""The rankings of the Traffic report, from the nodes' samples to the cluster's totals."""
+
+import json
+import logging
+import pickle
+import random
+
+import msgspec
+import pytest
+
+from dynamo.core.ids import Key
+from dynamo.core.reports.fields import encode_report
+from dynamo.core.reports.sampling import SAMPLE_EVERY
+from dynamo.core.reports.traffic import NodeTraffic, traffic_of
+from dynamo.node.reports.report_requests import REPORT_BYTES_MAX
+from dynamo.node.reports.traffic_log import TrafficLog
+
+HAMMER = ("user", "hammer")
+HOT = Key(b"default", b"busy", b"hot")
+
+
+class Nodes:
+    def __init__(self, count):
+        self.now_s = 0.0
+        self.logs = [TrafficLog(self.clock_s) for _ in range(count)]
+        self.rng = random.Random(1)
+
+    def clock_s(self):
+        return self.now_s
+
+    def run_even_load(self, seconds, samples_s, keys):
+        for _ in range(seconds):
+            self.now_s += 1
+            for number in self.rng.choices(range(keys), k=samples_s):
+                key = Key(b"default", b"%d" % (number % 4), b"%d" % number)
+                self.rng.choice(self.logs).on_sample(key, "get", ("user", str(number % 5)))
+
+    def traffic(self, old=()):
+        reports = {}
+        for number, log in enumerate(self.logs):
+            sent = json.loads(encode_report(log.report()))
+            if number in old:
+                sent = {field: sent[field] for field in ("requests_s", "hot", "notable")}
+            reports[f"n{number}"] = msgspec.convert(sent, NodeTraffic)
+        return traffic_of(reports, round(1000 * self.now_s))
+
+
+def culprits(traffic):
+    rows = [*traffic.keys, *traffic.buckets, *traffic.clients]
+    return [row for row in rows if row.estimate.stands_out]
+
+
+@pytest.mark.parametrize("keys", [20, 300, 10_000])
+@pytest.mark.parametrize(("count", "samples_s"), [(1, 1), (1, 40), (3, 10), (30, 20)])
+def test_even_load_names_no_culprit(count, samples_s, keys):
+    nodes = Nodes(count)
+    nodes.run_even_load(620, samples_s, keys)
+    assert not culprits(nodes.traffic())
+    assert not nodes.traffic().hot
+    assert not nodes.traffic(old=range(count)).hot
+
+
+def test_incident_is_kept_for_ten_minutes():
+    nodes = Nodes(3)
+    for log in nodes.logs:
+        for _ in range(300):
+            log.on_sample(HOT, "put", HAMMER)
+        log.record_large_value(HOT, 10**6, HAMMER)
+        log.record_large_value(HOT, 2 * 10**6, None)
+        log.record_siblings(HOT, 70)
+        log.record_failure("http", "overloaded", HAMMER)
+    nodes.run_even_load(600, 10, 1000)
+    traffic = nodes.traffic()
+    key, bucket, client = culprits(traffic)
+    assert (key.key, bucket.bucket, client.name) == ("hot", "busy", "hammer")
+    assert (client.estimate.requests, client.estimate.requests_s) == (900 * SAMPLE_EVERY, 0)
+    assert not traffic.hot
+    (value,) = traffic.large_values
+    assert (value.size_bytes, value.client.name, value.at_ms) == (2 * 10**6, "hammer", 0)
+    assert (traffic.siblings[0].siblings, traffic.failures[0].count) == (70, 3)
+    nodes.now_s += 30
+    traffic = nodes.traffic()
+    assert [*culprits(traffic), *traffic.large_values, *traffic.siblings, *traffic.failures] == []
+    nodes.now_s += 10**9
+    assert not nodes.traffic().clients
+
+
+def test_older_node_contributes_hot_keys_and_is_listed():
+    nodes = Nodes(2)
+    nodes.run_even_load(40, 10, 1000)
+    for _ in range(100):
+        nodes.logs[1].on_sample(HOT, "get", HAMMER)
+    traffic = nodes.traffic(old=[1])
+    assert ([key.key for key in traffic.hot], traffic.outdated) == (["hot"], ["n1"])
+
+
+def test_only_address_does_not_stand_out():
+    nodes = Nodes(1)
+    for _ in range(1000):
+        nodes.logs[0].on_sample(HOT, "get", ("address", "192.0.2.1"))
+    assert not nodes.traffic().clients[0].estimate.stands_out
+
+
+def test_each_error_code_is_logged_once_per_window(caplog):
+    caplog.set_level(logging.INFO)
+    nodes = Nodes(1)
+    for second in range(60):
+        nodes.now_s = second
+        nodes.logs[0].record_failure("http", "overloaded", HAMMER)
+        nodes.logs[0].record_failure("redis", "OOM", HAMMER)
+    assert [record.code for record in caplog.records] == ["overloaded", "OOM"] * 2
+
+
+@pytest.mark.parametrize("count", [20_000, pytest.param(10**6, marks=pytest.mark.slow)])
+def test_distinct_keys_and_clients_use_bounded_memory(count):
+    nodes = Nodes(1)
+    (log,) = nodes.logs
+    for number in range(count):
+        nodes.now_s = 900 * number / count
+        key = Key(b"default", b"bucket-%d" % number, b"key-%d" % number)
+        client = ("address", str(number))
+        log.on_sample(key, "get", client)
+        if number % (count // 20_000) == 0:
+            log.record_large_value(key, number, client)
+            log.record_siblings(key, number)
+            log.record_failure("redis", f"CODE_{number}", client)
+        if number % (count // 10) == 0:
+            assert len(pickle.dumps(log)) < 300_000
+
+
+def test_longest_keys_fit_in_report_and_stay_distinct():
+    nodes = Nodes(1)
+    (log,) = nodes.logs
+    for number in [*range(30)] * 10:
+        key = Key(b"default", b"b", b"\xff" * 8190 + b"%d" % number)
+        log.on_sample(key, "get", HAMMER)
+        log.record_large_value(key, 10**6, HAMMER)
+        log.record_siblings(key, 50)
+    assert len(encode_report(log.report())) < REPORT_BYTES_MAX / 3
+    assert len(nodes.traffic().keys) == 10
