@@ -165,6 +165,10 @@ class Api:
         """The node's wall clock."""
         return self._node.wall_ms()
 
+    def count_server_error(self) -> None:
+        """Count a data request that failed through no fault of its client."""
+        self._node.ctx.counters.server_errors += 1
+
     def new_answer_memory(self) -> AnswerMemoryReservation:
         """A new, empty memory reservation that counts against the limit of `large_answers`."""
         return AnswerMemoryReservation(self.large_answers, self.memory_bytes_max)

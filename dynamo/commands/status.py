@@ -19,6 +19,8 @@ from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.members import Member, MemberList
 from dynamo.core.reports.node_health import LocalHealthReport, NodeHealth
+from dynamo.core.reports.traffic import Traffic
+from dynamo.core.reports.traffic_notes import traffic_notes
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
 from dynamo.errors import ConfigError, DynamoError
@@ -42,12 +44,16 @@ _MACHINES_TO_RECOMMEND: Final = 3
 
 
 class _StatusReports(NamedTuple):
-    """The reports of the node that was asked. `health` is None if it is starting or stopping."""
+    """The reports of the node that was asked. `health` is None if it is starting or stopping.
+
+    `traffic_notes` is None if the Traffic report was not available to the user.
+    """
 
     members: MemberList
     health: Health | None
     hint_usages: Mapping[NodeId, HintUsage | None]
     hidden_writes: HiddenWrites = HiddenWrites()
+    traffic_notes: Sequence[str] | None = None
 
     @property
     def exit(self) -> ExitStatus:
@@ -120,6 +126,7 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
             return _StatusReports(asked.members, None, {asked.members.node: own})
         health = parse_report(reports[0], Health)
         hidden_writes = await _ask_hidden_writes(asked.client, health)
+        notes = await _ask_traffic_notes(asked.client)
         members = await _with_waiting_machines(asked.client, asked.members, health)
     if asked.is_old_release:
         verdict = msgspec.structs.replace(
@@ -134,7 +141,16 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
         health,
         parse_report(reports[1], dict[NodeId, HintUsage | None]),
         hidden_writes,
+        notes,
     )
+
+
+async def _ask_traffic_notes(client: Client) -> list[str] | None:
+    """The unusual keys and clients. The node checks that the user may see their names."""
+    try:
+        return list(traffic_notes(parse_report(await client.traffic(), Traffic)))
+    except DynamoError:
+        return None
 
 
 class _WaitingMachines(msgspec.Struct, frozen=True):
@@ -194,6 +210,7 @@ def _print_json(seen: _StatusReports) -> None:
         "can_upgrade": health is not None and health.can_upgrade,
         "verdict": health and health.verdict,
         "hidden_writes": seen.hidden_writes,
+        "traffic_notes": seen.traffic_notes,
         "members": members,
     }
     if health is not None and health.quorum_unit in _QUORUM_UNIT_NOTES:
@@ -242,6 +259,11 @@ def _print(seen: _StatusReports) -> None:
     console.print(table)
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node), *_loop_lag_lines(seen)):
         console.print(escape_unprintable(with_connection_options(line)))
+    if seen.traffic_notes:
+        heading = "Unusual traffic in the last 10 min; run `dynamo top` for details:"
+        console.print(escape_unprintable(with_connection_options(heading)))
+        for note in seen.traffic_notes:
+            console.print(escape_unprintable(f"  {note}"))
     if (hidden := seen.hidden_writes).sentence:
         console.print(escape_unprintable(hidden.sentence))
     if hidden.to_do:
@@ -324,6 +346,9 @@ def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
         yield f"  Can it wait? {verdict.can_wait}"
         yield f"  What to do: {verdict.to_do}"
     for finding in verdict.also:
+        if finding.caused_by:
+            yield f"    Same cause: {finding.sentence}"
+            continue
         yield f"  Also: {finding.sentence}"
         if finding.tone is not Severity.OK:
             yield f"    What to do: {finding.to_do}"

@@ -169,8 +169,15 @@ class Dispatcher:
             reply = self._failure_reply(request, error)
         if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):
             return as_awaitable(reply)
+        if reply.status >= 500:
+            self._count_server_error(request, reply)
         self.admission.count_ended()
         return reply
+
+    def _count_server_error(self, request: HttpRequest, reply: HttpReply) -> None:
+        """Count a 5xx response, unless it answers a health check or an unsupported request."""
+        if is_data_path(request.raw_path) and reply.status != ErrorCode.NOT_IMPLEMENTED.status:
+            self._api.count_server_error()
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
         if isinstance(error, QuorumError):
@@ -197,6 +204,8 @@ class Dispatcher:
             except Exception as error:
                 reply = self._failure_reply(request, error)
             del handled  # the finished request may still reference a large value
+            if type(reply) is HttpReply and reply.status >= 500:
+                self._count_server_error(request, reply)
             if (
                 type(reply) is HttpReply
                 and (size := len(reply.body)) > LARGE_BYTES
@@ -241,6 +250,7 @@ class Dispatcher:
                 raise self.large_answers.overload_error(definite=False)
             await self.large_answers.wait_to_reserve(size)
         except Overloaded as error:
+            self._api.count_server_error()
             return self.error_reply(error, request.method), None
         try:
             reply = await self._router.reply(request)
@@ -249,6 +259,8 @@ class Dispatcher:
                 size = len(reply.body)
         except Exception as error:
             reply = self._failure_reply(request, error)
+            if reply.status >= 500:
+                self._count_server_error(request, reply)
         except BaseException:
             self.large_answers.release(size)
             raise
@@ -334,6 +346,7 @@ class Dispatcher:
     def reject_stale_write(self, method: str) -> HttpReply:
         """Count a write that waited during a freeze, and return its response."""
         self._requests += 1
+        self._api.count_server_error()
         return self.error_reply(self.freezes.reject_write(), method)
 
     def refuse_for_overload(self, method: str) -> HttpReply:

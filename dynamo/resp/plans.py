@@ -9,6 +9,7 @@ from dynamo.core.commands.command import CommandPlan
 from dynamo.core.commands.replies import Failure, LazyArray, Reply
 from dynamo.core.datatypes.operations import Operation, Outcome, Script, is_list_push
 from dynamo.core.ids import Key
+from dynamo.core.support.error_codes import CLIENT_ERRORS
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.failures import error_reply_for
@@ -75,6 +76,8 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
     """The reply to a command that raised an error."""
     if isinstance(error, Failure):
         return error.with_traceback(None)
+    if not isinstance(error, CLIENT_ERRORS):
+        client.api.count_server_error()
     counts_machines = False
     if isinstance(error, QuorumError):
         client.api.cluster.explain_quorum_error(error)

@@ -1,14 +1,25 @@
 """The Redis port of a node: listens, and gives each client a `RedisConnection`."""
 
 import asyncio
+from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.support.metrics import CounterMetric, Gauge
+from dynamo.core.users.permissions import Permission
 from dynamo.net.listener import Listener, MakeListener
 from dynamo.net.ports import redis_port
 from dynamo.resp.commands.command import ConnectionTotals
+from dynamo.resp.commands.table import COMMANDS
 from dynamo.resp.connection import ConnectionRegistry, RedisConnection
 from dynamo.resp.failover import SentinelFailover
+
+_DATA_PERMISSIONS: Final = {Permission.GET, Permission.PUT, Permission.DELETE, Permission.SCRIPT}
+_DATA_COMMANDS: Final = {
+    command.name
+    for command in COMMANDS
+    if _DATA_PERMISSIONS.intersection(command.needs or ())
+    and not command.name.startswith("script|")
+}
 
 
 class RespServer:
@@ -46,6 +57,11 @@ class RespServer:
                     "commands received from Redis clients",
                     lambda: totals.commands,
                 ),
+                CounterMetric(
+                    "redis_data_commands",
+                    "Redis commands that read, write or delete keys",
+                    self._count_data_commands,
+                ),
                 *totals.errors.metrics(),
                 Gauge(
                     "subscriber_backlog_bytes",
@@ -59,6 +75,10 @@ class RespServer:
                 ),
             ]
         )
+
+    def _count_data_commands(self) -> int:
+        usages = self.totals.activity.usage
+        return sum(usage.calls for name, usage in usages.items() if name in _DATA_COMMANDS)
 
     @property
     def port(self) -> int:

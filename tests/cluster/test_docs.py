@@ -51,8 +51,10 @@ _TRY = re.compile(
     re.M | re.S,
 )
 
-# A busy test machine can add this warning to the output of any `dynamo status`.
-_SATURATION_WARNING = re.compile(r"^  Also: node-saturated: .*\n    What to do: .*\n", re.M)
+# A busy test machine can add these warnings to the output of any `dynamo status`.
+_SATURATION_WARNING = re.compile(
+    r"^  Also: (node-saturated|The disk on .* is slow): .*\n    What to do: .*\n", re.M
+)
 
 
 class Trial(NamedTuple):

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Set
 
 from msgspec import Struct
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.node_health import ClusterHealthInput, LocalHealthReport
@@ -19,6 +19,37 @@ class Severity(enum.StrEnum):
     OK = "ok"
 
 
+class Condition(enum.StrEnum):
+    """The kinds of finding that can cause, or result from, another finding."""
+
+    UNREACHABLE = enum.auto()
+    LINKS_DOWN = enum.auto()
+    ADDRESS_CONFLICT = enum.auto()
+    REPLICAS_MISSING = enum.auto()
+    ONE_MACHINE_LEFT = enum.auto()
+    DISK_FULL = enum.auto()
+    DISK_NEARLY_FULL = enum.auto()
+    DISK_FAILING = enum.auto()
+    DISK_STALLED = enum.auto()
+    SLOW_DISK = enum.auto()
+    SLOW_LINK = enum.auto()
+    LAGGING = enum.auto()
+    SLOW = enum.auto()
+    SATURATED = enum.auto()
+    NOT_SERVING = enum.auto()
+    CLOCKS_SPLIT = enum.auto()
+    CLOCK_SKEW = enum.auto()
+    HINTS_REJECTED = enum.auto()
+    HINTS_BLOCKED = enum.auto()
+    COLLECTION_BLOCKED = enum.auto()
+    REBUILD_BLOCKED = enum.auto()
+    REBALANCE_BLOCKED = enum.auto()
+    QUORUMS_UNAVAILABLE = enum.auto()
+    QUORUM_FAILURES = enum.auto()
+    OTHER_FAILURES = enum.auto()
+    OVERLOAD = enum.auto()
+
+
 class Finding(Struct, frozen=True):
     """A condition that an operator should know about.
 
@@ -28,6 +59,10 @@ class Finding(Struct, frozen=True):
         can_wait: Whether action can be postponed, and why.
         to_do: The recommended action.
         presses: Whether the finding is urgent. The critical alert uses this field.
+        condition: An identifier such as `disk_full`, if the finding can be a cause or consequence.
+        nodes: The nodes that the condition involves, if it is limited to particular nodes.
+        caused_by: The `condition` of the finding that explains this one, or empty if there is none.
+            A consequence follows its cause, and repeats its `to_do`.
     """
 
     tone: Severity
@@ -36,11 +71,18 @@ class Finding(Struct, frozen=True):
     can_wait: str
     to_do: str
     presses: bool = False
+    condition: str = ""
+    nodes: tuple[NodeId, ...] = ()
+    caused_by: str = ""
 
     def __post_init__(self) -> None:
         # Releases before 0.3.0 set this field only for warnings.
         if self.tone is Severity.BAD:
             force_setattr(self, "presses", True)
+
+    def about(self, condition: Condition, nodes: Iterable[NodeId] = ()) -> "Finding":
+        """A copy with the fields by which `group_by_cause` relates it to other findings."""
+        return replace(self, condition=condition.value, nodes=tuple(sorted(nodes)))
 
 
 class HealthSummary:

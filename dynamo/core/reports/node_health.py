@@ -21,6 +21,9 @@ RECENT_MIN = 5
 CURRENT_S: Final = 10
 """For how many seconds a failure affects the health verdict, unless the node recovers sooner."""
 
+NOTABLE_DELAY_MS: Final = 100
+"""The disk delay or round-trip time above which a disk or link is reported as slow."""
+
 FREE_BYTES_MIN: Final = 16 * 2**20
 """The free space below which a disk counts as full.
 
@@ -35,6 +38,9 @@ class EventCounts(Struct, frozen=True, kw_only=True):
         http_shed: The number of requests rejected because of overload. These are not counted as
             gets or puts.
         coord_redirs: The number of writes forwarded to a primary. It is 0 before version 0.10.0.
+        server_errors: The number of data requests that received a 5xx response or its Redis
+            equivalent, excluding `http_shed`. It is 0 before version 0.10.0.
+        redis_data_commands: The number of Redis commands on keys. It is 0 before version 0.10.0.
     """
 
     node_gets: Whole = 0
@@ -48,6 +54,18 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     redis_errors_unsupported: Whole = 0
     redis_errors_noperm: Whole = 0
     coord_redirs: Whole = 0
+    server_errors: Whole = 0
+    redis_data_commands: Whole = 0
+
+    @property
+    def quorum_failures(self) -> int:
+        """The number of reads and writes that missed their quorum or timed out."""
+        return self.reads_unmet + self.writes_unmet
+
+    @property
+    def other_failures(self) -> int:
+        """The number of server errors that quorum failures do not account for."""
+        return max(self.server_errors - self.quorum_failures, 0)
 
     @property
     def refused_commands(self) -> int:
@@ -57,16 +75,16 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     @property
     def failed_requests(self) -> int:
         """Requests that failed or were refused."""
-        return self.reads_unmet + self.writes_unmet + self.http_shed
+        return self.quorum_failures + self.other_failures + self.http_shed
 
     @property
     def outage_failures(self) -> int:
         """The number of failures of the kinds that unreachable peers cause."""
-        return self.reads_unmet + self.writes_unmet + self.hints_refused
+        return self.quorum_failures + self.other_failures + self.hints_refused
 
     def without_outage_failures(self) -> "EventCounts":
         """These counts, excluding `outage_failures`."""
-        return replace(self, reads_unmet=0, writes_unmet=0, hints_refused=0)
+        return replace(self, reads_unmet=0, writes_unmet=0, server_errors=0, hints_refused=0)
 
     @property
     def requests(self) -> int:
@@ -74,7 +92,8 @@ class EventCounts(Struct, frozen=True, kw_only=True):
 
         It is at least `failed_requests`, since a write can fail before it is counted as a put.
         """
-        return max(self.node_gets + self.node_puts + self.http_shed, self.failed_requests)
+        rejected = self.http_shed + self.other_failures
+        return max(self.node_gets + self.node_puts + rejected, self.failed_requests)
 
 
 class Latencies(Struct, frozen=True, kw_only=True):
@@ -110,13 +129,16 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         room_bytes: The free space available for data.
         stalled_s: A lower bound on the duration of a disk flush, or 0 if no write is waiting for
             one.
+        disk_delay_ms: The duration of the latest disk flush or read, whichever is longer. Null
+            before version 0.10.0.
+        slow_round_trips_ms: The round-trip time to each peer for which it stays above 100 ms.
         refills: Whether the node lost its disk and is still rebuilding its data.
         refill_bytes_per_s: The rebuild's transfer rate. It is 0 if no data is arriving, and before
             version 0.4.0.
         refill_left_s: The estimated time until the rebuild completes, or null if unknown.
         is_empty: Whether the node is known to store no keys.
-        has_redis_use: Whether the node stores a Redis key or has served a Redis client. Null before
-            version 0.5.0.
+        has_redis_use: Whether the node stores a Redis key or has run a command on one in the last
+            five minutes. Null before version 0.5.0.
         keys_repaired: The number of keys fixed by read repair and anti-entropy since startup.
         evicted_keys: The number of keys evicted to free space since startup. Null before version
             0.4.0.
@@ -133,6 +155,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         awaited: The nodes that this node must still contact before it votes on placements and
             rebuilds its data. This check protects against a rolled-back disk.
         clock_error_s: The difference between the node's wall clock and that of the majority.
+        is_clock_in_doubt: Whether the node rejects keys with a TTL because of its clock.
+        clocks_ahead_s: While the clock is in doubt, the peers that are ahead, and by how much.
         is_unprotected: Whether other machines can reach one of the node's ports without credentials
             or a certificate.
         certificate_left_s: The time until the first of the node's certificates expires. It is
@@ -158,6 +182,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     held_bytes: Whole
     room_bytes: Whole
     stalled_s: Amount = 0
+    disk_delay_ms: Amount | None = None
+    slow_round_trips_ms: Mapping[NodeId, Amount] = {}
     hints: Sequence[KeptHints] = ()
     refills: bool = False
     refill_bytes_per_s: Whole = 0
@@ -176,6 +202,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     awaited: Sequence[NodeId] = ()
     expired: ExpiredKeys = ExpiredKeys()
     clock_error_s: Amount = 0
+    is_clock_in_doubt: bool = False
+    clocks_ahead_s: Mapping[NodeId, Amount] = {}
     is_unprotected: bool = False
     certificate_left_s: int | None = None
     certificate_is_refused: bool = False
@@ -258,6 +286,19 @@ class Quorums(NamedTuple):
     write: WriteQuorum
 
 
+class InvalidQuorums(NamedTuple):
+    """The default quorums of a bucket or bucket type that exceed its `n_val`.
+
+    Attributes:
+        owner: a phrase that names the bucket or bucket type.
+        affects_readiness: whether `/ready?quorum=` checks these quorums.
+    """
+
+    owner: str
+    names: Sequence[str]
+    affects_readiness: bool
+
+
 class ClusterHealthInput(Struct, frozen=True, kw_only=True):
     """The input of the health verdict: the nodes' reports, replica sets and quorums.
 
@@ -268,6 +309,7 @@ class ClusterHealthInput(Struct, frozen=True, kw_only=True):
         replica_sets: the replica sets for each `n_val` in use.
         quorums: the quorums in use, each with the bucket types and buckets that have them.
         quorum_machines_max: see `Placement.quorum_machines_max`.
+        invalid_quorums: the bucket types and buckets whose default quorums exceed their `n_val`.
     """
 
     me: NodeId
@@ -277,3 +319,4 @@ class ClusterHealthInput(Struct, frozen=True, kw_only=True):
     quorums: Mapping[Quorums, Sequence[str]]
     moving: MoveSummary = MoveSummary()
     quorum_machines_max: int = 0
+    invalid_quorums: Sequence[InvalidQuorums] = ()

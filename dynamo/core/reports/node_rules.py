@@ -1,12 +1,11 @@
-"""Health rules about running nodes: their disks, links, speed and requests."""
+"""Health rules about running nodes: their disks, links, speed, clocks and certificates."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
 from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport, NodeHealth
-from dynamo.core.reports.saturation_remedy import saturation_remedy
 from dynamo.core.reports.wording import list_nodes, pluralize, pronoun_for, subject_and_verb
 
 LATELY: Final = f"in the last {RECENT_MIN} min"
@@ -25,10 +24,6 @@ _RENEW: Final = (
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 """Below this request rate, a node's median latency is too noisy to call it slow."""
 
-NOTICED_FRACTION: Final = 0.001
-ALARMING_FRACTION: Final = 0.05
-"""The fractions of failed requests above which the verdict warns, and raises an alarm."""
-
 _SIGNS: Final[Mapping[str, Callable[[LocalHealthReport], object]]] = {
     "full": lambda vitals: vitals.is_full,
     "cannot store": lambda vitals: vitals.current_counts.commits_failed,
@@ -46,16 +41,24 @@ def worst_problem(one: NodeHealth) -> str | None:
     return next(words, "lagging" if one.is_lagging else "slow" if is_slow(one) else None)
 
 
+def cannot_store(vitals: LocalHealthReport) -> bool:
+    """Whether a node's disk is full, failing or stalled."""
+    return any(_SIGNS[sign](vitals) for sign in ("full", "cannot store", "stalled"))
+
+
 def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report disks that are full, refuse writes, stall, or return damaged records."""
     more_space = (
-        "Add a node, delete keys, enable eviction for cached data, or enlarge the disk (raise"
+        "Run `dynamo buckets --sizes` to see what uses the space. Then delete keys, enable eviction"
+        " for cached data, add a node, or enlarge the disk (raise"
         " map_bytes_max instead if that is the limit)."
     )
     fewer = "No. New writes fail or are stored on fewer replicas."
     if full := seen.full:
         message = f"{subject_and_verb(full, 'has', 'have')} no free space left."
-        yield Finding(Severity.BAD, "A disk is full", message, fewer, more_space, presses=True)
+        yield Finding(
+            Severity.BAD, "A disk is full", message, fewer, more_space, presses=True
+        ).about(Condition.DISK_FULL, full)
     if failing := seen.nodes_where(_SIGNS["cannot store"]):
         writes = pluralize(
             seen.sum_over_nodes(lambda vitals: vitals.recent.commits_failed), "write"
@@ -67,12 +70,12 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. These writes have fewer replicas until they are repaired.",
             f"Check the log and disk on {list_nodes(failing)}. The store may be full. {more_space}",
             presses=True,
-        )
+        ).about(Condition.DISK_FAILING, failing)
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
         message = f"{subject_and_verb(stalled, 'is', 'are')} not completing pending disk writes."
         yield Finding(
             Severity.BAD, "A disk is stalled", message, fewer, "Check the disk.", presses=True
-        )
+        ).about(Condition.DISK_STALLED, stalled)
     if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
         message = (
             f"{subject_and_verb(filling, 'has', 'have')} used over 90% of the available space."
@@ -80,7 +83,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
         wait = "No. Writes are rejected once the disk is full."
         yield Finding(
             Severity.WARN, "A disk is nearly full", message, wait, more_space, presses=True
-        )
+        ).about(Condition.DISK_NEARLY_FULL, filling)
     if damaged := seen.nodes_where(_SIGNS["damaged"]):
         message = f"{list_nodes(damaged)} detected corrupted records {LATELY}."
         wait = "No. The records are repaired from other replicas, but the disk may be failing."
@@ -100,7 +103,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. Writes that need a stand-in may fail.",
             "Bring the unreachable nodes back online, or raise `hints_bytes_max`.",
             presses=True,
-        )
+        ).about(Condition.HINTS_REJECTED)
 
 
 def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -117,7 +120,7 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"No. On {list_nodes(stuck)}, their size exceeds 25% of the remaining free space.",
             "Bring the unreachable nodes back online, or remove them if they are permanently lost.",
             presses=True,
-        )
+        ).about(Condition.COLLECTION_BLOCKED)
 
 
 def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -157,9 +160,10 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             "No. Clients that use this address reach the wrong cluster.",
             f"Stop that node so that {list_nodes(strangers)} can use the address again.",
             presses=True,
-        )
+        ).about(Condition.ADDRESS_CONFLICT, strangers)
     if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
-        awaited = list_nodes({node for one in waiting for node in seen.vitals[one].awaited})
+        missing = {peer for node in waiting for peer in seen.vitals[node].awaited}
+        awaited = list_nodes(missing)
         yield Finding(
             Severity.WARN,
             "A rebuild is blocked",
@@ -167,7 +171,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Yes, but some replicas are missing in the meantime.",
             f"Check the network, and check whether {awaited} stopped. Declare any permanently lost"
             " nodes dead.",
-        )
+        ).about(Condition.REBUILD_BLOCKED, missing)
 
 
 def link_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -176,6 +180,7 @@ def link_findings(seen: HealthSummary) -> Iterator[Finding]:
     cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
     if broken := sum(map(len, cut.values())):
         worst = max(cut, key=lambda node: len(cut[node]))
+        ends = {node for node in cut if cut[node]}.union(*cut.values())
         others = broken - len(cut[worst])
         end = f"; {pluralize(others, 'more link is', 'more links are')} down." if others else "."
         yield Finding(
@@ -183,8 +188,8 @@ def link_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Partial network failure",
             f"{worst} cannot reach {list_nodes(cut[worst])}{end}",
             "Yes, but some writes do not reach all replicas, so reads may be stale.",
-            "Check the network between these nodes.",
-        )
+            f"Check the network and firewalls from {worst} to {list_nodes(cut[worst])}, and back.",
+        ).about(Condition.LINKS_DOWN, ends)
 
 
 def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -195,16 +200,24 @@ def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
             "A node is lagging",
             f"{subject_and_verb(lagging, 'is', 'are')} lagging, so other nodes coordinate writes.",
             f"Yes, but requests that need {pronoun_for(lagging)} are slower or fail.",
-            f"Check the disk and network on {list_nodes(lagging)}.",
-        )
+            f"If this persists, check `dynamo_commit_delay_seconds` on {list_nodes(lagging)}. A"
+            " high value indicates the disk, and a low value the network.",
+        ).about(Condition.LAGGING, lagging)
     if slow := [one.node for one in seen.situation.nodes if is_slow(one) and not one.is_lagging]:
+        # A high request latency can originate on any node, unlike a late health report.
+        late = {
+            node.node
+            for node in seen.situation.nodes
+            if node.node in slow and (node.answer_ms or 0) > SLOW_MS
+        }
         yield Finding(
             Severity.WARN,
             "Responses are slow",
             f"{subject_and_verb(slow, 'is', 'are')} slow: responses take more than {SLOW_MS} ms.",
             f"Yes, but requests that need {pronoun_for(slow)} are slower.",
-            f"Check the CPU, disk and network on {list_nodes(slow)}.",
-        )
+            f"Check the CPU, disk and network on {list_nodes(slow)}, and run `dynamo top` to look"
+            " for expensive requests.",
+        ).about(Condition.SLOW, late)
 
 
 def is_slow(one: NodeHealth) -> bool:
@@ -239,7 +252,7 @@ def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{subject_and_verb(idle, 'is', 'are')} starting or stopping.",
             "Yes, if clients can use other nodes.",
             f"If this persists, check the log on {list_nodes(idle)}.",
-        )
+        ).about(Condition.NOT_SERVING, idle)
 
 
 def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -258,7 +271,20 @@ def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Wall clocks that differ from that of the majority."""
+    """Report wall clocks that have no majority, or that differ from the majority."""
+    if ahead := seen.nodes_named_in_reports(lambda vitals: vitals.clocks_ahead_s):
+        behind = seen.nodes_where(lambda vitals: vitals.clocks_ahead_s)
+        lead_s = max(max(seen.vitals[node].clocks_ahead_s.values()) for node in behind)
+        doubting = seen.nodes_where(lambda vitals: vitals.is_clock_in_doubt) | behind
+        yield Finding(
+            Severity.WARN,
+            "Clocks disagree",
+            f"The clock on {list_nodes(ahead)} is up to {lead_s:,.0f} s ahead of"
+            f" {list_nodes(behind - ahead or behind)}, and no majority agrees on the time.",
+            f"No. {subject_and_verb(doubting, 'rejects', 'reject')} keys with a TTL.",
+            "Synchronize the clocks of all machines with NTP.",
+            presses=True,
+        ).about(Condition.CLOCKS_SPLIT, ahead | doubting)
     if wrong := seen.nodes_where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
         error_s = max(seen.vitals[node].clock_error_s for node in wrong)
         yield Finding(
@@ -267,7 +293,7 @@ def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"The clock on {list_nodes(wrong)} is off by up to {error_s:,.1f} s.",
             "Yes, but where the last write wins, an older write may override a newer one.",
             f"Check time synchronization (NTP) on {list_nodes(wrong)}.",
-        )
+        ).about(Condition.CLOCK_SKEW)
 
 
 def nodes_with_expired_certificate(seen: HealthSummary) -> set[NodeId]:
@@ -317,59 +343,6 @@ def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
-def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report requests that currently miss their quorums, or are refused for overload."""
-    if seen.failing_fraction <= NOTICED_FRACTION:
-        return
-    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
-    shed = seen.sum_over_nodes(lambda vitals: vitals.recent.http_shed)
-    if (
-        seen.sum_over_nodes(
-            lambda vitals: (
-                2 * vitals.current_counts.http_shed - vitals.current_counts.failed_requests
-            )
-        )
-        > 0
-    ):
-        message = (
-            f"{pluralize(shed, 'request was', 'requests were')} rejected due to overload {LATELY}."
-        )
-        to_do = "Reduce the request rate, or add nodes."
-    else:
-        message = f"{pluralize(failed - shed, 'request')} failed to reach a quorum {LATELY}."
-        to_do = "See Traffic in the console for the cause."
-    if seen.failing_fraction > ALARMING_FRACTION:
-        yield Finding(
-            Severity.BAD,
-            "Requests failed",
-            message,
-            "No. Many clients are receiving errors.",
-            to_do,
-            presses=True,
-        )
-    else:
-        yield Finding(
-            Severity.WARN,
-            "Requests failed",
-            message,
-            "Yes, but some clients are receiving errors.",
-            to_do,
-        )
-
-
-def past_request_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report recent request failures that have ended."""
-    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
-    if failed and not seen.failing_fraction:
-        yield Finding(
-            Severity.OK,
-            "Requests failed earlier",
-            f"{pluralize(failed, 'request')} failed {LATELY}, but the failures have stopped.",
-            "Yes. The failures have stopped.",
-            "If you do not know the cause, see Traffic in the console.",
-        )
-
-
 def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report recent disk write failures that have ended."""
     if nodes := seen.nodes_where(
@@ -383,32 +356,4 @@ def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
             " stopped.",
             "Yes. Replicas that missed writes are repaired automatically.",
             f"If you do not know the cause, check the log on {list_nodes(nodes)}.",
-        )
-
-
-def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report the nodes whose event loop lag has stayed high."""
-    if nodes := seen.nodes_where(lambda vitals: vitals.is_saturated):
-        lag_ms = max(seen.vitals[node].event_loop_lag_ms or 0 for node in nodes)
-        yield Finding(
-            Severity.WARN,
-            "Nodes are saturated",
-            f"node-saturated: CPU time is running short on {list_nodes(nodes)}, with a sustained"
-            f" event loop lag of up to {lag_ms:,.0f} ms.",
-            "Yes, but requests may be rejected if the load grows or a node fails.",
-            saturation_remedy(seen, nodes),
-        )
-
-
-def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report Redis commands refused as unsupported or forbidden, as clients may hide the errors."""
-    if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
-        count = seen.sum_over_nodes(lambda vitals: vitals.recent.refused_commands)
-        yield Finding(
-            Severity.WARN,
-            "Redis commands are being rejected",
-            f"{list_nodes(nodes)} rejected {pluralize(count, 'Redis command')} {LATELY} as"
-            " unsupported or not permitted; see the log for details.",
-            "Yes, but an application may ignore the error and silently skip work.",
-            f'Search the log on {list_nodes(nodes)} for "Redis command rejected".',
         )

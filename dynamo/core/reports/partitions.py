@@ -11,6 +11,7 @@ from msgspec import Struct
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.buckets.quorum_checks import excessive_quorums
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.cluster.replica_counts import (
     NVals,
@@ -19,8 +20,14 @@ from dynamo.core.cluster.replica_counts import (
     lookup_by_bucket_or_type,
 )
 from dynamo.core.cluster.ring import PreferenceList, Ring
-from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.reports.node_health import LocalHealthReport, Quorums, ReplicaSets, State
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
+from dynamo.core.reports.node_health import (
+    InvalidQuorums,
+    LocalHealthReport,
+    Quorums,
+    ReplicaSets,
+    State,
+)
 from dynamo.errors import BadRequest
 
 _NAME_CHARS_MAX: Final = 60
@@ -96,13 +103,30 @@ def buckets_in_use(
 def quorums_in_use(properties: Mapping[Bucket, Properties]) -> dict[Quorums, list[str]]:
     """Each distinct pair of quorums, with the names of the types and buckets that use it."""
     found: dict[Quorums, list[str]] = {}
-    for (bucket_type, bucket), one in properties.items():
-        path = (bucket_type + b"/" + bucket if bucket else bucket_type).decode(errors="replace")
-        name = f"{'bucket' if bucket else 'bucket type'} {path[:_NAME_CHARS_MAX]!r}"
-        # Skip a quorum above n_val: its requests are refused however many nodes run.
-        with suppress(BadRequest):
+    for bucket, one in properties.items():
+        name = _describe_bucket(bucket)
+        with suppress(BadRequest):  # reported by `invalid_quorums_in_use`
             found.setdefault(Quorums(one.read_quorum(), one.write_quorum()), []).append(name)
     return found
+
+
+def invalid_quorums_in_use(buckets: Mapping[Bucket, Properties]) -> list[InvalidQuorums]:
+    """The default quorums whose requests are rejected however many nodes are running."""
+    checked = (Bucket(DEFAULT_BUCKET_TYPE, b""), Bucket(REDIS_TYPE, b""))
+    invalid = []
+    for bucket, properties in buckets.items():
+        try:
+            properties.read_quorum()
+            properties.write_quorum()
+        except BadRequest:
+            names = excessive_quorums(properties.everything)
+            invalid.append(InvalidQuorums(_describe_bucket(bucket), names, bucket in checked))
+    return invalid
+
+
+def _describe_bucket(bucket: Bucket) -> str:
+    path = b"/".join(filter(None, bucket)).decode(errors="replace")
+    return f"{'bucket' if bucket.bucket else 'bucket type'} {path[:_NAME_CHARS_MAX]!r}"
 
 
 def _serving_nodes(preference: PreferenceList) -> list[NodeId]:

@@ -13,7 +13,7 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
+from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
 from dynamo.core.reports.node_health import Quorums, ReplicaSets
 from dynamo.core.reports.partitions import partitions_per_replica_set
 from dynamo.core.reports.wording import list_nodes
@@ -276,6 +276,27 @@ def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
             f"Bring {outlook.counted} back online, add {outlook.counted}, or lower the buckets'"
             " quorums (r, w, dw, pr, pw).",
             presses=True,
+        ).about(Condition.QUORUMS_UNAVAILABLE)
+
+
+def invalid_quorum_findings(seen: HealthSummary, *, affects_readiness: bool) -> Iterator[Finding]:
+    """Report default quorums above `n_val`, either those that readiness checks use or the rest."""
+    invalid = [
+        quorums
+        for quorums in seen.situation.invalid_quorums
+        if quorums.affects_readiness == affects_readiness
+    ]
+    if invalid:
+        owner, names, _ = min(invalid)
+        others = f" and {len(invalid) - 1:,} more" if len(invalid) > 1 else ""
+        yield Finding(
+            Severity.BAD if affects_readiness else Severity.WARN,
+            "Default quorums are invalid",
+            f"Default quorums exceed n_val in {owner}{others}, so requests that use them fail.",
+            "No. Load balancers consider every node unavailable."
+            if affects_readiness
+            else "Yes, if clients specify their own quorums.",
+            f"Lower {', '.join(names)} or raise n_val in the properties of {owner}.",
         )
 
 

@@ -1,8 +1,10 @@
 """Health rules about replicas: too few of them, moving, or all in place."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 
-from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.node_rules import cannot_store
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import (
     format_duration,
@@ -20,6 +22,7 @@ _NOT_NEEDED = "There is nothing to fix."
 
 def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[Finding]:
     """Partitions with fewer live replicas than `n_val`, reported for the worst affected buckets."""
+    condition = Condition.UNREACHABLE if seen.away else Condition.REPLICAS_MISSING
     usual = seen.situation.n_val
     short = [n for n, live in seen.live.items() if min(live) < n]
     if not short:
@@ -31,7 +34,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
                 message,
                 "Yes.",
                 _unreachable_advice(seen),
-            )
+            ).about(condition, seen.away)
         return
     n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
     live = seen.live[n]
@@ -57,7 +60,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
             " that stores them returns.",
             to_do,
             presses=True,
-        )
+        ).about(condition, seen.away)
     elif fewest == 1:
         yield Finding(
             Severity.BAD,
@@ -66,7 +69,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
             f"No. If one more {seen.unit} fails, some keys may become unavailable.",
             f"{to_do} Do not stop or remove any other node in the meantime.",
             presses=True,
-        )
+        ).about(condition, seen.away)
     else:
         most = max(replicas for replicas in live if replicas < n)
         yield Finding(
@@ -78,7 +81,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
             else "Yes, but the cluster can tolerate fewer failures.",
             to_do,
             presses=bool(outlook.after_a_failure),
-        )
+        ).about(condition, seen.away)
 
 
 def shared_machine_findings(seen: HealthSummary) -> Iterator[Finding]:
@@ -93,7 +96,7 @@ def shared_machine_findings(seen: HealthSummary) -> Iterator[Finding]:
             else "Only in a test cluster. If that machine fails, these keys become unavailable.",
             _unreachable_advice(seen) if seen.away else "Run nodes on at least three machines.",
             presses=bool(seen.away),
-        )
+        ).about(Condition.ONE_MACHINE_LEFT)
 
 
 def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
@@ -167,7 +170,7 @@ def move_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"{change}, but rebalancing is waiting for {awaited}.",
             "Yes. Each partition stays on its old replicas until its transfer is complete.",
             f"{to_do} Run `dynamo cluster status` for details.",
-        )
+        ).about(Condition.REBALANCE_BLOCKED, moving.waits)
     elif moving.partitions:
         yield Finding(
             Severity.OK,
@@ -197,11 +200,27 @@ def refill_rate_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report hinted handoff to members that are reachable again."""
-    if back := (seen.hints.keys() & {one.node for one in seen.situation.nodes}) - seen.away:
-        writes = pluralize(sum(seen.hints[n] for n in back), "hinted write is", "hinted writes are")
-        message = f"{writes} being delivered to {list_nodes(back)}."
+    """Report hinted handoff to members that are running, and whether they can accept it."""
+    targets = (seen.hints.keys() & {node.node for node in seen.situation.nodes}) - seen.away
+    unable = seen.nodes_where(cannot_store)
+    for vitals in seen.vitals.values():
+        unable |= {kept.target for kept in vitals.hints if kept.target in vitals.unreached}
+    if blocked := targets & unable:
+        yield Finding(
+            Severity.OK,
+            _safety_text(seen),
+            f"{_hints_text(seen, blocked)} waiting for {list_nodes(blocked)} to recover.",
+            "Yes. Delivery resumes automatically.",
+            "Nothing.",
+        ).about(Condition.HINTS_BLOCKED, blocked)
+    if back := targets - unable:
+        message = f"{_hints_text(seen, back)} being delivered to {list_nodes(back)}."
         yield Finding(Severity.OK, _safety_text(seen), message, _AUTOMATIC, "Nothing.")
+
+
+def _hints_text(seen: HealthSummary, targets: Set[NodeId]) -> str:
+    count = sum(seen.hints[target] for target in targets)
+    return pluralize(count, "hinted write is", "hinted writes are")
 
 
 def healthy_finding(seen: HealthSummary) -> Finding:

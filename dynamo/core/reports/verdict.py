@@ -1,16 +1,25 @@
 """The verdict: whether data is safe, whether that can wait, and what to do.
 
 The console and `dynamo status` both show what `judge_health` returns. Each rule looks for one kind
-of trouble. The most urgent finding becomes the verdict's headline, and the others follow it, so
-none hides another.
+of trouble. The cause of the most urgent finding becomes the verdict's headline, and the other
+findings follow it, so none hides another.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
+from dynamo.core.reports import (
+    delay_rules,
+    node_rules,
+    quorum_rules,
+    region_rules,
+    replica_rules,
+    request_rules,
+)
+from dynamo.core.reports.causes import group_by_cause
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
 from dynamo.core.reports.metadata_limits import metadata_limit_findings
 from dynamo.core.reports.node_health import ClusterHealthInput, MoveSummary, NodeHealth
@@ -19,12 +28,12 @@ from dynamo.core.reports.wording import list_nodes, pluralize
 
 
 class Verdict(Finding, frozen=True, kw_only=True):
-    """The cluster's health status: the most urgent finding, followed by any others.
+    """The cluster's health status: the cause of the most urgent finding, and any others.
 
     Attributes:
         clients: A sentence that states whether clients are affected.
         next_failure: The effect on clients if one more machine fails. Null in version 0.1.0.
-        also: The other findings, most urgent first.
+        also: The other findings, grouped by cause, with the most urgent group first.
         unknown: What could not be determined because nodes did not respond, or empty if all nodes
             responded.
         live: The number of partitions with 0, 1, ... live replicas, up to the default `n_val`.
@@ -70,11 +79,10 @@ class Health(Struct, frozen=True, kw_only=True):
     moving: MoveSummary
 
 
-def judge_health(situation: ClusterHealthInput) -> Verdict:
-    """The verdict on a cluster."""
-    seen = HealthSummary(situation)
-    outlook = QuorumOutlook(seen)
-    # Causes come before their effects; this order decides between equally urgent findings.
+def _status_findings(seen: HealthSummary, outlook: QuorumOutlook) -> list[Finding]:
+    """The findings that determine the health status, most severe first."""
+    failures = list(request_rules.failed_request_findings(seen))
+    # This order decides between equally severe findings.
     findings = [
         *node_rules.expired_certificate_findings(seen),
         *replica_rules.missing_replica_findings(seen, outlook),
@@ -85,6 +93,7 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         *node_rules.membership_conflict_findings(seen),
         *node_rules.link_findings(seen),
         *quorum_rules.unmet_quorum_findings(outlook),
+        *quorum_rules.invalid_quorum_findings(seen, affects_readiness=True),
         *node_rules.slow_node_findings(seen),
         *node_rules.silent_node_findings(seen),
         *node_rules.not_serving_findings(seen),
@@ -94,19 +103,47 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         *region_rules.region_findings(seen),
         *replica_rules.refill_rate_findings(seen),
         *replica_rules.move_findings(seen),
-        *node_rules.failed_request_findings(seen),
+        *(failures if seen.failing_fraction > request_rules.NOTICED_FRACTION else ()),
         *replica_rules.handoff_findings(seen),
         *node_rules.pending_level_findings(seen),
     ]
     findings.sort(key=lambda finding: list(Severity).index(finding.tone))
-    first, *also = findings or [replica_rules.healthy_finding(seen)]
-    # Saturation and refused commands are caused by clients, so they are listed but never worsen the
-    # verdict. Otherwise they would block a rolling restart, which waits for a good verdict.
-    also += node_rules.saturation_findings(seen)
-    also += node_rules.refused_command_findings(seen)
+    if findings:
+        return findings
+    healthy = replica_rules.healthy_finding(seen)
+    if failures and healthy.tone is Severity.OK:
+        return [replace(healthy, can_wait=failures[0].can_wait, to_do=failures[0].to_do)]
+    return [healthy]
+
+
+def _advisory_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[Finding]:
+    """The findings that are listed, and can explain others, but never worsen the health status.
+
+    Otherwise they would block a rolling restart, which waits for a good status.
+    """
+    yield from delay_rules.slow_disk_findings(seen)
+    yield from delay_rules.slow_link_findings(seen)
+    yield from quorum_rules.invalid_quorum_findings(seen, affects_readiness=False)
+    if seen.failing_fraction <= request_rules.NOTICED_FRACTION:
+        yield from request_rules.failed_request_findings(seen)
+    yield from request_rules.saturation_findings(seen)
+    yield from request_rules.refused_command_findings(seen)
     if not outlook.now:  # otherwise the next request would fail again
-        also += node_rules.past_request_failure_findings(seen)
-    also += node_rules.past_disk_failure_findings(seen)
+        yield from request_rules.past_request_failure_findings(seen)
+    yield from node_rules.past_disk_failure_findings(seen)
+
+
+def judge_health(situation: ClusterHealthInput) -> Verdict:
+    """The verdict on a cluster."""
+    seen = HealthSummary(situation)
+    outlook = QuorumOutlook(seen)
+    findings = _status_findings(seen, outlook)
+    first = findings[0]
+    cause, *also = (
+        finding
+        for incident in group_by_cause([*findings, *_advisory_findings(seen, outlook)])
+        for finding in (incident.cause, *incident.consequences)
+    )
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
@@ -116,9 +153,11 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
     return Verdict(
         tone=first.tone,
         meaning=first.meaning,
-        sentence=first.sentence,
+        sentence=cause.sentence,
         can_wait=first.can_wait if pressing is first else f"No: {pressing.sentence}",
-        to_do=first.to_do,
+        to_do=cause.to_do,
+        condition=cause.condition,
+        nodes=cause.nodes,
         presses=pressing.presses,
         clients=_effect_on_clients(seen, outlook),
         next_failure=quorum_rules.describe_next_failure(seen, outlook),
@@ -141,13 +180,15 @@ def _effect_on_clients(seen: HealthSummary, outlook: QuorumOutlook) -> str:
     counted = f"{failed:,} of {pluralize(requests, 'request')} failed {node_rules.LATELY}."
     if expired := node_rules.nodes_with_expired_certificate(seen):
         return f"Yes: {list_nodes(expired)} cannot be reached over TLS."
+    if any(quorums.affects_readiness for quorums in seen.situation.invalid_quorums):
+        return "Yes: requests that use the invalid default quorums are rejected."
     missed = 'stand-ins may return "not found" for keys that exist'
     if outlook.now and outlook.working:
         message = f"Partly: {outlook.working} succeed, but {outlook.now} fail."
         return message if seen.fewest_replicas else f"{message} In addition, {missed}."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
-    if seen.failing_fraction > node_rules.NOTICED_FRACTION:
+    if seen.failing_fraction > request_rules.NOTICED_FRACTION:
         return f"Yes: {counted}"
     if not seen.fewest_replicas:
         return f"Possibly: {missed}. {counted}"

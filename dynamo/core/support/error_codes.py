@@ -7,6 +7,11 @@ released code never changes its name or its meaning.
 from enum import StrEnum
 from typing import Final, Self
 
+from dynamo.errors import AccessRefused, BadRequest, LevelTooLow
+
+CLIENT_ERRORS: Final = (BadRequest, AccessRefused, LevelTooLow)
+"""The exceptions that indicate a problem with a request, rather than with the cluster."""
+
 ERROR_HEADER: Final = "X-Dynamo-Error"
 EXPLANATION_HEADER: Final = "X-Dynamo-Explanation"
 

@@ -134,6 +134,17 @@ class ClusterTime(Part):
             return "its clock jumped, and no other node has confirmed the time yet"
         return self._why_unsynchronised
 
+    def clocks_ahead_s(self) -> dict[NodeId, float]:
+        """While the votes are tied, the peers that are ahead of this node, and by how much."""
+        if self._agreement.tie_ms <= TIE_MS_MAX:
+            return {}
+        leads_s = {}
+        for node, sample in self._peer_offsets.items():
+            low_ms, _ = sample.offset
+            if low_ms - self._own_ms > JUMP_MS:
+                leads_s[node] = round((low_ms - self._own_ms) / 1000, 1)
+        return leads_s
+
     def synchronised_now_ms(self) -> int:
         """The time for setting a client's expiry, or for checking whether a value has expired.
 

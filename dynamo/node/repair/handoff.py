@@ -33,6 +33,7 @@ from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import HandoffWaitResult
+from dynamo.core.users.rates import RateLimiter
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has_stored_state
 from dynamo.node.context import NodeContext
@@ -61,6 +62,9 @@ UNIT_HINTS = 8
 
 COLLECTION_HINTS_AT_ONCE = 8
 """Maximum number of large collections in flight to one target."""
+
+LOG_PAUSE_S = 60.0
+"""Minimum time between log entries for rejected hints, per target and kind of error."""
 
 WAITERS_MAX = 100
 """Maximum number of callers that wait for hints to be delivered."""
@@ -140,6 +144,8 @@ class Handoff(Part):
         # For each target, the sequence number of the hint after which the next delivery resumes.
         # Without an entry it begins with the oldest hint.
         self._next: dict[NodeId, int] = {}
+        self._clock_s = ctx.clock_s
+        self._log_rates = RateLimiter(LOG_PAUSE_S)
         self._waiters = 0
         self._wake = asyncio.Event()
         view.on_return.append(self._wake.set)
@@ -262,7 +268,7 @@ class Handoff(Part):
             end(_Outcome.DELIVERED)
 
         def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
-            outcomes.append(_outcome_of(node, reply))
+            outcomes.append(self._check_reply(node, reply))
             if len(outcomes) < len(receivers):
                 return
             if (outcome := max(outcomes)) is _Outcome.DELIVERED:
@@ -296,7 +302,7 @@ class Handoff(Part):
                 try:
                     await self._deliver_with_chunks(target, row.key)
                 except DynamoError as error:
-                    _outcome_of(target, error)
+                    self._check_reply(target, error)
 
         try:
             await asyncio.gather(*(work() for _ in range(COLLECTION_HINTS_AT_ONCE)))
@@ -342,13 +348,22 @@ class Handoff(Part):
         primaries = tuple(node for node in primaries if not self._view.is_removed(node))
         return primaries if self._view.reachable.issuperset(primaries) else ()
 
+    def _check_reply(self, node: NodeId, reply: Reply | DynamoError) -> _Outcome:
+        """Classify a reply, and log it if it is a rejection that was not logged recently."""
+        outcome = _outcome_of(reply)
+        if outcome is _Outcome.REFUSED:
+            now_s = self._clock_s()
+            if not self._log_rates.acquire_or_get_wait_s((node, type(reply)), 1, now_s):
+                fields = {"target": node, "reason": str(reply)[:200]}
+                log.warning("hint rejected by its target", extra=fields)
+        return outcome
 
-def _outcome_of(node: NodeId, reply: Reply | DynamoError) -> _Outcome:
+
+def _outcome_of(reply: Reply | DynamoError) -> _Outcome:
     if isinstance(reply, Done):
         return _Outcome.DELIVERED
     if isinstance(reply, PeerError | Overloaded):
         return _Outcome.UNANSWERED
-    log.warning("hint rejected by its target", extra={"target": node, "reason": str(reply)[:200]})
     return _Outcome.REFUSED
 
 

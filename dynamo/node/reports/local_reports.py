@@ -9,7 +9,7 @@ from dynamo.core.cluster.failure_detector import PeerStatus
 from dynamo.core.ids import NodeId, decode_key, type_prefix
 from dynamo.core.reports.key_copies import CopyExcerpt, summarize_copy
 from dynamo.core.reports.local_copies import Hints, KeptHints
-from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport
+from dynamo.core.reports.node_health import NOTABLE_DELAY_MS, RECENT_MIN, LocalHealthReport
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.errors import StorageError
@@ -61,7 +61,7 @@ class LocalReports:
         self._clock_s = ctx.clock_s
         self._started_s = ctx.clock_s()
         self._wall_ms = ctx.wall_ms
-        self._cluster_ms = time.now_ms
+        self._time = time
         self._is_serving = is_serving
         self._regions = regions
         links.heartbeats.on_opinion.append(self._on_peer_status)
@@ -76,11 +76,12 @@ class LocalReports:
         minute, minute_s = recorder.counts_within(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
+        recent, _ = recorder.counts_within(60 * RECENT_MIN)
         keys = trees.key_count()
         return LocalHealthReport(
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
-            recent=recorder.counts_within(60 * RECENT_MIN)[0],
+            recent=recent,
             current=recorder.counts_of_last_seconds(),
             has_recovered=recorder.has_recovered(),
             requests_s=round(minute.requests / minute_s, 2),
@@ -94,12 +95,14 @@ class LocalReports:
             held_bytes=int(recorder.read_metric("store_bytes")),
             room_bytes=int(recorder.read_metric("store_free_bytes")),
             stalled_s=round(engine.commit_delay_s, 1) if engine.queued_bytes else 0,
+            disk_delay_ms=round(1000 * max(engine.commit_delay_s, engine.read_delay_s), 1),
+            slow_round_trips_ms=self._slow_round_trips_ms(),
             hints=self.hints().hints,
             refills=self._stores.refill.source_count_left > 0,
             refill_bytes_per_s=int(recorder.read_metric("refill_bytes_per_second")),
             refill_left_s=int(recorder.read_metric("refill_left_seconds")) or None,
             is_empty=not (trees.n_vals() or trees.unloaded_partitions()),
-            has_redis_use=self._has_redis_use(),
+            has_redis_use=recent.redis_data_commands > 0 or self._has_redis_keys(),
             keys_repaired=int(sum(map(recorder.read_metric, repairs))),
             evicted_keys=int(recorder.read_metric("evicted_keys")),
             hidden_writes=sum(one.writes for one in self.hidden_writes()),
@@ -112,6 +115,8 @@ class LocalReports:
             awaited=sorted(self._rollback_check.unconfirmed_voters),
             expired=self._expired.waiting,
             clock_error_s=abs(recorder.read_metric("clock_offset_seconds")),
+            is_clock_in_doubt=bool(self._time.why_unsynchronised),
+            clocks_ahead_s=self._time.clocks_ahead_s(),
             is_unprotected=bool(recorder.read_metric("unprotected")),
             certificate_left_s=int(recorder.read_metric(expiry))
             if recorder.has_metric(expiry)
@@ -122,11 +127,16 @@ class LocalReports:
             near_limits=near_limits(self._view),
         )
 
-    def _has_redis_use(self) -> bool | None:
-        if self.recorder.read_metric("redis_connections") or self.recorder.read_metric(
-            "redis_commands"
-        ):
-            return True
+    def _slow_round_trips_ms(self) -> dict[NodeId, float]:
+        slow_ms = {}
+        for peer in sorted(self._view.peers() & self._view.reachable):
+            # Use the shortest recent round trip, so that a single pause does not count.
+            shortest_ms = 1000 * min(self.links.heartbeats.recent_round_trips_s(peer))
+            if shortest_ms > NOTABLE_DELAY_MS:
+                slow_ms[peer] = round(shortest_ms, 1)
+        return slow_ms
+
+    def _has_redis_keys(self) -> bool | None:
         start = type_prefix(REDIS_TYPE)
         end = prefix_range_end(start) or b""
         partitions = map(partition_prefix, range(self._view.ring.partitions))
@@ -171,5 +181,5 @@ class LocalReports:
         decode_key(key)  # a peer may send anything
         own, hints = self._stores.copy_and_hints_of(key)
         states = [(None, own), *hints.items()]
-        chunks, now_ms = self._stores.objects.chunks.chunks_of(key), self._cluster_ms()
+        chunks, now_ms = self._stores.objects.chunks.chunks_of(key), self._time.now_ms()
         return [summarize_copy(state, now_ms, target, chunks) for target, state in states if state]

@@ -30,6 +30,7 @@ from dynamo.core.reports.partitions import (
     Partitions,
     buckets_in_use,
     fewest_replicas_by_n_val,
+    invalid_quorums_in_use,
     node_state_of,
     partitions_per_replica_set,
     partitions_report_of,
@@ -133,6 +134,7 @@ class ClusterReports(Part):
         view = self._view
         counts = fewest_replicas_by_n_val(view.ring, view.n_vals, view.replica_count_overrides)
         programs = self._programs()
+        buckets = buckets_in_use(view.properties, vitals.values())
         situation = ClusterHealthInput(
             me=view.me,
             nodes=self._node_healths(vitals, programs),
@@ -140,7 +142,8 @@ class ClusterReports(Part):
             replica_sets={
                 n: partitions_per_replica_set(view.ring, n, count) for n, count in counts.items()
             },
-            quorums=quorums_in_use(buckets_in_use(view.properties, vitals.values())),
+            quorums=quorums_in_use(buckets),
+            invalid_quorums=invalid_quorums_in_use(buckets),
             moving=moving,
             quorum_machines_max=view.ring.units.machines_max,
         )

@@ -16,6 +16,7 @@ from dynamo.core.reports.traffic_rankings import (
     MANY_SIBLINGS_MIN,
     ClientName,
 )
+from dynamo.core.support.error_codes import CLIENT_ERRORS
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.key_request import AnyKeyRequest, WriteRequest
@@ -166,7 +167,7 @@ class RequestObservers:
 
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None
-        if error is not None and request.is_counted:
+        if error is not None and request.is_counted and not isinstance(error, CLIENT_ERRORS):
             self._stats.counters.reads_unmet += not isinstance(request, WriteRequest)
             self._stats.counters.writes_unmet += isinstance(request, WriteRequest)
         if not (

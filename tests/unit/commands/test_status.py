@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from dynamo.commands import status
 from dynamo.core.reports.hidden_writes import NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.tombstones import ExpiredKeys
+from dynamo.core.reports.traffic import Traffic
+from dynamo.core.reports.traffic_rankings import KeyWithSiblings
 from dynamo.core.reports.verdict import Health, judge_health
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
@@ -51,6 +53,25 @@ async def test_dead_node_is_down_even_if_its_address_is_reused(node):
     assert n1.startswith("n1 up 256 1.0 GB 10.0 GB 0, 99% full, 141 rejected 0.2.0")
     assert n3.startswith("n3 down 256 ? ? ? ?")
     assert (done.exit_code, "all reads and writes" in done.stdout) == (0, True)
+
+
+async def test_partition_has_one_remedy(node):
+    is_in(node, situation(3, down=["n2", "n3"]))
+    printed = (await run("status", node.url)).stdout
+    assert (printed.count("What to do"), printed.count("Same cause")) == (1, 1)
+
+
+async def test_key_with_many_siblings_is_named_if_permitted_and_does_not_fail_check(node):
+    is_in(node, situation(3))
+    key = KeyWithSiblings("default", "carts", "[red]\x1b\n\udcff", 40, 0)
+    traffic = Traffic(requests_s=1, hot=[], notable=[], silent=[], siblings=[key])
+    node.reports("/admin/traffic", msgspec.to_builtins(traffic))
+    named = await run("status --check", node.url)
+    assert r"'carts/[red]\x1b\n\udcff' had 40 siblings" in named.stdout
+    node.says("GET /admin/traffic", status=403)
+    denied = await run("status --check --json", node.url)
+    assert json.loads(denied.stdout)["traffic_notes"] is None
+    assert (named.exit_code, denied.exit_code) == (0, 0)
 
 
 async def test_json_includes_peer_votes(node):

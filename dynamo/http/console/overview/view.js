@@ -84,8 +84,10 @@ function headline(sentence) {
   return h("h1", prose(cause), figures && [h("span.unseen", ": "), h("small", prose(figures))]);
 }
 
-const finding = ({ tone, sentence, to_do }) =>
-  h("li", sign(tone, prose(sentence)), tone !== "ok" && [" ", prose(to_do)]);
+const finding = ({ tone, sentence, to_do, caused_by }) =>
+  caused_by
+    ? h("li", sign(tone, "Same cause: ", prose(sentence)))
+    : h("li", sign(tone, prose(sentence)), tone !== "ok" && [" ", prose(to_do)]);
 
 function replicaBar(live) {
   const n = live.length - 1;

@@ -40,6 +40,7 @@ class Holder:
         self.serves = True
         self.handoff = Handoff(
             node_context(
+                clock_s=lambda: 0.0,
                 pacer=self.pace,
                 tasks=self.tasks,
                 counters=self.counters,
@@ -188,6 +189,16 @@ async def test_rejected_hint_does_not_block_others() -> None:
         holder.answer_all(Done())
         assert await holder.held() == {N2: 1}
         assert holder.store.get(N2, key(b"1")) is not None
+
+
+async def test_repeated_rejections_are_logged_once(caplog):
+    async with holding(reachable=[N2]) as holder:
+        await holder.keep(N2, b"1", b"2", b"3")
+        start(holder)
+        await holder.sent(3)
+        holder.answer_all(BadRequest("no"))
+        assert await holder.held() == {N2: 3}
+        assert caplog.messages.count("hint rejected by its target") == 1
 
 
 async def test_rejected_hint_is_dropped_if_target_has_the_write():

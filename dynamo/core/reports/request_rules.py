@@ -1,0 +1,109 @@
+"""Health rules about client requests: failures, overload and rejected commands."""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
+from dynamo.core.reports.node_health import EventCounts
+from dynamo.core.reports.node_rules import LATELY
+from dynamo.core.reports.saturation_remedy import saturation_remedy
+from dynamo.core.reports.wording import list_nodes, pluralize
+
+NOTICED_FRACTION: Final = 0.001
+ALARMING_FRACTION: Final = 0.05
+"""The fractions of failed requests above which the verdict warns, and raises an alarm."""
+
+
+class _FailureKind(NamedTuple):
+    count_in: Callable[[EventCounts], int]
+    singular: str
+    plural: str
+    outcome: str
+
+
+_FAILURES: Final[Mapping[Condition, _FailureKind]] = {
+    Condition.QUORUM_FAILURES: _FailureKind(
+        lambda counts: counts.quorum_failures, "request", "requests", "failed to reach a quorum"
+    ),
+    Condition.OVERLOAD: _FailureKind(
+        lambda counts: counts.http_shed, "request was", "requests were", "rejected due to overload"
+    ),
+    Condition.OTHER_FAILURES: _FailureKind(
+        lambda counts: counts.other_failures, "request", "requests", "failed with a server error"
+    ),
+}
+
+
+def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report each kind of current failure, most frequent first. Their total sets the severity."""
+    current = {
+        condition: sum(kind.count_in(vitals.current_counts) for vitals in seen.vitals.values())
+        for condition, kind in _FAILURES.items()
+    }
+    if seen.failing_fraction > ALARMING_FRACTION:
+        tone = Severity.BAD
+        can_wait = "No. Many clients are receiving errors."
+    else:
+        tone = Severity.WARN
+        can_wait = "Yes, but some clients are receiving errors."
+    for condition in sorted(filter(current.get, current), key=current.__getitem__, reverse=True):
+        kind = _FAILURES[condition]
+        recent = sum(kind.count_in(vitals.recent) for vitals in seen.vitals.values())
+        requests = pluralize(max(recent, current[condition]), kind.singular, kind.plural)
+        message = f"{requests} {kind.outcome} {LATELY}."
+        to_do = "Run `dynamo top` to see the failed requests and their errors."
+        nodes = set()
+        if condition is Condition.OVERLOAD:
+            to_do = _overload_remedy(seen)
+            nodes = seen.nodes_where(
+                lambda vitals: vitals.is_saturated or vitals.current_counts.http_shed
+            )
+        yield Finding(tone, "Requests failed", message, can_wait, to_do).about(condition, nodes)
+
+
+def _overload_remedy(seen: HealthSummary) -> str:
+    steps = "Reduce the request rate, or add nodes."
+    if saturated := seen.nodes_where(lambda vitals: vitals.is_saturated):
+        steps = saturation_remedy(seen, saturated)
+    return f"Run `dynamo top` to see whether one client or key causes the load. {steps}"
+
+
+def past_request_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report recent request failures that have ended."""
+    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
+    if failed and not seen.failing_fraction:
+        yield Finding(
+            Severity.OK,
+            "Requests failed earlier",
+            f"{pluralize(failed, 'request')} failed {LATELY}, but the failures have stopped.",
+            "Yes. The failures have stopped.",
+            "If you do not know the cause, run `dynamo top`.",
+        )
+
+
+def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report the nodes whose event loop lag has stayed high."""
+    if nodes := seen.nodes_where(lambda vitals: vitals.is_saturated):
+        lag_ms = max(seen.vitals[node].event_loop_lag_ms or 0 for node in nodes)
+        yield Finding(
+            Severity.WARN,
+            "Nodes are saturated",
+            f"node-saturated: CPU time is running short on {list_nodes(nodes)}, with a sustained"
+            f" event loop lag of up to {lag_ms:,.0f} ms.",
+            "Yes, but requests may be rejected if the load grows or a node fails.",
+            _overload_remedy(seen),
+        ).about(Condition.SATURATED, nodes)
+
+
+def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report Redis commands refused as unsupported or forbidden, as clients may hide the errors."""
+    if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
+        count = seen.sum_over_nodes(lambda vitals: vitals.recent.refused_commands)
+        yield Finding(
+            Severity.WARN,
+            "Redis commands are being rejected",
+            f"{list_nodes(nodes)} rejected {pluralize(count, 'Redis command')} {LATELY} as"
+            " unsupported or not permitted; see the log for details.",
+            "Yes, but an application may ignore the error and silently skip work.",
+            f'Search the log on {list_nodes(nodes)} for "Redis command rejected".',
+        )
