@@ -49,6 +49,7 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
         measured_before: the percentage before they had detected it; None if nothing was sent then.
         measured_whole_fault: the percentage over both periods together.
         requests: the sample size of `measured`.
+        requests_whole_fault: the sample size of `measured_whole_fault`.
         predicted: the prediction for `measured`, from the placement of the requested keys.
         tolerance: the largest allowed difference, in percentage points.
     """
@@ -63,6 +64,20 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
     predicted: float | None = None
     tolerance: float = 3.0
     measured_whole_fault: float | None = None
+    requests_whole_fault: int = 0
+
+    @property
+    def count(self) -> "Proportion":
+        """The counts behind `measured`."""
+        return Proportion(round(self.measured * self.requests / 100), self.requests)
+
+    @property
+    def headline_count(self) -> "Proportion":
+        """The counts behind `headline_percent`."""
+        requests = self.requests_whole_fault
+        if not requests:
+            return self.count
+        return Proportion(round(self.headline_percent * requests / 100), requests)
 
     @property
     def headline_percent(self) -> float:

@@ -4,11 +4,18 @@ from collections.abc import Mapping, Sequence
 from string import Formatter
 from typing import Final
 
-from chaos.checkers.findings import Availability, FaultCost, Findings, Measurement, StalenessCurve
+from chaos.checkers.findings import (
+    Availability,
+    FaultCost,
+    Findings,
+    Measurement,
+    Proportion,
+    StalenessCurve,
+)
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.support.messages import join_words
 from chaos.report.cap_table import describe_cap_map
-from chaos.report.words import format_number, label_of, split_unit, unit_of
+from chaos.report.words import format_count, format_number, label_of, split_unit, unit_of
 from dynamo.core.reports.wording import pluralize
 
 CASES_MAX: Final = 3
@@ -61,6 +68,7 @@ def describe_findings(found: Findings) -> str:
 
     * `{took_s}`: a number, with the unit that ends its name.
     * `{reads:read}`: a count, with the noun after the colon.
+    * `{stale}`, if the value is a `Proportion`: `5/8`.
     * `{lost_percent:with}`, if the value is a mapping: `3% with KEY and 5% with OTHER`.
     * `{availability}`, `{cap}`, `{costs}`, `{staleness}`: a summary of that field of the findings.
     """
@@ -79,14 +87,20 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
         value, unit = (values[name], split_unit(name)[1]) if name else ("", "")
         if isinstance(value, Mapping):  # a number for each condition, such as a mode
             items = [
-                " ".join(filter(None, [format_number(n, unit), noun, of]))
+                " ".join(filter(None, [_format_value(n, unit), noun, of]))
                 for of, n in value.items()
             ]
             value = join_words(items) or "none"
+        elif isinstance(value, Proportion):
+            value = format_count(value)
         elif isinstance(value, int | float | None):
             value = pluralize(round(value or 0), noun) if noun else format_number(value, unit)
         text += f"{literal}{value}"
     return text
+
+
+def _format_value(value: Proportion | float | None, unit: str) -> str:
+    return format_count(value) if isinstance(value, Proportion) else format_number(value, unit)
 
 
 def describe_availability(rows: Sequence[Availability]) -> str:
@@ -121,8 +135,8 @@ def _describe_side(rows: Sequence[Availability], where: str) -> str:
         for mode in dict.fromkeys(row.mode for row in rows)
     }
     whole = [mode for mode, row in worst.items() if row.headline_percent == 100]
-    partly = [  # never round a failure up to 100%
-        f"{min(row.headline_percent, 99):.0f}% of {row.action}s with {mode}"
+    partly = [
+        f"{format_count(row.headline_count)} {row.action}s with {mode}"
         + ("" if where else f" ({row.trial}, side {row.side})")
         for mode, row in worst.items()
         if row.headline_percent < 100

@@ -19,6 +19,7 @@ from chaos.checkers.findings import (
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
 from chaos.report.sentences import describe_findings
+from chaos.report.times import fault_spans
 from chaos.report.words import NOTHING, format_count, make_printable
 
 COLUMNS: Final = (
@@ -72,10 +73,10 @@ def _tabulate(trial: Trial, rows: Sequence[ClientImpact]) -> SummaryTable:
         )
         for row in rows
     )
-    return SummaryTable(make_printable(trial.name), _describe_periods(rows), cells)
+    return SummaryTable(make_printable(trial.name), _describe_periods(trial, rows), cells)
 
 
-def _describe_periods(rows: Sequence[ClientImpact]) -> str:
+def _describe_periods(trial: Trial, rows: Sequence[ClientImpact]) -> str:
     """State the length of a trial's periods, and account for the requests that are in neither."""
     first = rows[0]
     if first.after is None:
@@ -84,6 +85,8 @@ def _describe_periods(rows: Sequence[ClientImpact]) -> str:
         f"Measured for {first.during.duration_s:.1f} s during the fault and"
         f" {first.after.duration_s:.1f} s after it."
     )
+    if len(fault_spans(trial)) > 1:
+        text += " The fault was intermittent, and “during” includes its gaps."
     failed = sum_proportions(row.transition.failed for row in rows if row.transition)
     stale = sum_proportions(row.transition.stale for row in rows if row.transition)
     if failed.checked:

@@ -24,6 +24,7 @@ from chaos.report.words import (
     NOTHING,
     SIGNS,
     explain_verdict,
+    format_count,
     format_number,
     format_prediction_error,
     label_of,
@@ -140,9 +141,9 @@ def _body(
 
 def _availability_details(recording: Recording, found: Findings) -> Iterator[RenderableType]:
     if found.availability:
-        yield _heading("Successful requests from the start of the fault (%)")
+        yield _heading("Successful requests from the start of the fault")
         yield from _availability(found.availability, _whole_fault_cell)
-        yield _heading("Successful requests after fault detection (%, prediction in parentheses)")
+        yield _heading("Successful requests after fault detection (prediction in parentheses)")
         yield from _availability(found.availability, _prediction_cell)
     trials = [trial for trial in recording.trials if times.requests_under_load(trial)]
     for trial in trials[:_TRIALS_MAX]:
@@ -258,7 +259,7 @@ def _cells(cells: Sequence[Availability], format_cell: _CellFormat) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
     for side, action in columns:
-        table.add_column(Text(make_printable(f"{side} {action}s")), justify="right", no_wrap=True)
+        table.add_column(Text(make_printable(f"{side} {action}s")), justify="right")
     for mode in dict.fromkeys(one.mode for one in cells):
         of_mode = {(one.side, one.action): one for one in cells if one.mode == mode}
         shares = [format_cell(of_mode[one]) if one in of_mode else NOTHING for one in columns]
@@ -267,13 +268,13 @@ def _cells(cells: Sequence[Availability], format_cell: _CellFormat) -> Table:
 
 
 def _whole_fault_cell(one: Availability) -> Text:
-    return Text(format_number(one.headline_percent))
+    return Text(format_count(one.headline_count))
 
 
 def _prediction_cell(one: Availability) -> Text:
-    text = Text(format_number(one.measured))
+    text = Text(format_count(one.count))
     if one.predicted is not None:
-        text.append(f" ({format_number(one.predicted)})", style="dim")
+        text.append(f" ({one.predicted * one.requests / 100:.0f})", style="dim")
     if not one.is_as_predicted:
         text.append(f" {SIGNS[Verdict.FAIL]}", style="red")
     return text

@@ -4,9 +4,10 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from chaos.checkers.findings import Proportion
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.spans import merge_windows, possible_fault_span
+from chaos.checkers.recordings.windows import Window, whole_fault_window
+from chaos.checkers.support.spans import certain_fault_span, merge_windows, possible_fault_span
 from chaos.report.words import make_printable, percent
 
 ROAMING = "roaming"
@@ -78,13 +79,15 @@ class AvailabilityWindows:
 
 
 def choose_availability_windows(trial: Trial) -> AvailabilityWindows:
-    """The periods in which a fault was active, or the whole trial if it had no fault."""
-    spans = fault_spans(trial)
-    if not spans:
+    """The `whole_fault_window` without any gaps between faults; without a fault, the trial."""
+    whole = whole_fault_window(trial)
+    if whole is None:
         return AvailabilityWindows("under load", (Window(0, trial_end_s(trial)),))
-    return AvailabilityWindows(
-        "during the fault" if len(spans) == 1 else "while a fault was active", spans
-    )
+    if len(fault_spans(trial)) == 1:
+        return AvailabilityWindows("during the fault", (whole,))
+    active = merge_windows(map(certain_fault_span, trial.head.faults))
+    spans = tuple(Window(span.from_s, min(span.until_s, whole.until_s)) for span in active)
+    return AvailabilityWindows("while a fault was active", spans)
 
 
 def sides_of(trial: Trial) -> tuple[str, ...]:
@@ -110,12 +113,20 @@ def requests_of_side(operations: Iterable[Operation], side: str) -> tuple[Operat
     return tuple(one for one in operations if not side or one.side == side)
 
 
+def count_answered(
+    operations: Iterable[Operation], span: Window | AvailabilityWindows | None = None
+) -> Proportion:
+    """How many of the requests sent in a span were served."""
+    answered = [op.is_answered for op in operations if not span or span.contains(op.invoked_s)]
+    return Proportion(sum(answered), len(answered))
+
+
 def percent_answered(
     operations: Iterable[Operation], span: Window | AvailabilityWindows | None = None
 ) -> float | None:
     """The percentage of the requests sent in a span that were served; None if there are none."""
-    answered = [one.is_answered for one in operations if not span or span.contains(one.invoked_s)]
-    return percent(sum(answered), len(answered))
+    answered = count_answered(operations, span)
+    return percent(answered.affected, answered.checked)
 
 
 def percent_answered_by_bin(operations: Iterable[Operation], bins: TimeBins) -> list[float | None]:

@@ -19,7 +19,7 @@ from chaos.experiments.measurements.partitions import OPINIONS
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import PAST, CutKind
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.workloads.registers import Registers
 
 MODES = (STRICT, SLOPPY)
@@ -79,10 +79,11 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     afterwards = percent_answered(Window(window.until_s, trial.head.duration_s).select(trial))
     yield Measurement("answered_once_all_nodes_saw_each_other_again_percent", afterwards, 100, 1)
     yield make_observation(
-        "Links were {how} {cuts:time} in {lasted_s}: {answered_percent} of requests succeeded,"
+        "Links were {how} {cuts:time} in {lasted_s}: {answered} requests succeeded,"
         " with {dials:connection attempt}, {changes:peer status change} and {hints:hint}.",
         how=PAST[CutKind(trial.head.cut)],
         lasted_s=lasted_s,
+        answered=count_answered(window.select(trial)),
         answered_percent=percent_answered(window.select(trial)),
         **counts,
     )

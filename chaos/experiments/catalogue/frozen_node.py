@@ -24,7 +24,7 @@ from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import schedule_after_detection
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -61,7 +61,11 @@ def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
     reads, writes = (_waiting(trial, pause, first, action) for action in availability.ACTIONS)
     yield from (reads, writes)
     yield make_observation(
-        "In the first second of the pause, the other nodes served {answered_percent:of}.",
+        "In the first second of the pause, the other nodes served {answered:of the}.",
+        answered={
+            f"{action}s": count_answered(_requests_to_others(trial, pause, first, action))
+            for action in availability.ACTIONS
+        },
         answered_percent={"reads": reads.measured, "writes": writes.measured},
     )
 
@@ -100,17 +104,23 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     yield Measurement("until_all_saw_all_as_up_s", after_s)
 
 
+def _requests_to_others(
+    trial: Trial, pause: RecordedFault, window: Window, action: str
+) -> list[Operation]:
+    return [
+        op
+        for op in window.select(trial)
+        if op.node not in pause.targets and op.action in availability.ACTIONS[action]
+    ]
+
+
 def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) -> Measurement:
     """The percentage of requests that nodes other than the paused one answered in `window`.
 
     The prediction is the percentage that did not need the paused node.
     """
     [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
-    asked = [
-        op
-        for op in window.select(trial)
-        if op.node != frozen and op.action in availability.ACTIONS[action]
-    ]
+    asked = _requests_to_others(trial, pause, window, action)
     possible = sum(_can_succeed(trial, frozen, op, modes[op.mode]) for op in asked)
     name = f"{action}s_answered_in_the_first_second_percent"
     predicted = percent(possible, len(asked))

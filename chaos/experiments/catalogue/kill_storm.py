@@ -23,7 +23,7 @@ from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
@@ -47,9 +47,7 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     """Check that each killed node served again in time, and measure availability meanwhile."""
     kills, acked = trial.head.faults, len(acknowledged_writes(trial.operations))
     back_s = [_back_after_s(kill) for kill in kills]
-    served = percent_answered(
-        op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill)
-    )
+    requests = [op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill)]
     late = [
         Breach(
             f"{kill.description} at {kill.began.from_s:.1f} s and took {after_s:.1f} s to resume"
@@ -65,10 +63,11 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     yield make_observation(
         "The trial included {kills:kill} under load and {acknowledged_writes:acknowledged write}."
         " The median restart took {median_start_s}, and the slowest {slowest_start_s}. With one"
-        " node down, the other nodes served {answered_percent} of their requests. The"
+        " node down, the other nodes served {answered} requests. The"
         " availability chart covers the period when two nodes were down.",
         kills=len(kills),
-        answered_percent=served,
+        answered=count_answered(requests),
+        answered_percent=percent_answered(requests),
     )
 
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, RequestDiagram, Table, make_observation
+from chaos.checkers.findings import Finding, Proportion, RequestDiagram, Table, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY_ONE, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
@@ -102,7 +102,11 @@ def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
         )
     yield make_observation(
         "With siblings, {lost} of {added:acknowledged addition} were lost. With last write wins,"
-        " the losses were {lost_percent:with}.",
+        " the losses were {losses:with}.",
+        losses={
+            variant.quorum: Proportion(len(outcome.lost), len(outcome.acknowledged))
+            for variant, outcome in _with(found, Conflicts.LWW).items()
+        },
         added=kept.checked,
         lost=len(kept.breaches),
         lost_percent={v.quorum: of.lost_percent for v, of in _with(found, Conflicts.LWW).items()},

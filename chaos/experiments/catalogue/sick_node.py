@@ -8,14 +8,14 @@ from chaos.checkers.findings import Finding, Measurement, Observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import TAIL_S, Window
+from chaos.checkers.recordings.windows import TAIL_S, Window, requests_in, whole_fault_window
 from chaos.checkers.support.spans import certain_fault_span
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.workloads.redis_clients import REDIS, RedisUseCases
 from chaos.workloads.registers import Registers
 
@@ -65,13 +65,14 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", dead_ms, trial=dead.name, group=protocol)
-        whole = _requests(sick, mode, after_s=0)
+        whole = [op for op in requests_in(sick, whole_fault_window(sick)) if op.mode == mode.name]
         overall = {
+            "whole_fault_answered": count_answered(whole),
             "whole_fault_answered_percent": percent_answered(whole),
             "whole_fault_p99_ms": latency_quantile_ms(whole, 0.99),
         }
         yield Observation(
-            "From the start of the fault, {whole_fault_answered_percent} of {protocol} requests"
+            "From the start of the fault, {whole_fault_answered} {protocol} requests"
             " succeeded, with a p99 of {whole_fault_p99_ms}. After detection, the p99 was {p99_ms},"
             " compared with {dead_p99_ms} for a dead node.",
             {"protocol": protocol, **share, **speed, **overall},
@@ -84,9 +85,9 @@ def _for_protocol(rule: Rule, protocol: str) -> Rule:
     )
 
 
-def _requests(trial: Trial, mode: ConsistencyMode, after_s: float = NOTICED_S) -> list[Operation]:
+def _requests(trial: Trial, mode: ConsistencyMode) -> list[Operation]:
     from_s, until_s = certain_fault_span(trial.head.faults[0])
-    window = Window(from_s + after_s, until_s - TAIL_S)
+    window = Window(from_s + NOTICED_S, until_s - TAIL_S)
     return [op for op in window.select(trial) if op.mode == mode.name]
 
 

@@ -97,7 +97,8 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     ]
     yield make_observation(
         "The run injected {faults:fault} ({kinds}) in {rounds:round}. Overall, {answered_percent}"
-        " of {requests:request} succeeded and {stale_percent} of reads were stale.",
+        " of {requests:request} succeeded and {stale_percent} of {reads:read} were stale.",
+        reads=len(seen),
         faults=kinds.total(),
         kinds=dict(kinds.most_common()),
         rounds=len(trials),

@@ -7,7 +7,7 @@ from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import fault_window, steady_fault_window
+from chaos.checkers.recordings.windows import fault_window, steady_fault_window, whole_fault_window
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import longest_outage_s
@@ -16,7 +16,7 @@ from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan,
 from chaos.experiments.trial.run_plan import make_planned_traffic
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.workloads.commands import RedisIntegerCommands
 from chaos.workloads.redis_clients import REDIS
 
@@ -55,12 +55,15 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
         yield SERVED_AGAIN.judge(
             trial, len(calls), {"outage_s": pause_s}, holds=pause_s <= OUTAGE_S_MAX
         )
-    yield Measurement("answered_since_the_fault_began_percent", percent_answered(calls))
+    answered_percent = percent_answered(calls, whole_fault_window(trial))
+    yield Measurement("answered_since_the_fault_began_percent", answered_percent)
     yield Measurement("longest_time_without_an_answer_ms", 1000 * pause_s)
-    template = (
-        "After the nodes detected that {title}, the success rate was {answered_percent:through}."
+    yield make_observation(
+        "After the nodes detected that {title}, the success rate was {answered:through}.",
+        title=trial.head.title,
+        answered={node: count_answered(op for op in late if op.node == node) for node in nodes},
+        answered_percent=shares,
     )
-    yield make_observation(template, title=trial.head.title, answered_percent=shares)
 
 
 def check_scripts_linearizable(trial: Trial) -> RuleOutcome:

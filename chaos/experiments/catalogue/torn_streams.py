@@ -18,7 +18,7 @@ from chaos.experiments.trial.run_plan import run_plan
 from chaos.faults.fault import Fault
 from chaos.faults.links import Link, Stream, all_links
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.system.processes import count_open_files
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
 from chaos.workloads.deletes import Deletes
@@ -77,8 +77,13 @@ def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
         "Of {requests:request} sent during {turns:fault},"
         " {answered_while_streams_were_torn_percent} succeeded, {refused} were rejected and"
         " {unknown} had an unknown outcome. Of the requests sent at least {from_s} after the last"
-        " fault, {answered_afterwards_percent} succeeded.",
-        {"requests": len(torn), "turns": len(trial.head.faults), "from_s": RECOVERED_S},
+        " fault, {answered_afterwards} succeeded.",
+        {
+            "requests": len(torn),
+            "turns": len(trial.head.faults),
+            "from_s": RECOVERED_S,
+            "answered_afterwards": count_answered(after),
+        },
     )
 
 

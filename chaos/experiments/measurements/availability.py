@@ -132,6 +132,7 @@ def _row(
     measured = percent_answered(counted)
     if measured is None:
         return None
+    whole = asked(windows.whole_fault_window(trial))
     return Availability(
         trial=trial.name,
         mode=mode.name,
@@ -139,7 +140,8 @@ def _row(
         action=action,
         measured=measured,
         measured_before=percent_answered(asked(windows.undetected_fault_window(trial))),
-        measured_whole_fault=percent_answered(asked(windows.whole_fault_window(trial))),
+        measured_whole_fault=percent_answered(whole),
+        requests_whole_fault=len(whole),
         predicted=predictions.predicted_answered_percent(
             predictions.count_requests_by_target(counted, action),
             trial.head.placements,

@@ -7,7 +7,7 @@ fault, so they are reported next to the results of a fault-free baseline trial.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, Observation, Table
+from chaos.checkers.findings import Finding, Observation, Proportion, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
@@ -29,7 +29,7 @@ class _Cost(NamedTuple):
 
     Attributes:
         subject: what is counted.
-        clause: follows a percentage.
+        clause: follows a count or percentage.
         affected: describes a request that incurred the cost.
         unaffected: describes a request that did not.
     """
@@ -100,14 +100,14 @@ def measure_costs(
 def _summarize(
     quorum: Quorum, checked: _CasesByCost, whole: _CasesByCost, baseline: _CasesByCost
 ) -> Iterator[Observation]:
-    shares = {
-        f"{prefix}{cost}_percent": _affected_percent(cases)
-        for prefix, by_cost in (("", checked), ("whole_fault_", whole), ("baseline_", baseline))
-        for cost, cases in by_cost.items()
-    }
+    shares: dict[str, object] = {}
+    for prefix, by_cost in (("", checked), ("whole_fault_", whole), ("baseline_", baseline)):
+        for cost, cases in by_cost.items():
+            shares[f"{prefix}{cost}_percent"] = _affected_percent(cases)
+            shares[f"{prefix}{cost}"] = _count_affected(cases)
     clauses = [
-        f"{{whole_fault_{cost}_percent}} of {_COSTS[cost].clause}"
-        + (f" ({{baseline_{cost}_percent}} without faults)" if baseline.get(cost) else "")
+        f"{{whole_fault_{cost}}} {_COSTS[cost].clause}"
+        + (f" ({{baseline_{cost}}} without faults)" if baseline.get(cost) else "")
         for cost in whole
         if whole[cost]
     ]
@@ -123,7 +123,8 @@ def _summarize_recovery(quorum: Quorum, after: _CasesByCost) -> Iterator[Observa
     for cost in ("refused", "stale"):
         if (share := _affected_percent(after[cost])) is not None:
             values[f"after_fault_{cost}_percent"] = share
-            clauses.append(f"{{after_fault_{cost}_percent}} of {_COSTS[cost].clause}")
+            values[f"after_fault_{cost}"] = _count_affected(after[cost])
+            clauses.append(f"{{after_fault_{cost}}} {_COSTS[cost].clause}")
             _, most = quorum.expect.ranges().get(cost, (0, 100))
             exceeds_limit |= share > most
     if clauses:
@@ -158,6 +159,10 @@ def _describe_example(case: _Case, cost: _Cost) -> Breach:
     if case.missed is None:
         return Breach(text, (case.request.index,))
     return Breach(f"{text} {case.missed.label}", (case.missed.index, case.request.index))
+
+
+def _count_affected(cases: Sequence[_Case]) -> Proportion:
+    return Proportion(sum(case.is_affected for case in cases), len(cases))
 
 
 def _affected_percent(cases: Sequence[_Case]) -> float | None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Table, make_observation
+from chaos.checkers.findings import Finding, Measurement, Observation, Proportion, Table
 from chaos.checkers.predictions.availability import (
     count_requests_by_target,
     predicted_answered_percent,
@@ -64,11 +64,18 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     """The percentage of stale reads, over the whole partition and after its detection."""
     whole = {trial.name: _check_reads(trial, whole_fault_window(trial)) for trial in trials}
     detected = {trial.name: _check_reads(trial, steady_fault_window(trial)) for trial in trials}
-    yield make_observation(
-        "Stale reads from the start of the partition: {whole_fault_stale_percent:with}.",
-        whole_fault_stale_percent=_stale_percent_by_mode(whole),
-        stale_percent=_stale_percent_by_mode(detected),
-    )
+    by_mode = staleness.staleness_by_mode(chain.from_iterable(whole.values()))
+    values = {
+        "whole_fault_stale": {
+            mode: Proportion(result.stale, result.reads)
+            for mode, result in by_mode.items()
+            if result.stale
+        },
+        "whole_fault_stale_percent": _stale_percent_by_mode(whole),
+        "stale_percent": _stale_percent_by_mode(detected),
+    }
+    template = "Stale reads from the start of the partition: {whole_fault_stale:with}."
+    yield Observation(template, values, is_detail=True)
     yield _tabulate_reads("Stale reads after the partition was detected", trials, detected)
     yield _tabulate_reads("Stale reads from the start of the partition", trials, whole)
 

@@ -16,7 +16,7 @@ from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
 from chaos.report.style import Chart, LegendLine, TimeAxisPanel, Tooltips
 from chaos.report.times import TimeBins
-from chaos.report.words import format_number
+from chaos.report.words import format_count, format_number
 
 _MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
 _SIGNS = {Outcome.OK: "●", Outcome.INFO: "▲", Outcome.FAIL: "✕"}
@@ -78,14 +78,11 @@ def _in_words(trial: Trial) -> str:
     )
     if not operations:
         return "Clients sent no requests; the curves show the nodes' metrics."
-    shares = [
-        f"{times.side_name(trial, side)} {format_number(answered, '%')}"
-        for side in times.sides_of(trial)
-        if (
-            answered := times.percent_answered(times.requests_of_side(operations, side), counted_in)
-        )
-        is not None
-    ]
+    shares = []
+    for side in times.sides_of(trial):
+        answered = times.count_answered(times.requests_of_side(operations, side), counted_in)
+        if answered.checked:
+            shares.append(f"{times.side_name(trial, side)} {format_count(answered)}")
     if not shares:
         return f"Clients sent no requests {counted_in.description}."
     when = f" ({counted_in.spans[0].description})" if len(times.fault_spans(trial)) == 1 else ""
@@ -187,7 +184,7 @@ def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
         _strips(axes, [bin_ * bins.step_s for bin_ in range(bins.count + 1)], shares)
         shade_faults(axes, trial)
         for place, asked in enumerate(by_mode.values()):
-            share = format_number(times.percent_answered(asked, counted_in), "%")
+            share = format_count(times.count_answered(asked, counted_in))
             style.write_text(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
         style.write_text(
             axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=style.MUTED

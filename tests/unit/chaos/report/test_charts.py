@@ -98,7 +98,7 @@ def test_overlapping_faults_are_merged_and_unhealed_faults_last_until_end() -> N
 
 def test_availability_window_includes_the_time_before_detection() -> None:
     trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
-    assert choose_availability_windows(trial).spans == (Window(2, 9),)
+    assert choose_availability_windows(trial).spans == (Window(2, 8.7),)
 
 
 def test_availability_windows_exclude_gaps_between_faults() -> None:

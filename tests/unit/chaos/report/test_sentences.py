@@ -82,7 +82,7 @@ def test_availability_description_reports_worst_case() -> None:
     cut.asks("B", GET, KNOWN, answered=False)
     words = describe_availability(measure_availability([cut.trial()]))
     assert "on side A, all requests succeeded with strict 2/2" in words
-    assert "On side B, the lowest success rate was 0% of reads with strict 2/2" in words
+    assert f"On side B, the lowest success rate was 0/{len(KNOWN)} reads with strict 2/2" in words
 
 
 def test_availability_description_reports_largest_deviation() -> None:

@@ -63,7 +63,7 @@ def test_costs_are_reported_next_to_baseline():
     found = findings_for(Limits(), history.trial())
     [record] = found.tables[0].records
     assert (record["lost"], record["lost_without_faults"]) == ((100 / 3, 3), (50, 2))
-    assert "are lost (50% without faults)" in describe_findings(found)
+    assert "are lost (1/2 without faults)" in describe_findings(found)
 
 
 def test_recording_without_baseline_has_no_baseline_columns():
