@@ -25,8 +25,6 @@ from dynamo.node.membership.clone_check import check_not_running_elsewhere, forg
 from dynamo.node.membership.property_checks import check_settings
 from dynamo.node.membership.removal import recheck_mutual_removal
 from dynamo.node.placement.planner import PlacementComputeRunner
-from dynamo.node.reports.bucket_sizes import BucketSizeReports
-from dynamo.node.reports.size_sampler import BucketSizeSampler
 from dynamo.node.tasks import wait_for_event
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
@@ -145,8 +143,6 @@ class Node(NodeAssembly):
             backup=backup,
             planner=planner or PlacementComputeRunner(),
         )
-        sampler = BucketSizeSampler(self.view, self.time, self.stores, ctx.clock_s)
-        self.bucket_sizes = BucketSizeReports(ctx, self.view, self._report_requests, sampler)
         self.servers: list[ClientServer] = []
         self.is_withdrawn = False
         self._joined = asyncio.Event()

@@ -70,6 +70,7 @@ from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.replica.probes import ProbeHandler
 from dynamo.node.replica.put_relay import PutRelay
+from dynamo.node.reports.bucket_sizes import BucketSizeReports
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.limit_usage import LimitGauges
@@ -78,6 +79,7 @@ from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.reports.report_requests import ReportCollector
 from dynamo.node.reports.reports import ClusterReports
 from dynamo.node.reports.request_log import RequestLog
+from dynamo.node.reports.size_sampler import BucketSizeSampler
 from dynamo.node.reports.statistics import Statistics
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.batcher import Batcher
@@ -467,6 +469,9 @@ class NodeAssembly(LowerLayers, ABC):
             self.traffic,
             programs=self.upgrade.member_releases,
             move_status=self.plans.status,
+        )
+        self.bucket_sizes = BucketSizeReports(
+            ctx, view, self._report_requests, BucketSizeSampler(view, time, stores, ctx.clock_s)
         )
         self._report_requests.offers |= {
             "stats": lambda _: self.statistics.read(),

@@ -11,6 +11,7 @@ Nothing is written, so this also works on a full disk.
 """
 
 import asyncio
+import enum
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -51,33 +52,39 @@ _POSITIONS: Final = 2**32
 
 @dataclass(slots=True)
 class _Usage:
-    """The live keys and the bytes of one or more objects, by how the bytes are stored."""
+    """The live keys and the bytes of one or more objects."""
 
     keys: float = 0
-    small_bytes: float = 0
-    large_bytes: float = 0
-    chunk_bytes: float = 0
+    size_bytes: float = 0
 
-    def add(self, other: "_Usage", weight: float) -> None:
+    def add(self, other: "_Usage", weight: float = 1) -> None:
         self.keys += weight * other.keys
-        self.small_bytes += weight * other.small_bytes
-        self.large_bytes += weight * other.large_bytes
-        self.chunk_bytes += weight * other.chunk_bytes
+        self.size_bytes += weight * other.size_bytes
+
+
+class _Kind(enum.Enum):
+    SMALL = enum.auto()
+    LARGE = enum.auto()
+    CHUNKED = enum.auto()
+
+
+_Sample = defaultdict[tuple[bytes, _Kind], _Usage]
+"""Estimated usage, by encoded bucket and kind of object."""
 
 
 @dataclass(slots=True)
 class _Listing:
     """The large objects or the chunked collections that a pass found, by encoded bucket."""
 
-    keys: Counter[bytes] = field(default_factory=Counter)
-    size_bytes: Counter[bytes] = field(default_factory=Counter)
+    usages: defaultdict[bytes, _Usage] = field(default_factory=lambda: defaultdict(_Usage))
     truncated_buckets: set[bytes] = field(default_factory=set)
     reached_end: bool = False
 
-    def estimate_bytes(self, bucket: bytes, sampled_bytes: float) -> float:
+    def estimate(self, bucket: bytes, sampled: _Usage) -> _Usage:
+        listed = self.usages[bucket]
         if self.reached_end and bucket not in self.truncated_buckets:
-            return self.size_bytes[bucket]
-        return max(self.size_bytes[bucket], sampled_bytes)
+            return listed
+        return _Usage(max(listed.keys, sampled.keys), max(listed.size_bytes, sampled.size_bytes))
 
 
 class _Budget:
@@ -97,9 +104,10 @@ class _Budget:
             or self._clock_s() >= self._until_s
         )
 
-    async def count_read(self, size_bytes: float) -> None:
+    async def count_read(self, kind: _Kind, usage: _Usage) -> None:
         self._reads += 1
-        self._read_bytes += size_bytes
+        if kind is _Kind.SMALL:
+            self._read_bytes += usage.size_bytes
         if self._reads % _READS_PER_YIELD == 0:
             await asyncio.sleep(0)
 
@@ -130,26 +138,23 @@ class BucketSizeSampler:
         large = await self._list_large_objects()
         chunked = await self._list_chunked_collections()
         sizes = []
-        for bucket in sorted({*sampled, *large.size_bytes, *chunked.size_bytes}):
-            usage = sampled.get(bucket, _Usage())
-            size_bytes = (
-                usage.small_bytes
-                + large.estimate_bytes(bucket, usage.large_bytes)
-                + chunked.estimate_bytes(bucket, usage.chunk_bytes)
-            )
+        for bucket in sorted({bucket for bucket, _ in sampled}.union(large.usages, chunked.usages)):
+            usage = sampled[bucket, _Kind.SMALL]
+            usage.add(large.estimate(bucket, sampled[bucket, _Kind.LARGE]))
+            usage.add(chunked.estimate(bucket, sampled[bucket, _Kind.CHUNKED]))
             name = decode_bucket(bucket)
             sizes.append(
                 NodeBucketSize(
                     bucket_type=name.bucket_type,
                     bucket=name.bucket,
-                    keys=max(usage.keys, large.keys[bucket] + chunked.keys[bucket]),
-                    size_bytes=round(size_bytes),
+                    keys=usage.keys,
+                    size_bytes=round(usage.size_bytes),
                 )
             )
         sizes.sort(key=lambda size: -size.size_bytes)
         return sizes[:BUCKETS_MAX]
 
-    async def _sample_partitions(self) -> dict[bytes, _Usage]:
+    async def _sample_partitions(self) -> _Sample:
         """Sample as many partitions as the budget allows, and extrapolate to the others."""
         partitions = await self._steps.run(self._stored_partitions)
         budget = _Budget(self._clock_s)
@@ -159,10 +164,10 @@ class BucketSizeSampler:
             if budget.is_spent:
                 samples = samples[:-1] or samples  # the last one may consist of very few keys
                 break
-        totals: defaultdict[bytes, _Usage] = defaultdict(_Usage)
+        totals: _Sample = defaultdict(_Usage)
         for sample in samples:
-            for bucket, usage in sample.items():
-                totals[bucket].add(usage, len(partitions) / len(samples))
+            for group, usage in sample.items():
+                totals[group].add(usage, len(partitions) / len(samples))
         return totals
 
     def _stored_partitions(self) -> list[int]:
@@ -171,12 +176,12 @@ class BucketSizeSampler:
         held = self._stores.engine.may_hold(Table.OBJECTS, ranges)
         return [partition for partition, may_hold in enumerate(held) if may_hold]
 
-    async def _sample_partition(self, partition: int, budget: _Budget) -> dict[bytes, _Usage]:
+    async def _sample_partition(self, partition: int, budget: _Budget) -> _Sample:
         index = self._stores.trees.index
         entries, _ = await self._steps.run(index.page, partition, b"", SAMPLED_KEYS_MAX + 1)
         await budget.count_page()
         counts: Counter[bytes] = Counter()
-        measured: list[tuple[bytes, _Usage]] = []
+        measured: list[tuple[bytes, _Kind, _Usage]] = []
         sampled_share = 1.0
         for number, entry in enumerate(entries):
             if entry.key is None or entry.digest is None:
@@ -187,13 +192,13 @@ class BucketSizeSampler:
             bucket, _ = bucket_and_type_prefixes(entry.key)
             counts[bucket] += 1
             if counts[bucket] <= MEASURED_KEYS_MAX:
-                usage = await self._steps.run(self._measure, entry.key)
-                measured.append((bucket, usage))
-                await budget.count_read(usage.small_bytes)
-        totals: defaultdict[bytes, _Usage] = defaultdict(_Usage)
-        for bucket, usage in measured:
+                kind, usage = await self._steps.run(self._measure, entry.key)
+                measured.append((bucket, kind, usage))
+                await budget.count_read(kind, usage)
+        totals: _Sample = defaultdict(_Usage)
+        for bucket, kind, usage in measured:
             weight = max(counts[bucket] / MEASURED_KEYS_MAX, 1)
-            totals[bucket].add(usage, weight / sampled_share)
+            totals[bucket, kind].add(usage, weight / sampled_share)
         return totals
 
     async def _list_large_objects(self) -> _Listing:
@@ -212,9 +217,9 @@ class BucketSizeSampler:
                     listing.truncated_buckets.add(bucket)
                     start = prefix_range_end(size_and_clock_row_key(bucket))
                     break
-                listing.size_bytes[bucket] += size_bytes
+                listing.usages[bucket].size_bytes += size_bytes
                 if self._view.generations.is_in_current_generation(key):
-                    listing.keys[bucket] += 1
+                    listing.usages[bucket].keys += 1
         listing.reached_end = start is None
         return listing
 
@@ -225,13 +230,14 @@ class BucketSizeSampler:
         start: bytes | None = b""
         while start is not None and not budget.is_spent:
             key, start = await self._steps.run(self._next_chunked_key, start)
-            usage = await self._steps.run(self._measure, key) if key else _Usage()
-            await budget.count_read(usage.small_bytes)
             if key is None:
+                await budget.count_page()
                 continue
+            kind, usage = await self._steps.run(self._measure, key)
+            await budget.count_read(kind, usage)
             bucket, _ = bucket_and_type_prefixes(key)
-            listing.keys[bucket] += int(usage.keys)
-            listing.size_bytes[bucket] += int(usage.chunk_bytes)
+            if kind is _Kind.CHUNKED:  # otherwise the chunks are garbage, or still being copied
+                listing.usages[bucket].add(usage)
             bucket_range = partition_prefix(self._stores.objects.partition_of(key)) + bucket
             counts[bucket_range] += 1
             if counts[bucket_range] == MEASURED_KEYS_MAX:
@@ -255,17 +261,18 @@ class BucketSizeSampler:
         except Corrupted:
             return None, end
 
-    def _measure(self, key: bytes) -> _Usage:
+    def _measure(self, key: bytes) -> tuple[_Kind, _Usage]:
         """The usage of one key. Neither a large object nor a chunk is read."""
         objects = self._stores.objects
         keys = int(self._is_live(key))
         if large_bytes := objects.large.size_bytes(key):
-            return _Usage(keys, large_bytes=large_bytes)
+            return _Kind.LARGE, _Usage(keys, large_bytes)
         state = objects.get(key)
         if state is None:
-            return _Usage()
-        chunk_bytes = bytes_with_chunks(state) - len(state)
-        return _Usage(keys, small_bytes=len(key) + len(state), chunk_bytes=chunk_bytes)
+            return _Kind.SMALL, _Usage()
+        size_bytes = bytes_with_chunks(state)
+        kind = _Kind.CHUNKED if size_bytes > len(state) else _Kind.SMALL
+        return kind, _Usage(keys, len(key) + size_bytes)
 
     def _is_live(self, key: bytes) -> bool:
         if not self._view.generations.is_in_current_generation(key):

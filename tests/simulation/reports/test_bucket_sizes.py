@@ -57,8 +57,8 @@ def test_huge_values_outside_the_sample_are_found_on_full_cold_disks(monkeypatch
             machine.engine.on_stall = blocking_reads.append
         sizes, _ = await fetch_sizes(client)
         assert list(sizes) == ["0", "videos", "small"]
-        assert sizes["0"][1] == pytest.approx(1_000_000, rel=0.1)
-        assert sizes["videos"][1] == pytest.approx(2 * LARGE_BYTES, rel=0.01)
+        assert sizes["0"] == pytest.approx((1, 1_000_000), rel=0.1)
+        assert sizes["videos"] == pytest.approx((2, 2 * LARGE_BYTES), rel=0.01)
         assert not blocking_reads
 
     run_with_ports(story)
