@@ -10,6 +10,7 @@ import pytest
 from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import parse_timestamp_s
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
+from dynamo.commands.transfer.pacing import ImportPacer
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Dot
@@ -149,3 +150,16 @@ async def test_collection_over_object_size_limit_survives_export_and_import(tmp_
             assert done.exit_code == 0, done.output
         await at.new.ask("SELECT", 1)
         assert await at.new.ask("HVALS", "h") == [b"v" * 10_000] * 10
+
+
+async def test_rate_covers_copying_verifying_and_chunks(tmp_path, monkeypatch):
+    batches = []
+    monkeypatch.setattr(ImportPacer, "wait_to_send", lambda _, keys: batches.append(keys))
+    async with both(tmp_path) as at:
+        await at.old.pipeline(*[("SET", number, "v") for number in range(7)])
+        assert (await at.imports("--rate", "100")).exit_code == 0
+        assert batches == [5, 2, 5, 2]
+        batches.clear()
+        await at.old.pipeline(("FLUSHALL",), ("SADD", "s", *NAMES))
+        assert (await at.imports("--rate", "100")).exit_code == 0
+        assert max(batches) == 5

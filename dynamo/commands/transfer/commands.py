@@ -32,6 +32,7 @@ from dynamo.commands.transfer.importer import Done, Importer
 from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large_collection
 from dynamo.commands.transfer.lines import BadLine
+from dynamo.commands.transfer.pacing import ImportPacer
 from dynamo.commands.transfer.records import (
     ImportEntry,
     KeyValueFields,
@@ -135,6 +136,12 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @options.w
 @retry_option
 @click.option(
+    "--rate",
+    type=click.IntRange(min=1),
+    metavar="KEYS",
+    help="Process at most this many keys per second. By default, there is no limit.",
+)
+@click.option(
     "--from",
     "source",
     metavar="URL",
@@ -176,6 +183,7 @@ def import_(
     ttl_s: float | None,
     w: Quorum | None,
     retry_s: float,
+    rate: int | None,
     source: str | None,
     dry_run: bool,
     skip_unsupported: bool,
@@ -201,7 +209,11 @@ def import_(
     the URL of a Sentinel imports from its master.
     """
     importer = partial(
-        Importer, options=put_options_of_flags(w, ttl_s), replaces=replace, retry_s=retry_s
+        Importer,
+        options=put_options_of_flags(w, ttl_s),
+        replaces=replace,
+        retry_s=retry_s,
+        pacer=ImportPacer(rate),
     )
     if source is not None:
         of_files = (path, key, value, columns, objects or None, form, encoding, ttl_s)

@@ -22,6 +22,7 @@ from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
 from dynamo.commands.transfer.exporting import read_all_or_raise
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
+from dynamo.commands.transfer.pacing import UNLIMITED, ImportPacer
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_http_body
 from dynamo.commands.transfer.requests import TransferClient
@@ -70,6 +71,7 @@ class Importer:
         *,
         replaces: bool,
         retry_s: float,
+        pacer: ImportPacer = UNLIMITED,
     ) -> None:
         # `pr=1`, because stand-in (fallback) nodes alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
@@ -80,7 +82,8 @@ class Importer:
         self._delete = with_item_results(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
         )
-        self.large = LargeKeyTransfer(requests, retry_s)
+        self.large = LargeKeyTransfer(requests, retry_s, pacer)
+        self.pacer = pacer
         self._replaces = replaces
         self._retry_s = retry_s
 
@@ -92,12 +95,13 @@ class Importer:
         at_work: deque[tuple[Sequence[bytes], Future[list[Done]]]] = deque()
         with ThreadPoolExecutor(PAGES_AT_ONCE) as threads:
             try:
-                for page in group_into_pages(entries):
+                for page in group_into_pages(entries, self.pacer):
                     while len(at_work) == PAGES_AT_ONCE or not all(
                         page.keys().isdisjoint(keys) for keys, _ in at_work
                     ):
                         if not tell(at_work.popleft()[1].result()):
                             return
+                    self.pacer.wait_to_send(len(page))
                     at_work.append(([*page], threads.submit(self._store, page)))
             finally:
                 for _, outcomes in at_work:
@@ -233,16 +237,19 @@ def _put_each(
             yield put, None
 
 
-def group_into_pages(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
-    """Group entries into pages of distinct keys.
+def group_into_pages(
+    entries: Iterable[ImportEntry], pacer: ImportPacer = UNLIMITED
+) -> Iterator[dict[bytes, ImportEntry]]:
+    """Group entries into pages of distinct keys, of the size that suits `pacer`.
 
     If `entries` raises, the partial page is yielded before the error.
     """
     page: dict[bytes, ImportEntry] = {}
     size_bytes = 0
+    keys_max = pacer.batch_size(PAGE_KEYS)
     try:
         for entry in entries:
-            if len(page) == PAGE_KEYS or size_bytes >= PAGE_BYTES or entry.key in page:
+            if len(page) == keys_max or size_bytes >= PAGE_BYTES or entry.key in page:
                 yield page
                 page, size_bytes = {}, 0
             page[entry.key] = entry

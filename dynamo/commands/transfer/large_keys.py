@@ -21,6 +21,7 @@ from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import DumpClient, retry_request
 from dynamo.commands.transfer.collection_spool import SpooledCollection, spool_collection
+from dynamo.commands.transfer.pacing import UNLIMITED, ImportPacer
 from dynamo.commands.transfer.redis_values import as_record_value
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.core.bulk.transfers import RedisKey, RedisValue
@@ -64,7 +65,10 @@ def is_large_collection(found: Found) -> bool:
 class LargeKeyTransfer:
     """Transfers the large collections of one bucket. Requests are retried for up to `retry_s`."""
 
-    def __init__(self, requests: TransferClient, retry_s: float) -> None:
+    def __init__(
+        self, requests: TransferClient, retry_s: float, pacer: ImportPacer = UNLIMITED
+    ) -> None:
+        self._pacer = pacer
         self._requests = requests
         self._retry_s = retry_s
 
@@ -149,7 +153,7 @@ class LargeKeyTransfer:
 
         pieces = (
             CollectionChunkBatch(encoded, roots, chunks, is_first=not at)
-            for at, chunks in enumerate(_pieces(collection.chunks(roots)))
+            for at, chunks in enumerate(_pieces(collection.chunks(roots), self._pacer))
         )
         last = RestorePageRequest(
             _NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
@@ -197,6 +201,7 @@ class LargeKeyTransfer:
             runner.run((opened := AsyncExitStack()).enter_async_context(client))
             try:
                 while continuation is not None:
+                    self._pacer.wait_to_send(1)
                     yield (
                         page := runner.run(retry_request(partial(ask, continuation), self._retry_s))
                     )
@@ -205,13 +210,16 @@ class LargeKeyTransfer:
                 runner.run(opened.aclose())
 
 
-def _pieces(chunks: Iterator[bytes]) -> Iterator[list[bytes]]:
+def _pieces(chunks: Iterator[bytes], pacer: ImportPacer) -> Iterator[list[bytes]]:
+    """Group chunks into requests. Each chunk counts as one key towards the rate limit."""
     piece: list[bytes] = []
     size_bytes = 0
     for data in chunks:
-        if size_bytes >= _PIECE_BYTES or len(piece) == PAGE_KEYS_MAX:
+        if size_bytes >= _PIECE_BYTES or len(piece) == pacer.batch_size(PAGE_KEYS_MAX):
+            pacer.wait_to_send(len(piece))
             yield piece
             piece, size_bytes = [], 0
         piece.append(data)
         size_bytes += len(data)
+    pacer.wait_to_send(len(piece))
     yield piece

@@ -10,6 +10,7 @@ import pytest
 from dynamo import TEXT, Client, RateLimited, Value
 from dynamo.client.errors import Lost, Unreachable
 from dynamo.commands.transfer import importer, retries
+from dynamo.commands.transfer.pacing import ImportPacer
 from dynamo.commands.transfer.requests import TransferClient
 from tests.support.http_client import serving
 from tests.unit.commands.running import run
@@ -211,3 +212,20 @@ def test_only_definite_failures_are_retried(monkeypatch):
         return [(key, script[key].pop(0)) for key in keys]
 
     assert dict(retries.retry_failed_items(request, "abc", 60)) == {"a": None, "b": lost, "c": None}
+
+
+def test_pacer_spaces_batches_and_does_not_save_up_idle_time():
+    waits_s = []
+    pacer = ImportPacer(10, iter([0, 0, 0.25, 60, 60]).__next__, waits_s.append)
+    for _ in range(4):
+        pacer.wait_to_send(5)
+    assert waits_s == [0, 0.25, 0, 0.5]
+
+
+async def test_import_with_rate_paces_small_pages(at, file, monkeypatch):
+    batches = []
+    monkeypatch.setattr(ImportPacer, "wait_to_send", lambda _, keys: batches.append(keys))
+    path = file("key,value\n" + "".join(f"{number},v\n" for number in range(12)))
+    assert (await run(at, "import", "b", path, "--rate", "0")).exit_code == 2
+    assert (await run(at, "import", "b", path, "--rate", "100")).exit_code == 0
+    assert (batches, len(await texts(at))) == ([5, 5, 2], 12)

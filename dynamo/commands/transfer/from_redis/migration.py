@@ -32,6 +32,7 @@ from dynamo.commands.transfer.from_redis.source import (
 )
 from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importer import Importer, group_into_pages
+from dynamo.commands.transfer.pacing import UNLIMITED
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.summary import ImportSummary, key_text
@@ -146,7 +147,11 @@ class RedisMigration:
         differing, further, equal = KeysByReason(), KeysByReason(), 0
         unfit, partly = (KeysByReason(), KeysByReason()) if allows_unfit else (differing, differing)
         for database, entries in self._databases("comparing", unfit, partly):
-            for page in filter(None, group_into_pages(entries)):
+            pacer = (
+                self._targets[database].importer.pacer if database in self._targets else UNLIMITED
+            )
+            for page in filter(None, group_into_pages(entries, pacer)):
+                pacer.wait_to_send(len(page))
                 read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
                 began_s = time.time()
                 for key, found in read_all_or_raise(read, [*page], self._retry_s):
