@@ -1,8 +1,11 @@
 """Changes of a cluster: of its members, and of its feature level."""
 
 from dynamo.api.expiry import dormant_ttl_warnings
+from dynamo.api.quorum_advice import Access, weaker_quorums
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import UpgradeStatus
-from dynamo.errors import QuorumError
+from dynamo.core.ids import Key
+from dynamo.errors import QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
 
 
@@ -31,6 +34,15 @@ class ClusterService:
                 f"this request requires {error.needed} nodes, but the cluster has only {members}:"
                 " add nodes, or lower the bucket's n_val"
             )
+
+    def weaker_quorums(
+        self, error: QuorumError, key: Key, asked: RequestOptions, access: Access
+    ) -> dict[str, int]:
+        """The parameters with which a failed request would succeed; see `quorum_advice.py`."""
+        try:
+            return weaker_quorums(self._view, error, key, asked, access)
+        except QuorumTooLarge:
+            return {}
 
     def has_counted_machines(self, error: QuorumError) -> bool:
         """Whether each response that a failed request needed had to come from another machine."""

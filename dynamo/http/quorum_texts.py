@@ -1,6 +1,6 @@
 """Explains a missed quorum: the parameter, the number of responses, and what to change. Pure."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 
 from dynamo.errors import OutOfSpace, QuorumError
 
@@ -12,8 +12,9 @@ def quorum_explanation(
     is_consistent: bool,
     is_read: bool,
     counts_machines: bool = False,
+    weaker: Mapping[str, int] | None = None,
 ) -> str:
-    """One line of advice, which suggests only the `parameters` that the endpoint accepts."""
+    """One line of advice, which suggests `weaker` only if the endpoint has those `parameters`."""
     name = error.what.lower()
     # A full disk has its own remedy. The name may come from a peer, and is sent in a header.
     if isinstance(error, OutOfSpace) or not name.isidentifier():
@@ -27,13 +28,9 @@ def quorum_explanation(
     if counts_machines and name != "node_confirms":
         counted += " on distinct machines"
     remedies = [f"retry when more {'machines' if counts_machines else 'nodes'} are reachable"]
-    if name in parameters and not is_consistent:
-        if name not in ("r", "w", "dw"):  # some operations require a primary regardless
-            remedies.append(f"lower {name} if the request or its bucket sets it")
-        elif error.got:
-            names = ("w", "dw") if name == "dw" else (name,)  # the higher of the two applies
-            query = "&".join(f"{one}={error.got}" for one in names)
-            remedies.append(f"accept weaker guarantees with {query}")
+    if weaker and all(parameter in parameters for parameter in weaker):
+        query = "&".join(f"{parameter}={count}" for parameter, count in weaker.items())
+        remedies.append(f"accept weaker guarantees with {query}")
     if is_query:
         remedies.append("set allow_partial=true to accept incomplete results")
     text = (

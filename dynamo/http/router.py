@@ -25,7 +25,7 @@ from dynamo.http.reply import (
     html_status_reply,
 )
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.quorum_errors import explain_quorum_error
+from dynamo.http.resources.quorum_errors import access_of, explain_quorum_error, weaker_quorums_for
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
@@ -129,7 +129,11 @@ class Router:
             methods, target = found
             route = methods[request.method].route
             is_read = route.method == "GET"
-            explain_quorum_error(self._api, error, target, route.parameters, is_read=is_read)
+            access = access_of(request, route.path, route.parameters)
+            weaker = weaker_quorums_for(self._api, error, request, target, access)
+            explain_quorum_error(
+                self._api, error, target, route.parameters, is_read=is_read, weaker=weaker
+            )
 
     def _has_route(self, raw_path: str) -> bool:
         return self._paths.resolve(split_query(raw_path)[0]) is not None

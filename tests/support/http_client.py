@@ -56,6 +56,12 @@ class HttpClient:
             assert name.lower() not in headers, f"{name} is sent twice"
             headers[name.lower()] = text
         code = headers.get("x-dynamo-error")
+        if status == 200 and code in set(ErrorCode):  # a failed listing
+            if bodiless:
+                return HttpResponse(status, headers, b"")
+            body = await self.reader.readexactly(int(headers["content-length"]))
+            assert "content-encoding" in headers or body.startswith(b'{"error":'), body
+            return HttpResponse(status, headers, body)
         assert code in (set(ErrorCode) if status >= 400 else {None}), f"{status} has code {code}"
         if bodiless or status in (100, 204, 304):
             return HttpResponse(status, headers, b"")

@@ -56,7 +56,8 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         WHOLE,
     ),
     ERROR_HEADER: (
-        "The stable error code of every response with a status of 400 or higher.",
+        "The stable error code of every response with a status of 400 or higher, and of a failed"
+        " listing that is not streamed.",
         {"type": "string", "enum": [code.value for code in ErrorCode]},
     ),
     EXPLANATION_HEADER: (

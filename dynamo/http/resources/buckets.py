@@ -13,13 +13,15 @@ from msgspec.structs import asdict
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
-from dynamo.core.support.error_codes import ErrorCode
+from dynamo.core.support.error_codes import ERROR_HEADER, ErrorCode
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
+from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query, parse_timeout_ms, sloppy_quorum_of
 from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.property_changes import parse_property_changes
+from dynamo.http.quorum_texts import quorum_explanation
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -30,6 +32,7 @@ from dynamo.http.reply import (
     VARY,
     HttpReply,
     StreamedReply,
+    explanation_line,
     text_reply,
     with_stand_in_header,
 )
@@ -87,6 +90,7 @@ class BucketHandlers:
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._buckets = api.buckets
+        self._cluster = api.cluster
         self._retries = api.retries
         self._bodies = bodies
         self.buffered_lists = ListingBuffer()
@@ -255,10 +259,22 @@ class BucketHandlers:
                 [*map(name_as_text, page)] async for page in pages
             )
         except DynamoError as error:
-            return json_reply(listing_error_json(error))
+            return self._failed_listing_reply(error)
         head = json_bytes({**first, **_stand_in_fields(unsure), name: []}).removesuffix(b"]}")
         reply = HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
         return with_stand_in_header(reply, bool(unsure))
+
+    def _failed_listing_reply(self, error: DynamoError) -> HttpReply:
+        """Riak's status and body, with the headers that identify and explain any other error."""
+        head = f"{JSON}{VARY}{ERROR_HEADER}: {reply_for_error(error, 'GET').error_code}\r\n"
+        if isinstance(error, QuorumError):
+            counts_machines = self._cluster.has_counted_machines(error)
+            head += explanation_line(
+                quorum_explanation(
+                    error, (), is_consistent=False, is_read=True, counts_machines=counts_machines
+                )
+            )
+        return HttpReply(200, head, json_bytes(listing_error_json(error)))
 
 
 def _stand_in_fields(unsure: set[int]) -> dict[str, int]:
@@ -308,9 +324,20 @@ async def _stream_pages(
         async for page in pages:
             yield json_bytes({name: [name_as_text(entry) for entry in page]})
     except DynamoError as error:
-        yield json_bytes(listing_error_json(error))
+        yield json_bytes(stream_error_json(error))
         return
     yield json_bytes({name: [], **_stand_in_fields(unsure)})
+
+
+def stream_error_json(error: DynamoError) -> Mapping[str, str]:
+    """The last object of a failed stream, whose headers have already been sent.
+
+    Riak's errors are stable identifiers and stay unchanged. Any other message gets a `code`.
+    """
+    document = listing_error_json(error)
+    if isinstance(error, DeadlineExceeded | QuorumError):
+        return document
+    return {**document, "code": reply_for_error(error, "GET").error_code.value}
 
 
 def listing_error_json(error: DynamoError) -> Mapping[str, str]:

@@ -5,7 +5,7 @@ key has the status that a request for it alone would have had.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -15,6 +15,7 @@ from dynamo.api.api import Api
 from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, DeleteResult, PutResult
+from dynamo.api.quorum_advice import Access
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
     KEYS_MAX,
@@ -55,6 +56,12 @@ from dynamo.http.resources.objects import warn_if_n_val_is_ignored
 from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
 from dynamo.http.resources.quorum_errors import explain_quorum_error
 from dynamo.http.value_headers import SESSION, VCLOCK
+
+_ACCESS: Final = {
+    "GET": Access.READ,
+    "PUT": Access.WRITE,
+    "DELETE": Access.READ | Access.WRITE | Access.DELETE,
+}
 
 _ONLY_FOR_ONE_KEY: Final = text_reply(
     400, "X-Riak-Vclock, sessions, trace, returnbody and vtag are not supported in bulk requests\n"
@@ -160,18 +167,31 @@ class BulkHandlers:
             else:
                 kind.show(result, done)
         for result, failure in failures:
-            render_failure(self._api, target, result, failure, is_read=kind.method == "GET")
+            weaker = None
+            if isinstance(failure, QuorumError):
+                key = Key(*bucket, KeyItem(key=result.key, key_base64=result.key_base64).name())
+                access = _ACCESS[kind.method]
+                weaker = self._api.cluster.weaker_quorums(failure, key, wanted.asked, access)
+            render_failure(
+                self._api, target, result, failure, is_read=kind.method == "GET", weaker=weaker
+            )
         return HttpReply(
             200, JSON + VARY, to_json(BulkResponseBody(len(failures), results)) + b"\n"
         )
 
 
 def render_failure(
-    api: Api, target: PathNames, result: BulkResult, error: DynamoError, *, is_read: bool
+    api: Api,
+    target: PathNames,
+    result: BulkResult,
+    error: DynamoError,
+    *,
+    is_read: bool,
+    weaker: Mapping[str, int] | None = None,
 ) -> None:
-    """Fill in the result of a key that has failed."""
+    """Fill in the result of a key that has failed. `weaker` are the quorums to suggest."""
     if isinstance(error, QuorumError):
-        explain_quorum_error(api, error, target, QUORUM_PARAMETERS, is_read=is_read)
+        explain_quorum_error(api, error, target, QUORUM_PARAMETERS, is_read=is_read, weaker=weaker)
     # Rendered as for a GET, so that the text lacks the sentence on whether a write may still take
     # effect. The result's fields `definite` and `acks` say that instead.
     reply = reply_for_error(error, "GET")

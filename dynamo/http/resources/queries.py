@@ -30,8 +30,8 @@ from dynamo.http.resources.buckets import (
     KEYS_TIMEOUT_MS,
     ListingBuffer,
     json_bytes,
-    listing_error_json,
     name_as_text,
+    stream_error_json,
 )
 from dynamo.http.warning_texts import ignored_parameter
 
@@ -171,7 +171,7 @@ async def _stream_pages(
                 )
         last: Mapping[str, object] = results.final_fields()
     except DynamoError as error:
-        last = listing_error_json(error)
+        last = stream_error_json(error)
     yield _PART + json_bytes(last) + _END if last else _END
 
 

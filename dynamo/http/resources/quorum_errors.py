@@ -1,16 +1,29 @@
 """Adds what the node knows about the cluster and the bucket to the error for a missed quorum."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
+from contextlib import suppress
 
 from dynamo.api.api import Api
-from dynamo.core.ids import Bucket
-from dynamo.errors import QuorumError
-from dynamo.http.paths import PathNames
+from dynamo.api.quorum_advice import Access
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.ids import Bucket, Key
+from dynamo.errors import BadRequest, QuorumError
+from dynamo.http.negotiation import has_write_conditions
+from dynamo.http.parameters import parse_parameters, parse_query, parse_r
+from dynamo.http.paths import PathNames, split_query
 from dynamo.http.quorum_texts import quorum_explanation
+from dynamo.http.request import HttpRequest
+from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION
 
 
 def explain_quorum_error(
-    api: Api, error: QuorumError, target: PathNames, parameters: Container[str], *, is_read: bool
+    api: Api,
+    error: QuorumError,
+    target: PathNames,
+    parameters: Container[str],
+    *,
+    is_read: bool,
+    weaker: Mapping[str, int] | None = None,
 ) -> None:
     """Set the error's `explanation`, and its `reason` if the cluster is too small."""
     api.cluster.explain_quorum_error(error)
@@ -24,4 +37,44 @@ def explain_quorum_error(
         is_consistent=is_consistent,
         is_read=is_read,
         counts_machines=api.cluster.has_counted_machines(error),
+        weaker=weaker,
     )
+
+
+def weaker_quorums_for(
+    api: Api, error: QuorumError, request: HttpRequest, target: PathNames, access: Access
+) -> Mapping[str, int]:
+    """The query parameters with which a request would succeed; empty if none are known to work."""
+    # A session needs the replicas that have its writes, whatever the quorum is.
+    if not access or (Access.READ in access and SESSION in request.headers):
+        return {}
+    query = split_query(request.raw_path)[1]
+    is_query = Access.QUERY in access
+    asked = NO_OPTIONS
+    with suppress(BadRequest):  # the handler has ignored the invalid parameter too
+        if is_query:
+            asked = RequestOptions(r=parse_r(parse_query(query)))
+        else:
+            asked = parse_parameters(query).asked
+    key = Key(target.bucket_type, target.bucket, b"" if is_query else target.key)
+    return api.cluster.weaker_quorums(error, key, asked, access)
+
+
+def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Access:
+    """What a request to the route with this path template does; empty if it gets no advice."""
+    if "allow_partial" in parameters:
+        return Access.READ | Access.QUERY
+    if "w" not in parameters:
+        return Access.READ if "r" in parameters else Access(0)
+    if "/redis" in path:  # Redis updates are ordered only with majority quorums
+        return Access(0)
+    access = Access.WRITE
+    if "rw" in parameters:
+        access |= Access.READ | Access.DELETE
+    if path.endswith("/touch"):
+        access |= Access.READ | Access.TOUCH
+    elif "/datatypes" in path or "/counters" in path:
+        access |= Access.READ
+    elif has_write_conditions(request.headers) or IF_NOT_MODIFIED in request.headers:
+        access |= Access.READ | Access.CONDITION
+    return access

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     PRIMARIES,
@@ -265,7 +266,11 @@ def _list_responses(schema: str) -> Answers:
     return {
         **WITH_FORMS,
         "200": json_response(
-            "The listing. A streamed response is a sequence of these objects.", schema, PRIMARIES
+            "The listing. A streamed response is a sequence of these objects.",
+            schema,
+            PRIMARIES,
+            ERROR_HEADER,
+            EXPLANATION_HEADER,
         ),
         "404": response_ref("NoPath"),
     }

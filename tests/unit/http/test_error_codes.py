@@ -8,7 +8,10 @@ import json
 import pytest
 
 from dynamo import errors
+from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.client.answers import HttpAnswer, error_code, error_of_5xx_answer, expect_status
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.ids import Key
 from dynamo.core.support.error_codes import DEFAULT_CODES
 from dynamo.http.failures import reply_for_error
 from dynamo.http.quorum_texts import quorum_explanation
@@ -126,3 +129,34 @@ async def test_case_insensitive_flags_do_not_warn(client):
         f"{KEY}?notfound_ok=False&sloppy_quorum=True",
     ):
         assert "x-dynamo-warning" not in (await client.get(path)).headers
+
+
+@pytest.mark.parametrize(("query", "code"), [("", "quorum-not-met"), ("&timeout=0", "timeout")])
+async def test_failed_listing_has_code_despite_its_status(query, code):
+    async with running(n_val=1 if query else 3) as node, serving_client(node) as client:
+        for path in ("/buckets/b/keys?keys", "/riak/b?keys", "/buckets?buckets", "/riak?buckets"):
+            response = await client.get(f"{path}=true{query}")
+            assert (response.status, response.headers["x-dynamo-error"]) == (200, code)
+            assert ("x-dynamo-explanation" in response.headers) == (code == "quorum-not-met")
+
+
+async def test_stream_that_fails_with_a_message_ends_with_code(node, client, monkeypatch):
+    async def failing(*_, **__):
+        raise errors.Overloaded("busy")
+        yield
+
+    monkeypatch.setattr(node.key_lister, "list_keys", failing)
+    monkeypatch.setattr(node.key_lister, "find_rows", failing)
+    for path in ("/buckets/b/keys?keys=stream", "/buckets/b/index/f_bin/x?stream=true"):
+        assert '{"error":"busy","code":"overloaded"}' in (await client.get(path)).text
+
+
+@pytest.mark.parametrize(("got", "expected"), [(0, {}), (1, {"r": 1, "w": 1, "pw": 0})])
+async def test_advice_relies_on_responses_if_failed_nodes_seem_reachable(got, expected):
+    error = errors.QuorumError("R", needed=2, got=got, definite=True)
+    key = Key(b"default", b"b", b"k")
+    async with running(n_val=3) as node:
+        add_members(node, n2=(2,), n3=(5,))
+        node.view.reachable.update(("n2", "n3"))
+        access = Access.READ | Access.WRITE
+        assert weaker_quorums(node.view, error, key, RequestOptions(pw=2), access) == expected

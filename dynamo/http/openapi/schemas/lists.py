@@ -10,6 +10,10 @@ _PRIMARIES_FIELD_SCHEMA: Final = described_schema(
     {"type": "integer", "enum": [0]},
 )
 
+_CODE_FIELD_SCHEMA: Final = described_schema(
+    "The stable error code, if a stream ends with an `error` that Riak does not have.", TEXT
+)
+
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Names": described_schema(
         "A list of names. Bytes that are not valid UTF-8 appear as lone surrogates"
@@ -37,6 +41,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             "primaries": _PRIMARIES_FIELD_SCHEMA,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
+            "code": _CODE_FIELD_SCHEMA,
         },
         "additionalProperties": False,
     },
@@ -48,6 +53,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             "primaries": _PRIMARIES_FIELD_SCHEMA,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
+            "code": _CODE_FIELD_SCHEMA,
         },
         "additionalProperties": False,
     },
