@@ -9,12 +9,12 @@ import enum
 from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
-from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
-from dynamo.core.quorums.attainable import (
+from dynamo.core.cluster.attainable_quorums import (
     AttainableQuorum,
     attainable_in_all_partitions,
     attainable_quorum,
 )
+from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Conflicts
 from dynamo.errors import QuorumError
 from dynamo.node.membership.cluster_view import ClusterView

@@ -105,10 +105,13 @@ def test_advice_works_and_is_omitted_only_if_no_quorum_would(machines, side, uni
                 status, again = await send(ports, case, key, advice)
                 assert status in (200, 201, 204, 404, 412), (case, key, explanation, again)
                 followed += 1
-            has_random_key = case[1][1] == "keys"
-            if "weaker" not in explanation and not has_random_key:
+            # These may succeed by chance: the node knows neither the key nor who has it.
+            bucket_type, (_, resource, *_) = case
+            is_touch = resource.endswith("touch")
+            is_uncertain = resource == "keys" or (is_touch and bucket_type == "found")
+            if "weaker" not in explanation and not is_uncertain:
                 status, _ = await send(ports, case, key, WEAKEST)
-                is_failed_touch = case[1][1].endswith("touch") and status == 404
+                is_failed_touch = is_touch and status == 404
                 assert status in (400, 503) or is_failed_touch, (case, key, explanation)
         assert followed > 20
 
