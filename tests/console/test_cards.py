@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import fields, replace
 from playwright.async_api import expect
 
+from dynamo.core.reports import traffic_rankings as rankings
 from dynamo.core.reports.health_summary import Finding, Severity
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.regions import Regions
@@ -38,11 +39,27 @@ def reports():
     held = Tombstones(node="n1", held=2, owned=2, oldest_ms=NOW_MS, settling_s_max=9, waits=waits)
     receipt = {"read": {"replicas": [{"node": "n2", "answer": "silent"}]}}
     slow = NotableRequest(*name, "n1", NOW_MS, "get", 60, "timeout", receipt)
+    load = rankings.EstimatedLoad(requests=96_000, requests_s=12, peak_s=1500, stands_out=True)
+    client = rankings.TrafficClient("address", "192.0.2.1")
+    traffic = Traffic(
+        requests_s=9,
+        hot=[HotKey(*name, 3, 1)],
+        notable=[slow],
+        silent=[],
+        period_s=600,
+        keys=[rankings.BusyKey(*name, load)],
+        buckets=[rankings.BusyBucket(*name[:2], load)],
+        clients=[rankings.BusyClient(client.kind, client.name, load)],
+        large_values=[rankings.LargeValue(*name, 10**6, NOW_MS, client)],
+        siblings=[rankings.KeyWithSiblings(*name, 40, NOW_MS)],
+        failures=[rankings.FailureCount("http", "overloaded", 7, NOW_MS, client)],
+        outdated=["n2"],
+    )
     return made | {
         "health": replace(made["health"], nodes=[first, *others]),
         "regions": regions(),
         "each/tombstones": {"n1": held, "n17": None},
-        "traffic": Traffic(requests_s=9, hot=[HotKey(*name, 3, 1)], notable=[slow], silent=[]),
+        "traffic": traffic,
     }
 
 
@@ -107,6 +124,7 @@ async def test_cards_render_with_null_fields(tab, reports, view, known):
         ("ring/fruit/apple", "partitions", "replicas", ["Partitions", "Preference list"]),
         ("keys/fruit/apple", "copies/fruit/apple", "siblings", ["Key", "Values"]),
         ("traffic", "traffic", "hot", ["Hot keys"]),
+        ("traffic", "traffic", "clients", ["Busiest clients"]),
     ],
 )
 async def test_broken_card_shows_error_without_affecting_others(

@@ -1,10 +1,11 @@
-// Traffic: the hot keys, and the slow and failed requests.
+// Traffic: the hot keys, the slow and failed requests, and the ten-minute rankings.
 
 import { answer, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { clock, latency, number, rate } from "../lib/format.js";
+import { clock, latency, listed, number, rate } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { card, columns, heading, keyLink, meter, sign, without } from "../lib/widgets.js";
+import { rankingCards } from "./rankings.js";
 import { receipt } from "./receipt.js";
 
 /** A snapshot of the list, taken when a trace is expanded so that it does not move while read. */
@@ -20,8 +21,11 @@ export function trafficView({ health }) {
       "div.halves",
       card("Hot keys", entry, hotKeys),
       card("Slow and failed requests", entry, requests),
+      rankingCards(entry),
     ),
     entry.data && without(entry.data.silent),
+    entry.data?.outdated?.length > 0 &&
+      h("p.note", `The rankings exclude ${listed(entry.data.outdated)} (older release).`),
   ];
 }
 

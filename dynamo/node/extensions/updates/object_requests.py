@@ -14,6 +14,7 @@ from dynamo.core.datatypes.operations import (
     unpack_object_result,
 )
 from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.encoding.codec.values import uncompressed_bytes
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
@@ -79,6 +80,8 @@ class ObjectRequests:
             session=session,
         )
         self._coordinator.late_attempts.admit(request, attempt, has_ledger=is_consistent)
+        if type(operation) is ReplaceObject:
+            request.change_bytes = uncompressed_bytes(operation.value)
         request.make_result = object_result
         return request
 

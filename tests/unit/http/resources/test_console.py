@@ -19,7 +19,7 @@ REPORTS = [
 
 @pytest.mark.parametrize("name", REPORTS)
 async def test_report_matches_schema_with_non_utf8_data(client, name):
-    for _ in range(70 if name == "traffic" else 1):  # it samples one request in 16
+    for _ in range(250 if name == "traffic" else 1):  # it samples one request in 16
         await client.put("/buckets/b/keys/%FF", b"\xff", X_Riak_Meta_A="\udcff")
     response = await client.get(f"/admin/{name}".format(bucket="b", key="%FF"))
     assert (b"\\udcff" in response.body) == name.startswith(("traffic", "copies", "clocks"))

@@ -1,0 +1,43 @@
+"""Output of `dynamo top`."""
+
+import json
+
+from rich.cells import cell_len
+
+from dynamo.core.ids import Key
+from dynamo.core.reports.fields import encode_report
+from dynamo.core.reports.traffic import NodeTraffic, traffic_of
+from dynamo.node.reports.traffic_log import TrafficLog
+from tests.unit.commands.reporting import knows, run
+
+
+async def test_top_escapes_names_fits_80_columns_and_names_missing_nodes(node):
+    key = Key(b"default", b"b\n", b"\x1b[2J\xff" + "界".encode() * 90)
+    client = ("address", "2001:db8:1111:2222:3333:4444:5555:6666")
+    log = TrafficLog(lambda: 0.0)
+    for _ in range(100):
+        log.on_sample(key, "get", client)
+    log.record_large_value(key, 10**7, client)
+    log.record_siblings(key, 50)
+    log.record_failure("http", "overloaded", client)
+    old = NodeTraffic(requests_s=0, hot=[], notable=[])
+    body = encode_report(traffic_of({"n1": log.report(), "n2": old, "n3": None}, 0))
+    knows(node, 3)
+    node.says("GET /admin/traffic", body=body)
+    done = await run("top", node.url)
+    assert all(line.isprintable() and cell_len(line) <= 80 for line in done.stdout.split("\n"))
+    assert r"b\n/\x1b[2J" in done.stdout
+    assert "proxy" in done.stdout
+    assert "no response from n3" in done.stderr
+    assert "older release on n2" in done.stderr
+    assert json.loads((await run("top --json", node.url)).stdout) == json.loads(body)
+
+
+async def test_top_does_not_claim_absence_of_failures_for_older_release(node):
+    hot = {"bucket_type": "default", "bucket": "b", "key": "k", "gets_s": 5, "puts_s": 1}
+    report = {"requests_s": 9, "hot": [hot], "notable": [], "silent": []}
+    knows(node, 1)
+    node.says("GET /admin/traffic", body=encode_report(report))
+    done = await run("top", node.url)
+    assert "b/k" in done.stdout
+    assert "Failures" not in done.stdout
