@@ -6,53 +6,20 @@ from collections.abc import Sequence
 
 import click
 
-from chaos.clusters.local.packages import missing_packages
 from chaos.report.encoding import enable_ascii_fallback
-from dynamo.process.installation import install_command_for_extra
 from dynamo.system import IS_WINDOWS, explain_unix_requirement
 from dynamo.terminal.text import unescaped_stream
 
-_HELP = """\
-Usage: {name} COMMAND [ARGS]...
-
-  Inject network partitions, crashes and slow links into a local test cluster,
-  and check the responses that clients receive.
-
-  The lab {lack}.
-  Install them to see all commands:
-    {remedy}
-
-  Then run:
-    {name} run half-split
-
-  These commands work without them. The first prints the CAP map as a table:
-    {name} matrix --simulated --fault split
-    {name} run quick --simulated
-    {name} doctor
-    {name} new
-    {name} search -- COMMAND
-    {name} exec -- COMMAND
-"""
-
 
 def run(arguments: Sequence[str], *, prog_name: str) -> None:
-    """Run a lab command and exit, or report which required packages are missing."""
+    """Run a lab command and exit."""
     enable_ascii_fallback()
     if IS_WINDOWS:
         raise SystemExit(f"Error: {explain_unix_requirement(f'`{prog_name}`')}")
     if list(arguments[:1]) in (["exec"], ["new"], ["search"]):
-        from chaos.commands import commands_without_extras
+        from chaos.commands import standalone_commands
 
-        commands_without_extras(arguments, prog_name=prog_name)
-    needs_extra = "--simulated" not in arguments and "doctor" not in arguments[:1]
-    if needs_extra and (names := missing_packages()):
-        lack = f"needs packages that are not installed ({', '.join(names)})"
-        remedy = install_command_for_extra("chaos")
-        if arguments and {"-h", "--help"}.isdisjoint(arguments):
-            sys.stderr.write(f"Error: the lab {lack}: {remedy}\n")
-            raise SystemExit(2)
-        sys.stdout.write(_HELP.format(name=prog_name, lack=lack, remedy=remedy))
-        raise SystemExit(0)
+        standalone_commands(arguments, prog_name=prog_name)
 
     from chaos.cli import main
     from dynamo.client.usage_warnings import StandInWarning

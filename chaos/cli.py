@@ -19,10 +19,10 @@ from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_le
 from chaos.checkers.history.reading import read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import write_file
-from chaos.clusters.local.packages import missing_packages
+from chaos.clusters.local.packages import CHART_PACKAGES, missing_packages, require_packages
 from chaos.commands import SEED_MAX, exec_, new, search
 from chaos.errors import LabError, RecordingError, SettingError
-from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, SETS
+from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, NUMPY_EXPERIMENTS, SETS
 from chaos.experiments.catalogue.matrix import FAULTS, Matrix
 from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.experiment import Experiment
@@ -161,6 +161,9 @@ def list_() -> None:
     console = Console()
     console.print(table)
     console.print('\nExperiments marked "yes" can also run with --simulated.', highlight=False)
+    if "numpy" in missing_packages():
+        names = ", ".join(NUMPY_EXPERIMENTS.values())
+        click.echo(f"To add {names}, install numpy: {install_command_for_extra('chaos')}")
     for name, those in SETS.items():
         console.print(f"\n{name}: {' '.join(those.ids)}", highlight=False)
     console.print(f"\n{paper.NAME}: the evaluation in the Dynamo paper", highlight=False)
@@ -314,7 +317,7 @@ def ring(out: Path) -> None:
     Computes the percentage of replicas that move when a node is added or lost, and writes the chart
     ring.png. Does not start a cluster.
     """
-    # Imported late, so that --simulated works without matplotlib.
+    require_packages("ring", *CHART_PACKAGES)
     from chaos.report.rebalancing import draw_rebalancing
     from chaos.report.svg import render_png
 
@@ -341,7 +344,7 @@ def doctor() -> None:
     console.print(f"✔ {len(passed)} of {len(probes)} checks pass{server}", markup=False)
     if missing := missing_packages():
         click.echo(
-            f"Charts and experiments on real nodes also need {', '.join(missing)}:"
+            f"Charts and a few experiments also need {', '.join(missing)}:"
             f" {install_command_for_extra('chaos')}"
         )
     if failed:

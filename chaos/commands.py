@@ -1,4 +1,4 @@
-"""The commands `dynamo chaos exec`, `search` and `new`, which need no optional packages."""
+"""The commands `dynamo chaos exec`, `search` and `new`, which do not load the experiments."""
 
 import asyncio
 import random
@@ -39,11 +39,11 @@ _PROGRESS_INTERVAL_S: Final = 5.0
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
-def commands_without_extras() -> None:
+def standalone_commands() -> None:
     """Holds the commands, so that they can run without `cli.py`."""
 
 
-@commands_without_extras.command()
+@standalone_commands.command()
 @click.argument("file", type=click.Path(path_type=Path), default="experiment.toml")
 def new(file: Path) -> None:
     """Create an experiment file from a template."""
@@ -56,7 +56,7 @@ def new(file: Path) -> None:
     click.echo(f"Edit {file}, then run: dynamo chaos run {shlex.quote(str(file))}")
 
 
-@commands_without_extras.command("exec", context_settings={"allow_interspersed_args": False})
+@standalone_commands.command("exec", context_settings={"allow_interspersed_args": False})
 @click.option(
     "--seed", type=click.IntRange(0, SEED_MAX), help="Random seed for the faults and their timing."
 )
@@ -113,7 +113,7 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     raise SystemExit(status)
 
 
-@commands_without_extras.command(context_settings={"allow_interspersed_args": False})
+@standalone_commands.command(context_settings={"allow_interspersed_args": False})
 @click.option("--setup", default="", metavar="CMD", help="Shell command to run before COMMAND.")
 @click.option(
     "--check",

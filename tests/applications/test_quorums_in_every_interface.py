@@ -149,7 +149,7 @@ def test_requests_have_the_same_outcome_in_every_interface(dynamo_simulation, n)
 def test_requests_have_the_same_outcome_in_an_experiment_file(side, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     # Pictures take seconds.
-    monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
+    monkeypatch.setattr("chaos.clusters.local.packages.missing_packages", lambda: ["matplotlib"])
     quorums = [
         f"{{ n = {case.n}, r = {case.r}, w = {case.w}, sloppy = {str(case.sloppy).lower()} }}"
         for case in CASES[side]

@@ -56,7 +56,7 @@ def test_run_with_unmet_expectation_fails_and_can_be_replayed(monkeypatch):
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")
     # Pictures take seconds.
-    monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
+    monkeypatch.setattr("chaos.clusters.local.packages.missing_packages", lambda: ["matplotlib"])
     assert "stale (0% without faults)" in typed("report kept --details", status=1)
     typed("replay kept", status=1)
     [second] = Path("chaos-runs").iterdir()
@@ -97,7 +97,7 @@ def test_template_and_manual_example_pass_on_real_nodes():
     "option", ["--simulated", pytest.param("", marks=[pytest.mark.thorough, pytest.mark.chaos])]
 )
 def test_switches_keep_replicas_stale_until_a_mechanism_is_enabled(option, monkeypatch):
-    monkeypatch.setattr("chaos.experiments.runner.batch.missing_packages", lambda: ["matplotlib"])
+    monkeypatch.setattr("chaos.clusters.local.packages.missing_packages", lambda: ["matplotlib"])
     Path("switches.toml").write_text(SWITCHES)
     typed(f"run switches.toml --seed 1 {option}", status=0)
     [trial] = load_recording(next(Path("chaos-runs").iterdir())).trials

@@ -230,8 +230,11 @@ def test_releases_are_pinned_by_sha256() -> None:
 async def start(tmp_path, environment):
     """What a start says."""
     messages = []
-    async with asyncio.timeout(30), run_proxy_server(tmp_path, messages.append, environment) as api:
-        assert await api.proxies()
+    async with (
+        asyncio.timeout(30),
+        run_proxy_server(tmp_path, messages.append, environment) as proxy,
+    ):
+        assert await proxy.api.proxies()
     return messages
 
 

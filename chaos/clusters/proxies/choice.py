@@ -1,14 +1,14 @@
 """Chooses and starts the server that carries a cluster's links: Toxiproxy, or the built-in relay.
 
 Both run in a separate process and implement Toxiproxy's HTTP API, so no other code needs to know
-which one is running. This module never builds Toxiproxy, because a build takes minutes.
+which one is running. Toxiproxy is built only on request, because a build takes minutes.
 """
 
 import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from chaos.clusters.local.modules import module_command
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
@@ -33,6 +33,18 @@ QUICK_DOWNLOAD_S_MAX: Final = 5.0
 _UNAVAILABLE: Final = "could not download Toxiproxy (details: `dynamo chaos doctor`)"
 
 
+class RunningProxy(NamedTuple):
+    """A proxy server's client, and its Toxiproxy version, which is "" for the built-in relay."""
+
+    api: ToxiproxyClient
+    toxiproxy_version: str = ""
+
+    @property
+    def description(self) -> str:
+        """The server's name for users, such as "Toxiproxy 2.12.0"."""
+        return f"{self.api.name} {self.toxiproxy_version}".rstrip()
+
+
 def make_relay_server(directory: Path) -> ProxyServer:
     """The built-in relay, which logs into `directory` once it is started."""
     return ProxyServer(
@@ -44,9 +56,15 @@ def make_relay_server(directory: Path) -> ProxyServer:
 
 @asynccontextmanager
 async def run_proxy_server(
-    directory: Path, say: LinePrinter, environment: Mapping[str, str] = os.environ
-) -> AsyncIterator[ToxiproxyClient]:
+    directory: Path,
+    say: LinePrinter,
+    environment: Mapping[str, str] = os.environ,
+    *,
+    may_build: bool = False,
+) -> AsyncIterator[RunningProxy]:
     """Run the server named by `$CHAOS_PROXY`. The default is Toxiproxy, if it is available.
+
+    With `may_build`, Toxiproxy is built if the variable requires it and the download fails.
 
     Raises:
         SettingError: the variable has an invalid value.
@@ -54,20 +72,21 @@ async def run_proxy_server(
         MeshError: the server failed to start.
     """
     choice = environment.get(PROXY_VARIABLE, "")
-    found = await _find_toxiproxy(choice, say, environment)
+    found = await _find_toxiproxy(choice, say, environment, may_build=may_build)
     async with AsyncExitStack() as stack:
         if found is not None:
             api, version = await stack.enter_async_context(open_server(found, directory))
             say(f"using Toxiproxy {version}, {found.how}")
+            yield RunningProxy(api, version)
         else:
             api = (await stack.enter_async_context(make_relay_server(directory))).api
             reason = f"${PROXY_VARIABLE} selects it" if choice else _UNAVAILABLE
             say(f"using the built-in relay: {reason}")
-        yield api
+            yield RunningProxy(api)
 
 
 async def _find_toxiproxy(
-    choice: str, say: LinePrinter, environment: Mapping[str, str]
+    choice: str, say: LinePrinter, environment: Mapping[str, str], *, may_build: bool
 ) -> ToxiproxyLocation | None:
     if choice and choice not in PROXY_CHOICES:
         raise SettingError(
@@ -75,6 +94,8 @@ async def _find_toxiproxy(
         )
     if choice == "relay":
         return None
+    if choice and may_build:
+        return await find_or_install(say, environment)
     if choice:
         try:
             return await find_or_install(say, environment, [download_installer()])

@@ -126,7 +126,7 @@ async def start_proxied_cluster(
         forked = (
             await stack.enter_async_context(run_fork_server(directory.path)) if for_tests else None
         )
-        api = await stack.enter_async_context(run_proxy_server(directory.path, say))
+        api, _ = await stack.enter_async_context(run_proxy_server(directory.path, say))
         mesh = await stack.enter_async_context(
             ProxyMesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
         )

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from importlib.resources import files
 from typing import Final, NamedTuple
 
-from chaos.clusters.local.packages import missing_packages
+from chaos.clusters.local.packages import missing_packages, require_packages
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cart import CartSplit
@@ -45,9 +45,12 @@ from chaos.experiments.file_format import validate_file
 from chaos.experiments.from_file import build_experiment
 from chaos.faults.links import CutKind
 
+NUMPY_EXPERIMENTS: Final = {"E18": "pbs"}
+"""The experiments, by ID, that `EXPERIMENTS` contains only if numpy is installed."""
+
 
 def _with_numpy() -> tuple[Experiment, ...]:
-    """The experiments that need numpy, if it is installed. The rest can be simulated without it."""
+    """The experiments that need numpy, if it is installed."""
     if "numpy" in missing_packages():
         return ()
     from chaos.experiments.catalogue.pbs import StalenessPrediction
@@ -133,8 +136,10 @@ def find_experiments(name: str) -> Sequence[Experiment]:
     """The experiments that a name, number or set stands for.
 
     Raises:
-        SettingError: nothing matches. The message lists the valid names.
+        SettingError: nothing matches, or the experiment needs a package that is not installed.
     """
+    if name.upper() in NUMPY_EXPERIMENTS or name.lower() in NUMPY_EXPERIMENTS.values():
+        require_packages(name, "numpy")
     wanted = SETS[name].ids if name in SETS else (name,)
     found = [e for one in wanted for e in EXPERIMENTS if one.lower() in (e.name, e.id.lower())]
     if len(found) < len(wanted):

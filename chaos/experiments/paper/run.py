@@ -22,9 +22,10 @@ from chaos.checkers.recordings.recording import write_file
 from chaos.errors import LabError, RecordingError
 from chaos.experiments.paper import balance, durability, repair, routing, versions
 from chaos.experiments.paper.testbed import Testbed
-from chaos.experiments.runner.batch import make_run_directory
+from chaos.experiments.runner.batch import make_run_directory, show_run_conditions
 from chaos.experiments.runner.progress import ProgressBar
 from chaos.report.paper.content import SectionReport
+from chaos.report.paper.page import write_page
 from chaos.report.words import make_printable
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
@@ -162,8 +163,6 @@ def rebuild_report(directory: Path, console: Console) -> Verdict:
 
     The verdict says whether the measurements are valid, not whether they agree with the paper.
     """
-    from chaos.report.paper.page import write_page  # needs the optional packages
-
     run = _load(directory)
     try:
         titles = {number: SECTIONS[number].title for number in run.sections}
@@ -181,6 +180,7 @@ def rebuild_report(directory: Path, console: Console) -> Verdict:
         ) from error
     _print_conclusions(run, reports, console)
     console.print(f"\nreport  {page}", markup=False, highlight=False, soft_wrap=True)
+    show_run_conditions(console)
     if any(report.violations for report in reports.values()):
         return Verdict.FAIL
     is_verified = all(check.passed for report in reports.values() for check in report.checks)

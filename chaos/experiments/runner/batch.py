@@ -11,8 +11,8 @@ from rich.console import Console
 from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.recording import Recording, load_recording, read_run
-from chaos.clusters.local.packages import missing_packages
-from chaos.clusters.proxies.toxiproxy.install import find_or_install, open_server
+from chaos.clusters.local.packages import can_draw_charts
+from chaos.clusters.proxies.choice import run_proxy_server
 from chaos.errors import RecordingError, SettingError
 from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
@@ -23,7 +23,8 @@ from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
 from chaos.faults.links import all_links
 from chaos.report import terminal
-from chaos.report.build import build_report, export_judgement
+from chaos.report.build import build_report
+from chaos.report.overview import build_overview
 from dynamo.process.installation import install_command_for_extra
 
 _CHECKING: Final = "checking the results and writing the report"
@@ -49,15 +50,19 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
         _require_possible(order)
     make_run_directory(batch.directory)
     judgements, bar = [], _make_progress_bar(console)
-    bar.print_line("looking for Toxiproxy")
+    bar.print_line("starting the proxy server")
     async with (
         bar.show_with_estimate(expected_s),
-        open_server(await find_or_install(bar.print_line), batch.directory) as (api, version),
+        run_proxy_server(batch.directory, bar.print_line, may_build=True) as proxy,
     ):
         for order in batch.runs:
             bar.begin_experiment(order.experiment)
             recording = await real_run.run(
-                order, api, version, bar, spoiled=partial(reason_to_repeat_trial, order.experiment)
+                order,
+                proxy.api,
+                proxy.toxiproxy_version,
+                bar,
+                spoiled=partial(reason_to_repeat_trial, order.experiment),
             )
             bar.print_line(_CHECKING)
             judgements.append(
@@ -65,7 +70,7 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
                     order.experiment, recording, order.directory, console, details=batch.details
                 )
             )
-    return _conclude(batch.title, judgements, batch.directory, console, {})
+    return _conclude(batch.title, judgements, batch.directory, console, {}, proxy=proxy.description)
 
 
 def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
@@ -118,19 +123,29 @@ def _conclude(
     directory: Path,
     console: Console,
     skipped: Mapping[str, str],
+    *,
+    proxy: str = "",
 ) -> Verdict:
     if len(judgements) + len(skipped) > 1:
-        overview = None
-        if not missing_packages():
-            from chaos.report.overview import build_overview  # needs the optional packages
-
-            overview = build_overview(title, judgements, directory, skipped)
+        overview = build_overview(title, judgements, directory, skipped)
         terminal.show_overview(console, title, judgements, overview, skipped)
+    show_run_conditions(console, proxy)
     return worst_verdict(judgement.verdict for judgement in judgements)
+
+
+def show_run_conditions(console: Console, proxy: str = "") -> None:
+    """Name the proxy server, if one was used, and whatever the report lacks, in up to two lines."""
+    sentences = [f"Proxy: {proxy}."] if proxy else []
+    if not can_draw_charts():
+        command = install_command_for_extra("chaos")
+        sentences.append(f"Charts were left out; they need the chaos extra:\n  {command}")
+    if sentences:
+        console.print(" ".join(sentences), markup=False, highlight=False, soft_wrap=True)
 
 
 def _require_possible(order: RunRequest) -> None:
     """Raise `SettingError` if a store cannot run here, or a link to bypass does not exist."""
+    order.require_client_packages()
     for plan in order.plans():
         DEPLOYMENTS[plan.store].require_runnable(order.wiring)
         unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])
@@ -221,13 +236,6 @@ def _report(
 ) -> RunJudgement:
     files.save_experiment_file(experiment, directory)
     judgement = judge_run(experiment, recording)
-    if missing_packages():
-        export_judgement(judgement, directory)
-        terminal.show_judgement(console, recording, judgement, None, details=details)
-        again = f"dynamo chaos report {shlex.quote(str(directory))}"
-        remedy = f"To draw the charts: {install_command_for_extra('chaos')} && {again}"
-        console.print(remedy, markup=False, highlight=False, soft_wrap=True)
-    else:
-        path = build_report(recording, judgement, directory, find_anomalies(recording))
-        terminal.show_judgement(console, recording, judgement, path, details=details)
+    path = build_report(recording, judgement, directory, find_anomalies(recording))
+    terminal.show_judgement(console, recording, judgement, path, details=details)
     return judgement

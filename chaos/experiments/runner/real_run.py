@@ -22,6 +22,7 @@ from typing import Final, Protocol, cast
 
 from msgspec.structs import replace
 
+from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import (
     Recording,
     ReplicaState,
@@ -33,6 +34,7 @@ from chaos.checkers.recordings.recording import (
     save_run,
     save_trial,
 )
+from chaos.clusters.local.packages import require_packages
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.probes import run_probes
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
@@ -96,6 +98,11 @@ class RunRequest:
     def plans(self) -> tuple[TrialPlan, ...]:
         return self.experiment.plan_trials(self.cuts, self.seed)
 
+    def require_client_packages(self) -> None:
+        """Raise `SettingError` if the run has Redis clients, and redis-py is not installed."""
+        if any(mode.conflicts is Conflicts.REDIS for plan in self.plans() for mode in plan.modes):
+            require_packages(self.experiment.name, "redis")
+
 
 async def run(
     order: RunRequest,
@@ -107,13 +114,14 @@ async def run(
 ) -> Recording:
     """Perform all trials of an experiment and save the recording.
 
-    `api` is the client of the Toxiproxy server, and `version` is that server's version. If
+    `api` is the client of the proxy server. `version` is Toxiproxy's, or "" for the relay. If
     `spoiled` returns a reason for a trial, the trial is repeated once.
 
     Raises:
         LabError: the lab could not do its work; finished trials are kept.
     """
-    head, trials = save_run_metadata(order, {"toxiproxy-server": version}), []
+    head = save_run_metadata(order, {"toxiproxy-server": version or "none (built-in relay)"})
+    trials = []
     opener = partial(_opened, api, order.wiring)
     for plan in order.plans():
         progress.begin(plan)

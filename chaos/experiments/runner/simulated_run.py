@@ -5,9 +5,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Recording, save_trial
-from chaos.clusters.local.packages import has_redis
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.index import ALL_CUTS
 from chaos.experiments.experiment import Experiment
@@ -23,7 +21,6 @@ from chaos.experiments.trial.deployments.simulated import SimulatedNodes, find_m
 from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.simulation.loop import simulate
-from dynamo.process.installation import install_command_for_extra
 
 
 def require_simulable(order: RunRequest) -> None:
@@ -32,9 +29,7 @@ def require_simulable(order: RunRequest) -> None:
         raise SettingError(
             "--secure, --node-command and --bypass cannot be combined with --simulated"
         )
-    modes = (mode for plan in order.plans() for mode in plan.modes)
-    if not has_redis() and any(mode.conflicts is Conflicts.REDIS for mode in modes):
-        raise SettingError(f"Redis clients need redis-py: {install_command_for_extra('chaos')}")
+    order.require_client_packages()
     if requirement := find_real_requirement(order.experiment, order.cuts, order.seed):
         raise SettingError(
             f"{order.experiment.name} cannot be simulated, because it needs {requirement};"

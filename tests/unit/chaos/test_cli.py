@@ -5,8 +5,6 @@ import os
 import re
 import shlex
 import signal
-import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import NoReturn
@@ -26,22 +24,6 @@ from chaos.experiments.runner.real_run import RunRequest
 from chaos.faults.links import Link
 from tests.unit.chaos.checkers.histories import HistoryBuilder
 from tests.unit.chaos.experiments.recordings import named
-
-
-@pytest.mark.parametrize("command", ["run", "--help"])
-def test_missing_packages_are_listed(command: str) -> None:
-    without = (
-        "import runpy, sys; sys.modules.update(numpy=None, redis=None);"
-        "runpy.run_module('chaos', run_name='__main__')"
-    )
-    ended = subprocess.run(
-        [sys.executable, "-c", without, command], capture_output=True, text=True, check=False
-    )
-    is_help = command == "--help"
-    assert (ended.returncode, ended.stderr.count("\n")) == ((0, 0) if is_help else (2, 1))
-    output = ended.stdout if is_help else ended.stderr
-    assert "numpy, redis" in output
-    assert "[chaos]" in output
 
 
 @pytest.fixture
@@ -263,14 +245,14 @@ def test_invalid_options_are_rejected(asked: list[ExperimentBatch], wrong: tuple
     assert asked == []
 
 
-def nothing_to_proxy(say: object) -> NoReturn:
+def nothing_to_proxy(*arguments: object, **options: object) -> NoReturn:
     pytest.fail("Toxiproxy was looked for")
 
 
 def test_unknown_link_is_rejected_before_start(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
+    monkeypatch.setattr(batch, "run_proxy_server", nothing_to_proxy)
     out = tmp_path / "runs"
     message = refused("run", "E0", "--bypass", "n1>n9", "--out", str(out))
     assert message == "unknown links in baseline: n1>n9"
@@ -282,7 +264,7 @@ def test_unknown_link_is_rejected_before_start(
 def test_unusable_output_directory_is_reported(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
+    monkeypatch.setattr(batch, "run_proxy_server", nothing_to_proxy)
     file = tmp_path / "file"
     file.write_text("")
     message = refused("run", "E0", "--out", str(file / "runs"))
@@ -293,7 +275,7 @@ def test_unusable_output_directory_is_reported(
 def test_existing_run_directory_is_rejected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(batch, "find_or_install", nothing_to_proxy)
+    monkeypatch.setattr(batch, "run_proxy_server", nothing_to_proxy)
     monkeypatch.setattr(time, "strftime", lambda form: "now")
     (tmp_path / "now-E0").mkdir()
     message = refused("run", "E0", "--out", str(tmp_path))

@@ -17,7 +17,7 @@ from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.runner import batch, simulated_run
+from chaos.experiments.runner import simulated_run
 from chaos.experiments.runner.judging import judge_run
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
@@ -129,25 +129,24 @@ def test_unsupported_simulation_is_rejected_before_start(arguments, cause, tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("missing", [[], ["jinja2"]], ids=["with extra", "without extra"])
+@pytest.mark.parametrize("missing", [[], ["matplotlib"]], ids=["with extra", "without extra"])
 def test_simulated_set_skips_experiments_that_need_real_nodes(missing, tmp_path, monkeypatch):
     monkeypatch.setitem(SETS, "quick", SETS["quick"]._replace(ids=("E10", "E13")))
-    monkeypatch.setattr(batch, "missing_packages", lambda: missing)
+    monkeypatch.setattr("chaos.clusters.local.packages.missing_packages", lambda: missing)
     ran = CliRunner().invoke(main, ["run", "quick", "--simulated", "--seed=1", f"--out={tmp_path}"])
     [directory] = tmp_path.iterdir()
     for result in (ran, CliRunner().invoke(main, ["report", str(directory)])):
         assert result.exit_code == 0, result.output
         assert "PASS E13" in result.output
         assert "SKIPPED hinted-handoff cannot be simulated" in result.output
-    if not missing:
-        assert "Skipped: hinted-handoff" in (directory / "index.html").read_text()
+    assert "Skipped: hinted-handoff" in (directory / "index.html").read_text()
 
 
 def map_without_the_extra(out, hash_seed):
     """What the command prints, and its run's directory."""
     program = (
         "import runpy, sys;"
-        "sys.modules.update(numpy=None, redis=None, matplotlib=None, jinja2=None);"
+        "sys.modules.update(numpy=None, redis=None, matplotlib=None);"
         "runpy.run_module('chaos', run_name='__main__')"
     )
     arguments = f"matrix --simulated --light --fault split --seed 1 --out {out}".split()
