@@ -8,14 +8,14 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from chaos.clusters.proxies.relay.bodies import ProxyBody
 from chaos.clusters.proxies.relay.routes import Relay
-from chaos.clusters.proxies.toxiproxy.messages import ProxyJson
 from dynamo.system.processes import raise_open_file_limit
 
 _OPEN_FILES: Final = 65_536  # the largest demo has 702 links, and two sockets for each connection
 
 
-async def _serve(host: str, port: int, proxies: list[ProxyJson]) -> None:
+async def _serve(host: str, port: int, proxies: list[ProxyBody]) -> None:
     relay = Relay()
     for proxy in proxies:
         await relay.put_proxy(proxy)
@@ -34,5 +34,5 @@ if __name__ == "__main__":
     )
     options = parser.parse_args()
     raise_open_file_limit(_OPEN_FILES)
-    first_proxies = msgspec.json.decode(options.config.read_bytes(), type=list[ProxyJson])
+    first_proxies = msgspec.json.decode(options.config.read_bytes(), type=list[ProxyBody])
     asyncio.run(_serve(options.host, options.port, first_proxies))

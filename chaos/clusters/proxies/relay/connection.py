@@ -8,6 +8,7 @@ import random
 import socket
 import struct
 import time
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -46,11 +47,16 @@ class Toxics:
 
 
 class RelayedConnection:
-    """A client connection and its corresponding upstream connection."""
+    """A client connection and its corresponding upstream connection.
+
+    Attributes:
+        sent_bytes: the bytes that have been passed on in each direction.
+    """
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, toxics: Toxics
     ) -> None:
+        self.sent_bytes = Counter[Stream]()
         self._client = reader, writer
         self._writers = [writer]
         self._toxics = toxics
@@ -64,8 +70,10 @@ class RelayedConnection:
             self._writers.append(server_writer)
             self._configure_sockets()
             pipes = (
-                _Pipe(Stream.UPSTREAM, client_reader, server_writer, self._toxics),
-                _Pipe(Stream.DOWNSTREAM, server_reader, client_writer, self._toxics),
+                _Pipe(Stream.UPSTREAM, client_reader, server_writer, self._toxics, self.sent_bytes),
+                _Pipe(
+                    Stream.DOWNSTREAM, server_reader, client_writer, self._toxics, self.sent_bytes
+                ),
             )
             async with asyncio.TaskGroup() as tasks:
                 for pipe in pipes:
@@ -117,10 +125,12 @@ class _Pipe:
         source: asyncio.StreamReader,
         target: asyncio.StreamWriter,
         toxics: Toxics,
+        sent_bytes: Counter[Stream],
     ) -> None:
         self._stream, self._source, self._target, self._toxics = stream, source, target, toxics
         self._chunks = asyncio.Queue[_Chunk](_CHUNKS_MAX)
         self._limited_bytes = 0
+        self._sent_bytes = sent_bytes
 
     async def receive(self) -> None:
         """Queue everything that the source sends, followed by an end or failure marker."""
@@ -184,6 +194,7 @@ class _Pipe:
             if pause_s:
                 await asyncio.sleep(pause_s)
             self._target.write(content[:size])
+            self._sent_bytes[self._stream] += size
             content = content[size:]
             with suppress(OSError):
                 await self._target.drain()

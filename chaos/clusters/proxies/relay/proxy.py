@@ -5,16 +5,21 @@ from typing import Final
 
 from chaos.clusters.proxies.relay.connection import RelayedConnection, Toxics
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
-from chaos.faults.links import LinkState, Toxic, ToxicKind
+from chaos.faults.links import LinkState, Stream, Toxic, ToxicKind
 
 _BACKLOG: Final = 1024
 
 
 class Proxy:
-    """Relays the connections that come in at `spec.listen` to `spec.upstream`, once enabled."""
+    """Relays the connections that come in at `spec.listen` to `spec.upstream`, once enabled.
+
+    Attributes:
+        reply_bytes: the bytes sent to clients. Like Toxiproxy, it counts only ended connections.
+    """
 
     def __init__(self, spec: ProxySpec) -> None:
         self.spec = spec
+        self.reply_bytes = 0
         self._toxics = Toxics()
         self._listener: asyncio.Server | None = None
         self._connections: dict[asyncio.Task[None], RelayedConnection] = {}
@@ -33,6 +38,8 @@ class Proxy:
         if self._listener is None:
             host, port = self.spec.listen
             self._listener = await asyncio.start_server(self._accept, host, port, backlog=_BACKLOG)
+            bound_port = self._listener.sockets[0].getsockname()[1]
+            self.spec = self.spec._replace(listen=self.spec.listen._replace(port=bound_port))
 
     async def disable(self) -> None:
         """Close all connections, and refuse new ones."""
@@ -60,7 +67,10 @@ class Proxy:
             return
         task = asyncio.create_task(connection.relay(self.spec.upstream))
         self._connections[task] = connection
-        task.add_done_callback(self._connections.pop)
+        task.add_done_callback(self._forget_connection)
+
+    def _forget_connection(self, task: asyncio.Task[None]) -> None:
+        self.reply_bytes += self._connections.pop(task).sent_bytes[Stream.DOWNSTREAM]
 
     async def _close_connections(self) -> None:
         for task, connection in self._connections.items():

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, Self, TypeVar, cast
+from urllib.parse import quote
 
 import msgspec
 from toxiproxy.api import APIConsumer
@@ -110,8 +111,8 @@ class ToxiproxyClient:
                 await self._call("POST", f"{home}/toxics", ToxicJson.from_toxic(name, toxic))
             case ChangeToxic(name, toxic):
                 await self._call("POST", f"{home}/toxics/{name}", ToxicJson.from_toxic(name, toxic))
-            case RemoveToxic(name):
-                await self._call("DELETE", f"{home}/toxics/{name}")
+            case RemoveToxic(name):  # another client may have chosen this name
+                await self._call("DELETE", f"{home}/toxics/{quote(name, safe='')}")
 
     async def sent_bytes(self) -> dict[str, int]:
         """For each proxy, the bytes of replies on connections that have ended, since it started.

@@ -1,6 +1,6 @@
 """The JSON representation of proxies and toxics in Toxiproxy's HTTP API."""
 
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 import msgspec
 
@@ -17,13 +17,13 @@ class ProxySpec(NamedTuple):
 
 
 class ToxicJson(msgspec.Struct, frozen=True, kw_only=True):
-    """A toxic and its name."""
+    """A toxic and its name. Other clients of the server may add types that the lab lacks."""
 
     name: str
-    type: ToxicKind
-    stream: Stream
+    type: str
+    stream: str
     toxicity: float = 1.0
-    attributes: dict[str, int]
+    attributes: dict[str, Any]
 
     @classmethod
     def from_toxic(cls, name: str, toxic: Toxic) -> Self:
@@ -32,12 +32,17 @@ class ToxicJson(msgspec.Struct, frozen=True, kw_only=True):
         return cls(name=name, type=toxic.kind, stream=toxic.stream, attributes=attributes)
 
     @property
-    def toxic(self) -> Toxic:
-        """The toxic without its name."""
-        return Toxic(kind=self.type, stream=self.stream, attributes=self.attributes)
+    def toxic(self) -> Toxic | None:
+        """The toxic without its name; None if the lab does not know its type or stream."""
+        try:
+            kind = ToxicKind(self.type)
+            stream = Stream(self.stream.lower())
+        except ValueError:
+            return None
+        return Toxic(kind=kind, stream=stream, attributes=self.attributes)
 
 
-class ProxyJson(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ProxyJson(msgspec.Struct, frozen=True, kw_only=True):
     """A proxy and its state."""
 
     name: str
@@ -64,8 +69,9 @@ class ProxyJson(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def state(self) -> LinkState:
-        """Whether it is enabled, and its toxics."""
-        return LinkState(enabled=self.enabled, toxics={one.name: one.toxic for one in self.toxics})
+        """Whether it is enabled, and its toxics of known types. The lab leaves the others alone."""
+        toxics = {listed.name: toxic for listed in self.toxics if (toxic := listed.toxic)}
+        return LinkState(enabled=self.enabled, toxics=toxics)
 
 
 class VersionJson(msgspec.Struct, frozen=True, kw_only=True):
