@@ -12,7 +12,7 @@ from typing import Final
 
 from chaos.checkers.findings import Anomalies, RunJudgement
 from chaos.checkers.recordings.recording import Recording, write_file
-from chaos.clusters.local.packages import missing_packages
+from chaos.clusters.local.packages import can_draw_charts
 from chaos.report.export import encode_junit, encode_summary
 
 PAGE: Final = "report.html"
@@ -33,7 +33,7 @@ def build_report(
     """
     from chaos.report.page import render_page
 
-    if missing_packages():
+    if not can_draw_charts():
         page = render_page(recording, judgement, None)
     else:
         page = _render_with_charts(recording, judgement, directory, notes or {})
