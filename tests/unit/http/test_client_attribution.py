@@ -6,6 +6,7 @@ import logging
 import pytest
 
 from dynamo.core.users.permissions import Permission
+from dynamo.node.reports import request_log
 from dynamo.node.requests import observers
 from tests.support.http_client import PLAIN
 from tests.unit.http.authenticated import ADMIN, basic, front_end
@@ -21,13 +22,14 @@ async def traffic(at):
 @pytest.mark.parametrize("headers", [{}, {"X-Request-Id": "1"}, {"If-None-Match": "*"}])
 async def test_single_large_write_is_reported_with_user_and_size(headers, monkeypatch, caplog):
     monkeypatch.setattr(observers, "SLOW_S", 0)
+    monkeypatch.setattr(request_log, "ANONYMOUS_PER_S_MAX", 2)  # a conditional write reads first
     caplog.set_level(logging.INFO)
     async with front_end() as at:
         login = await at.user((Permission.PUT,), (Permission.GET,), name="alice")
         await at.client.ask("PUT", OBJECT, PLAIN | login | headers, b"x" * 20_000)
         (value,) = (await traffic(at))["large_values"]
     assert (value["client"], value["size_bytes"]) == (ALICE, pytest.approx(20_000, abs=100))
-    (line,) = [record for record in caplog.records if record.message == "slow request"]
+    *_, line = [record for record in caplog.records if record.message == "slow request"]
     assert (line.user, line.size_bytes) == ("alice", value["size_bytes"])
 
 
